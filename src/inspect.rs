@@ -171,8 +171,7 @@ pub struct HolderInfo {
     pub remaining: Option<Duration>,
     /// The name from [`identity`](crate::Lock::identity).
     pub identity: Option<String>,
-    /// The owner. It has no `pid` if another process of its host may have the lease by a
-    /// [hand-off between processes](crate::StoreBuilder::host_handoff), which is off by default.
+    /// Who holds the lease.
     pub owner: Owner,
 }
 

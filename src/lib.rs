@@ -94,7 +94,7 @@
 //! not in libraries: the first store that is opened installs ring for the process, unless a
 //! provider is already installed.
 
-// Much of the library serves the directory store, or the hand-off between processes.
+// Much of the library serves the directory store, or the wake-up pipes.
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
 #[cfg(not(any(unix, windows)))]

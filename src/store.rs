@@ -6,8 +6,6 @@
 //! Most methods here, such as [`Store::lock`], only make a builder for one primitive. They send no
 //! request and cannot fail. A name is checked when the primitive is first used.
 
-use std::env;
-use std::ffi::OsStr;
 use std::fmt;
 use std::sync::Arc;
 use std::thread;
@@ -63,9 +61,6 @@ pub async fn open(url: impl AsRef<str>) -> Result<Store> {
 /// How long the file system may take to open a store.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The environment variable that sets the default of [`StoreBuilder::host_handoff`].
-const HOST_HANDOFF_VARIABLE: &str = "LEASELOCK_HOST_HANDOFF";
-
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
@@ -86,8 +81,6 @@ pub struct StoreBuilder {
     /// Whether the user has replaced the system's clocks.
     has_custom_clock: bool,
     runtime: TaskRuntime,
-    /// `None` leaves the choice to the environment variable.
-    host_handoff: Option<bool>,
 }
 
 impl fmt::Debug for StoreBuilder {
@@ -400,7 +393,6 @@ impl StoreBuilder {
             options: OpenOptions::default(),
             has_custom_clock: false,
             runtime: TaskRuntime::default(),
-            host_handoff: None,
         }
     }
 
@@ -535,28 +527,6 @@ impl StoreBuilder {
         self
     }
 
-    /// Whether processes of this host hand a lock to each other without a request. Off by default,
-    /// unless the variable `LEASELOCK_HOST_HANDOFF` is `true`. This method overrides the variable.
-    ///
-    /// You do not need it for short waits: on Linux, a release wakes the waiters of the same host
-    /// anyway. Turn it on if several processes take one lock hundreds of times a second, so that
-    /// the requests are the bottleneck.
-    ///
-    /// The price is that the record no longer says which process holds the lock. Once a lease may
-    /// be handed off,
-    /// - its [owner](crate::HolderInfo::owner) has no `pid`,
-    /// - [`dead_if`](Lock::dead_if) does not ask about it, so it only expires, and
-    /// - a [`Break`](crate::Break) that expects a token cannot free it [`now`](crate::Break::now).
-    ///
-    /// Only processes on Linux take part that have all turned it on. They must run as the same
-    /// user, with the same settings of the store and options of the lock, and share
-    /// `XDG_RUNTIME_DIR` or else the temporary directory. It is never used with
-    /// [`TaskRuntime::Current`], or with a [clock](Self::clock) of your own.
-    pub fn host_handoff(mut self, on: bool) -> Self {
-        self.host_handoff = Some(on);
-        self
-    }
-
     /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
     ///
     /// Equal cloud stores of one process share their credentials and connections, even if one is
@@ -575,10 +545,6 @@ impl StoreBuilder {
     /// Cancel safe.
     pub async fn open(mut self) -> Result<Store> {
         let tasks = self.runtime.start()?;
-        let wants_host_handoff = match self.host_handoff {
-            Some(on) => on,
-            None => parse_host_handoff(&env::var_os(HOST_HANDOFF_VARIABLE).unwrap_or_default())?,
-        };
 
         // A connection is served by the runtime in which it was made, and a runtime of the program
         // may end or be blocked while another store needs that connection. A client also keeps the
@@ -591,18 +557,14 @@ impl StoreBuilder {
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
 
-        // Processes of one host can wake each other through pipes, and hand leases to each other.
-        // For that they must know that they use the same store, and a store in memory or of the
-        // user's own has no identity to compare. They must also have the same clocks, because a
-        // lease is handed off together with the timestamp from which it is valid. Windows has
-        // neither wake-ups nor hand-offs.
+        // Processes of one host can wake each other through pipes, but not on Windows. For that they
+        // must know that they use the same store, and a store in memory or of the user's own has no
+        // identity to compare. A test with a clock of its own decides itself when waiters poll.
         let is_shared_with_host = cfg!(unix) && store.identity.is_some() && !self.has_custom_clock;
-        // The program's own runtime may have no I/O driver for the pipes. It may also be blocked or
-        // shut down, and nobody would then release a lease that we offered but no process took.
+        // The program's own runtime may have no I/O driver for the pipes.
         let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;
-        let has_host_handoff = has_wakeups && wants_host_handoff;
 
-        let client = Client::new(store, url, tasks, has_wakeups, has_host_handoff);
+        let client = Client::new(store, url, tasks, has_wakeups);
         Ok(Store { client: Arc::new(client) })
     }
 }
@@ -633,35 +595,5 @@ async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordS
                 "the file system with the store's directory or credentials does not respond";
             Err(Error::new(ErrorKind::Unavailable, message).caused_by(timed_out))
         }
-    }
-}
-
-/// Parses the value of [`HOST_HANDOFF_VARIABLE`], which is empty if the variable is not set.
-///
-/// An unknown word is an error, so that a typing mistake does not silently leave the hand-off off.
-fn parse_host_handoff(value: &OsStr) -> Result<bool> {
-    match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Ok(true),
-        "false" | "no" | "off" | "0" | "" => Ok(false),
-        _ => {
-            let message = format!(
-                "the variable {HOST_HANDOFF_VARIABLE} is {value:?}, but must be true or false"
-            );
-            Err(Error::new(ErrorKind::InvalidOptions, message))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn host_handoff_is_off_unless_the_variable_says_otherwise() {
-        let parse = |value: &str| parse_host_handoff(OsStr::new(value));
-
-        assert!(!parse("").unwrap());
-        assert!(parse(" True ").unwrap());
-        assert_eq!(parse("ture").unwrap_err().kind(), ErrorKind::InvalidOptions);
     }
 }

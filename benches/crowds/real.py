@@ -203,7 +203,6 @@ def run_process(scene, url, number, size, hold, start, finished):
     # Processes of one host wake each other through this directory. With one of its own, each is like a host.
     with tempfile.TemporaryDirectory() as runtime_directory:
         os.environ["XDG_RUNTIME_DIR"] = runtime_directory
-        os.environ["LEASELOCK_HOST_HANDOFF"] = "false"
         store = leaselock.open(url)
         start.wait()
 

@@ -82,7 +82,6 @@ def open(  # noqa: A001 (leaselock.open)
     prefix: Optional[str] = None,
     create: bool = False,
     check: bool = True,
-    host_handoff: Optional[bool] = None,
     **options: object,
 ) -> Store:
     """Open the store at `url`. This sends no request.
@@ -113,12 +112,6 @@ def open(  # noqa: A001 (leaselock.open)
       first lock on a new prefix waits for the test, which takes up to about 30
       round trips to the store. That time does not count towards the lock's
       `timeout`. After 30 days the test is repeated in the background.
-    - host_handoff: let processes of this host pass a lock directly to each
-      other, without a request to the store. It is off by default, unless the
-      environment has `LEASELOCK_HOST_HANDOFF=true`. With this option on, the
-      store does not know which process has the lock. So after a crash, the
-      option `dead_if` of `Store.lock` cannot free the lock before its lease
-      expires.
 
     It is cheap to open a store in each task, or to pass a store to a task. If a
     process calls `open` again with the same arguments and environment
@@ -137,7 +130,7 @@ def open(  # noqa: A001 (leaselock.open)
         credential_provider = credential_provider or obstore_provider
     if create:
         given["create"] = True
-    return _leaselock.open(url, normalised(url, given), prefix, check, host_handoff, credential_provider)
+    return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
 
 
 def log_level(level: int) -> None:

@@ -459,7 +459,6 @@ def open(
     options: Mapping[str, str],
     prefix: Optional[str],
     check: bool,
-    host_handoff: Optional[bool],
     credential_provider: Optional[Callable[[], Any]],
 ) -> Store: ...
 def after_fork_in_child() -> None: ...

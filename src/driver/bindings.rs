@@ -4,7 +4,6 @@
 //! guards and sessions only by id. [`Bindings`] has the channels and handles behind
 //! those ids. They are locked together with the machine.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,9 +15,8 @@ use crate::driver::services::ShutdownToken;
 use crate::driver::update::{Decide, Updated};
 use crate::driver::wakeup::Subscription;
 use crate::lease::guard::ReleaseOutcome;
-use crate::lease::options::LeaseConfig;
 use crate::lease::state::LeaseState;
-use crate::machine::{HostWaiters, OpId};
+use crate::machine::OpId;
 use crate::runtime::clock::BootTime;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
@@ -40,12 +38,6 @@ pub(super) enum Caller {
     Update(Decide, oneshot::Sender<Result<Updated>>),
 }
 
-/// What the opt-in hand-off between processes keeps for one record. Only it knows the type.
-pub(super) trait HostState: Any + Send {
-    /// Whether other processes of this host wait for a lease with this config.
-    fn waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters;
-}
-
 #[derive(Default)]
 pub(super) struct Bindings {
     callers: BTreeMap<OpId, Caller>,
@@ -54,7 +46,6 @@ pub(super) struct Bindings {
     sessions: Vec<Arc<SessionHandle>>,
     /// The callers of `flush`. Dropping a sender tells its caller that the wait is over.
     flushes: Vec<oneshot::Sender<()>>,
-    host: Option<Box<dyn HostState>>,
     wakeups: Subscription,
     /// Held while the machine has writes that a shutdown must wait for.
     shutdown_token: Option<ShutdownToken>,
@@ -81,7 +72,7 @@ impl Bindings {
     }
 
     /// Removes whoever waits for `op`, so that it is answered only once. `None` if it has been
-    /// answered or cancelled, or if the machine has started the operation itself.
+    /// answered or cancelled.
     pub(super) fn take_caller(&mut self, op: OpId) -> Option<Caller> {
         self.callers.remove(&op)
     }
@@ -135,7 +126,7 @@ impl Bindings {
     }
 
     /// The state of the guard that the acquisition `op` has created. `None` if there is none yet or
-    /// any more, or if we only release this lease for another process.
+    /// any more.
     pub(super) fn guard(&self, op: OpId) -> Option<&Arc<LeaseState>> {
         self.guards.iter().find(|guard| guard.op == op).map(|guard| &guard.state)
     }
@@ -196,20 +187,6 @@ impl Bindings {
         std::mem::take(&mut self.flushes)
     }
 
-    /// Whether other processes of this host wait for a lease with this config. There is no host
-    /// state if that hand-off is off or we have no use for a queue. The answer is then that nobody
-    /// waits, so the machine releases at the store.
-    pub(super) fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
-        match &self.host {
-            Some(host) => host.waiters(config, now),
-            None => HostWaiters::None,
-        }
-    }
-
-    pub(super) fn host_state(&mut self) -> &mut Option<Box<dyn HostState>> {
-        &mut self.host
-    }
-
     /// The record's subscription to the pipes by which other processes of this host announce a
     /// release.
     pub(super) fn wakeups(&mut self) -> &mut Subscription {
@@ -242,12 +219,11 @@ impl Bindings {
     /// The compact form, which has room for just one guard and one session. `None` if it would lose
     /// something, or if the session has too few records for packing to pay.
     ///
-    /// It has no room for a deadline, without which we could not find our entry in the timer again,
-    /// nor for a place among the host's processes, which we would give up by dropping it. Callers
-    /// and the rest are not checked here. They only exist while the machine is busy, and a
+    /// It has no room for a deadline, without which we could not find our entry in the timer again.
+    /// Callers and the rest are not checked here. They only exist while the machine is busy, and a
     /// record is only packed if its machine is idle too.
     pub(super) fn pack(&self) -> Option<PackedBindings> {
-        if self.deadline.is_some() || self.host.is_some() || self.has_flushes() {
+        if self.deadline.is_some() || self.has_flushes() {
             return None;
         }
         let ([guard], [session]) = (&self.guards[..], &self.sessions[..]) else { return None };

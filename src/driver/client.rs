@@ -10,12 +10,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::dead_if::DeadIf;
 pub use crate::driver::guards::ShutdownReport;
-#[cfg(unix)]
-use crate::driver::host::QueueHandoff;
 use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
-use crate::driver::record::{Driver, HostHandoff, RecordHandle, RecordUse};
-use crate::driver::services::{HostFeatures, Services};
+use crate::driver::record::{Driver, RecordHandle, RecordUse};
+use crate::driver::services::Services;
 use crate::driver::sessions::SessionHandle;
 pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
 use crate::driver::{execute, list, sessions, telemetry};
@@ -48,18 +46,10 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// With `has_wakeups`, the releases of other processes of this host wake our waiters. With
-    /// `has_host_handoff`, we also exchange leases with those processes.
-    pub(crate) fn new(
-        store: RecordStore,
-        url: String,
-        tasks: Tasks,
-        has_wakeups: bool,
-        has_host_handoff: bool,
-    ) -> Self {
+    /// With `has_wakeups`, the releases of other processes of this host wake our waiters.
+    pub(crate) fn new(store: RecordStore, url: String, tasks: Tasks, has_wakeups: bool) -> Self {
         let store = Arc::new(store);
-        let features = HostFeatures { has_wakeups, has_handoff: has_host_handoff };
-        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
+        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), has_wakeups));
 
         if store.uses_check_cache() {
             // A refresh must never delay the end of a program, so a shutdown drops it. So does the
@@ -75,12 +65,7 @@ impl Client {
             });
         }
 
-        #[cfg(unix)]
-        let host_handoff: Option<&'static dyn HostHandoff> =
-            if has_host_handoff { Some(&QueueHandoff) } else { None };
-        #[cfg(windows)]
-        let host_handoff: Option<&'static dyn HostHandoff> = None;
-        let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start, host_handoff));
+        let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start));
 
         Self { store, url, detached_tasks: tasks, services, driver }
     }

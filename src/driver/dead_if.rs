@@ -106,11 +106,9 @@ impl DeadIf {
         let Some(current) = snapshot.record() else { return Ok(()) };
 
         for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
-            // The owner that an entry names is not always the process that uses it: the lease may
-            // have been handed to another process, or the name cut short. Its death would then
-            // prove nothing, and we would evict a live holder (hazard H54). A minimum hold is meant
-            // to outlast its holder.
-            if !may_be_declared_dead(current, entry) {
+            // An owner whose name was cut short may be mistaken for another, whose death would prove
+            // nothing (hazard H54). A minimum hold is meant to outlast its holder.
+            if !may_be_declared_dead(entry) {
                 tracing::info!(lock, "no question is asked: this lease only expires");
                 continue;
             }
@@ -159,10 +157,9 @@ async fn force_release(
         // The record has been deleted, and the entry with it.
         let Some(current) = current else { return Ok(None) };
 
-        // Since the question, the entry may have passed to another process by a hand-off or a
-        // `resume`, or have begun a minimum hold. Each of these begins with a renewal (hazard H54).
-        // The answer does not apply then, and we could evict a live holder. An entry that has gone
-        // needs no removal.
+        // Since the question, the entry may have passed to another process by a `resume`, or have
+        // begun a minimum hold. Both begin with a renewal (hazard H54). The answer does not apply
+        // then, and we could evict a live holder. An entry that has gone needs no removal.
         let is_unchanged =
             current.entry(dead.id).is_some_and(|entry| entry.renewals == dead.renewals);
         if !is_unchanged {

@@ -4,9 +4,8 @@
 
 use crate::driver::bindings::Bindings;
 use crate::driver::services::Services;
-use crate::lease::options::LeaseConfig;
 use crate::lease::state::LossReason;
-use crate::machine::{Environment, HostWaiters, OpId, Snapshot, StoreProfile};
+use crate::machine::{Environment, OpId, Snapshot, StoreProfile};
 use crate::record::Record;
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::runtime::rng::Randomness;
@@ -35,8 +34,6 @@ impl Environment for DriverEnv<'_> {
     }
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {
-        // A lease may have no guard, as when we only release it for another process. There is then
-        // nobody who could have lost it.
         let state = self.bindings.guard(guard)?;
         // A lease only notices its deadline when somebody makes it look at the clocks. Without
         // this, the machine could renew or hand off a lease that has expired.
@@ -62,10 +59,6 @@ impl Environment for DriverEnv<'_> {
 
     fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
         Some(self.services.sessions.state(session)?.last_write_sent())
-    }
-
-    fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
-        self.bindings.host_waiters(config, now)
     }
 
     fn apply_update(

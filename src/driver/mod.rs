@@ -16,9 +16,8 @@
 //! - [`execute`] sends the requests for the machine's actions.
 //! - [`tickets`], [`dead_if`], [`sessions`] and [`acquire`] are operations that take several
 //!   requests.
-//! - [`host`] is the hand-off between processes. It is off by default, and can be skipped.
-//! - [`record`] is the core: it drives the machines. It reaches `execute` and `host` only through a
-//!   callback and a trait that `client` supplies.
+//! - [`record`] is the core: it drives the machines. It reaches `execute` only through a callback
+//!   that `client` supplies.
 //! - [`environment`] and [`bindings`] are what surrounds one machine.
 //! - [`list`], [`timer`], [`wakeup`] and [`services`] serve a whole store, and know no machine.
 //! - The other files are small parts of those.
@@ -30,8 +29,6 @@ pub(crate) mod dead_if;
 mod environment;
 mod execute;
 mod guards;
-#[cfg(unix)]
-mod host;
 pub(crate) mod list;
 mod outcome;
 mod own_sessions;

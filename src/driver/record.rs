@@ -39,8 +39,8 @@ use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, Releas
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{
-    AcquireRequest, Action, Context, Event, Grant, HandoffOffer, IdleMachine, NEVER, OpId,
-    RecordMachine, Reply, Response, Snapshot, Update, Wait,
+    AcquireRequest, Action, Context, Event, Grant, IdleMachine, NEVER, OpId, RecordMachine, Reply,
+    Response, Snapshot, Update, Wait,
 };
 use crate::record::{HolderEntry, Kind, Record, SessionAddress, key};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
@@ -54,16 +54,6 @@ use crate::types::holder::HolderId;
 /// because performing an action may drive other records, such as that of a session.
 pub(super) type StartAction = fn(&RecordHandle, Action, Spawn);
 
-/// The opt-in hand-off of leases between the processes of one host. By default there is none.
-pub(super) trait HostHandoff: fmt::Debug + Sync {
-    /// Called before each poll of the machine, so that the machine does not contend at the store
-    /// while another process of this host does so for both.
-    fn before_poll(&self, locked: &mut LockedRecord<'_>);
-
-    /// Takes over a lease that the machine has given up, and the duty to reply to its `release`.
-    fn offer(&self, locked: &mut LockedRecord<'_>, release: Option<OpId>, offer: HandoffOffer);
-}
-
 /// The records of one opened store.
 #[derive(Debug)]
 pub(super) struct Driver {
@@ -71,21 +61,15 @@ pub(super) struct Driver {
     slots: Mutex<SlotCache<Slot>>,
     timer: Arc<Timer<RecordHandle>>,
     start_action: StartAction,
-    host_handoff: Option<&'static dyn HostHandoff>,
 }
 
 impl Driver {
-    pub(super) fn new(
-        services: Arc<Services>,
-        start_action: StartAction,
-        host_handoff: Option<&'static dyn HostHandoff>,
-    ) -> Self {
+    pub(super) fn new(services: Arc<Services>, start_action: StartAction) -> Self {
         Self {
             services,
             slots: Mutex::new(SlotCache::new()),
             timer: Arc::new(Timer::new()),
             start_action,
-            host_handoff,
         }
     }
 
@@ -552,14 +536,6 @@ impl<'a> LockedRecord<'a> {
         }
     }
 
-    pub(super) fn record(&self) -> &'a RecordHandle {
-        self.record
-    }
-
-    pub(super) fn now(&self) -> BootTime {
-        self.now.boot
-    }
-
     pub(super) fn machine(&mut self) -> &mut RecordMachine {
         self.machine
     }
@@ -569,7 +545,7 @@ impl<'a> LockedRecord<'a> {
     }
 
     /// Calls a method of the machine that needs a [`Context`].
-    pub(super) fn with_machine<T>(
+    fn with_machine<T>(
         &mut self,
         call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T,
     ) -> T {
@@ -578,12 +554,12 @@ impl<'a> LockedRecord<'a> {
     }
 
     /// Runs `work` after the record has been unlocked.
-    pub(super) fn defer(&mut self, work: impl FnOnce() + 'static) {
+    fn defer(&mut self, work: impl FnOnce() + 'static) {
         self.deferred.push(Box::new(work));
     }
 
     /// Replies to a caller after the record has been unlocked.
-    pub(super) fn defer_reply<T: 'static>(&mut self, reply_to: oneshot::Sender<T>, reply: T) {
+    fn defer_reply<T: 'static>(&mut self, reply_to: oneshot::Sender<T>, reply: T) {
         self.defer(move || {
             // The caller may have stopped waiting.
             let _ = reply_to.send(reply);
@@ -684,9 +660,6 @@ impl LockedRecord<'_> {
         // still trust their leases. A guard that had not heard of its renewal might say no.
         self.deliver_events();
         let timeout = loop {
-            if let Some(host_handoff) = self.record.driver.host_handoff {
-                host_handoff.before_poll(self);
-            }
             // A waiter may only sleep after a request that was sent with the wake-up pipes open. If
             // we open them before the poll, the next request counts, and no extra read is needed.
             self.update_wakeups();
@@ -821,16 +794,10 @@ impl LockedRecord<'_> {
 impl LockedRecord<'_> {
     /// Passes all events that the machine has collected to the callers and guards that they
     /// concern.
-    pub(super) fn deliver_events(&mut self) {
+    fn deliver_events(&mut self) {
         for event in self.machine.take_events() {
             match event {
                 Event::Reply(op, reply) => self.deliver_reply(op, reply),
-                Event::Offered(release, offer) => {
-                    // The machine makes no offers unless there is a hand-off between processes.
-                    if let Some(host_handoff) = self.record.driver.host_handoff {
-                        host_handoff.offer(self, release, *offer);
-                    }
-                }
                 // Guards read the user's clock, and log. The events have left the machine, so a
                 // panic that ended this loop would lose the rest of them (hazard H31).
                 event => {
@@ -841,9 +808,7 @@ impl LockedRecord<'_> {
     }
 
     /// Delivers an event that nobody is waiting for. It is safe to repeat after a panic.
-    ///
-    /// An event for a guard that is not bound is dropped. Such a lease has no guard that could be
-    /// told, as when we release one that another process has offered.
+    /// An event for a guard that is not bound is dropped.
     fn deliver_notification(&mut self, event: &Event) {
         match event {
             Event::Renewed(guard, sent) => self.on_renewed(*guard, *sent),
@@ -893,7 +858,7 @@ impl LockedRecord<'_> {
                 tracing::warn!(%error, "the store does not respond: trying again");
             }
             // `deliver_events` handles these.
-            Event::Reply(..) | Event::Offered(..) => {}
+            Event::Reply(..) => {}
         }
     }
 
@@ -918,8 +883,7 @@ impl LockedRecord<'_> {
     /// Turns the machine's reply to `op` into what its caller expects, and sends that once the
     /// record is unlocked. A grant becomes a guard here.
     fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
-        // The machine also starts operations of its own, such as the release of an offered lease
-        // that we cannot use. These have no caller.
+        // This is defensive: a caller stays bound until it is answered or has cancelled.
         let Some(caller) = self.bindings.take_caller(op) else { return };
 
         match (caller, reply) {

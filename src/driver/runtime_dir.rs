@@ -1,8 +1,8 @@
 //! The runtime directory: a private folder in which the processes of one user and one host meet.
 //!
-//! It holds the wake-up pipes and, if that is turned on, the queues of the hand-off between
-//! processes. Processes trust what they find there, even a lease. So the folder is only used if no
-//! other user can reach into it, and if it is on a local file system that other hosts do not see.
+//! It holds the wake-up pipes. Processes open and remove what they find there, so the folder is only
+//! used if no other user can reach into it, and if it is on a local file system that other hosts do
+//! not see.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -25,7 +25,7 @@ pub(super) fn path() -> &'static Path {
             // A relative path would differ between processes, which would then not meet. And `sudo`
             // or `su` can keep the variable of another user, whose folder we must not trust.
             Some(parent) if parent.is_absolute() && is_safe_parent(&parent) => parent,
-            // The variable is not set, or is unfit. `boot_id` checks this parent before any use.
+            // The variable is not set, or is unfit. `is_usable` checks this parent before any use.
             _ => std::env::temp_dir(),
         };
         parent.join(format!("leaselock-{}", user()))
@@ -35,29 +35,20 @@ pub(super) fn path() -> &'static Path {
 /// Whether the directory is safe to use: we are on Linux, and it is private and on a local file
 /// system. The first call creates it, and the answer holds for the life of the process.
 pub(super) fn is_usable() -> bool {
-    boot_id().is_some()
-}
-
-/// The id of this boot of the host, or `None` if the directory is not safe to use. The first call
-/// creates the directory.
-pub(super) fn boot_id() -> Option<&'static String> {
-    static BOOT_ID: OnceLock<Option<String>> = OnceLock::new();
-    let boot_id = BOOT_ID.get_or_init(|| {
-        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        // The pipes and the queues rely on Linux's behaviour, and on its `/proc`. The parent may be
-        // the temporary folder, which nobody has checked yet. With `None`, waiters only poll, and
-        // no lease passes between processes.
-        if !cfg!(target_os = "linux") || !is_safe_parent(path().parent()?) {
-            return None;
+    static IS_USABLE: OnceLock<bool> = OnceLock::new();
+    *IS_USABLE.get_or_init(|| {
+        // The pipes rely on Linux's behaviour. The parent may be the temporary folder, which nobody
+        // has checked yet.
+        if !cfg!(target_os = "linux") || !path().parent().is_some_and(is_safe_parent) {
+            return false;
         }
 
         // It may exist already. If so, we have yet to find out who made it.
         let _ = DirBuilder::new().mode(0o700).create(path());
-        // Another user could plant a lease in a folder that is not private. On a network file
-        // system, other hosts would meet us there, whose clocks and pids are not ours.
-        if is_private(path()) && is_local(path()) { Some(boot_id) } else { None }
-    });
-    boot_id.as_ref()
+        // Another user could plant links in a folder that is not private. On a network file system,
+        // other hosts would take our pipes for unused, and remove them.
+        is_private(path()) && is_local(path())
+    })
 }
 
 /// Whether no other user but root can rename what we create in `parent`. Whoever can do that could

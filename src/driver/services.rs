@@ -34,20 +34,11 @@ pub(super) struct Services {
     pub(super) may_delete_tickets: OnceCell<()>,
     /// One permit for each request of a release under a session.
     pub(super) release_permits: Semaphore,
-    features: HostFeatures,
+    has_wakeups: bool,
     closing: watch::Sender<bool>,
     /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
     shutdown_tokens: watch::Sender<()>,
     last_config: Mutex<Option<CachedConfig>>,
-}
-
-/// How this process cooperates with the other processes of its host.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct HostFeatures {
-    /// Their writes wake our waiters.
-    pub(super) has_wakeups: bool,
-    /// We hand leases to them, and take theirs.
-    pub(super) has_handoff: bool,
 }
 
 /// Keeps a shutdown waiting until it is dropped.
@@ -63,7 +54,7 @@ struct CachedConfig {
 }
 
 impl Services {
-    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, features: HostFeatures) -> Self {
+    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, has_wakeups: bool) -> Self {
         Self {
             store,
             detached_tasks: tasks,
@@ -71,7 +62,7 @@ impl Services {
             sessions: OwnSessions::default(),
             may_delete_tickets: OnceCell::new(),
             release_permits: Semaphore::new(MAX_CONCURRENT_RELEASES),
-            features,
+            has_wakeups,
             closing: watch::Sender::default(),
             shutdown_tokens: watch::Sender::default(),
             last_config: Mutex::default(),
@@ -81,7 +72,7 @@ impl Services {
     /// Whether our waiters listen at wake-up pipes. They do not for a store in memory or of the
     /// user's own, with a custom clock, or on the program's runtime, which may have no I/O driver.
     pub(super) fn has_wakeups(&self) -> bool {
-        self.features.has_wakeups
+        self.has_wakeups
     }
 
     /// What this process has learned about the store so far.
@@ -91,7 +82,6 @@ impl Services {
             write_time: self.store.write_time(),
             margin: self.store.time_margin(),
             is_verified: self.store.is_verified(),
-            has_host_handoff: self.features.has_handoff,
         }
     }
 

@@ -136,8 +136,8 @@ impl LockGuard {
     /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or
     /// `broken`, the last holder may have left work behind.
     ///
-    /// `None` for the first holder, and for a lock that was handed off within this host, where the
-    /// last holder released it.
+    /// `None` for the first holder, and for a lock that was handed off within this process, where
+    /// the last holder released it.
     pub fn previous(&self) -> Option<PastHolder> {
         self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
     }

@@ -306,7 +306,7 @@ mod tests {
     fn free_lock() -> Snapshot {
         let read = found(Record::free(Kind::Lock, 1, token(1)), 1);
         let mut snapshot = Snapshot::default().after_read(read);
-        snapshot.set_position(Some(OpId::FIRST), OpId::FIRST);
+        snapshot.set_position(OpId::FIRST, OpId::FIRST);
         snapshot
     }
 

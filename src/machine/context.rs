@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::lease::options::LeaseConfig;
 use crate::lease::state::LossReason;
 use crate::machine::op::OpId;
 use crate::machine::snapshot::Snapshot;
@@ -101,9 +100,6 @@ pub trait Environment {
     /// session sooner than a TTL after that. `None` as for [`session_end`](Self::session_end).
     fn session_valid_from(&self, session: HolderId) -> Option<ClockReading>;
 
-    /// Whether other processes of this host wait for a lease with this config.
-    fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters;
-
     /// Decides the update `op`: returns the record to write over `snapshot`, or `None` to leave the
     /// record as it is. It is called again after each conflict.
     fn apply_update(
@@ -125,19 +121,4 @@ pub struct StoreProfile {
     pub margin: Duration,
     /// Whether it has passed the check that its conditional writes are atomic.
     pub is_verified: bool,
-    /// Whether the processes of this host hand its leases to each other. This is off by default.
-    pub has_host_handoff: bool,
-}
-
-/// Whether other processes of this host wait for a lease, in rising order of urgency.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HostWaiters {
-    /// This process shares no queue with others. Without hand-off between processes it never does.
-    None,
-    /// It shares a queue with others, but none of them waits at this instant.
-    Recent,
-    /// Another process waits.
-    Waiting,
-    /// Another process waits, and this one has had its turn. The other goes before our own tasks.
-    Next,
 }

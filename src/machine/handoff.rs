@@ -13,21 +13,16 @@
 //! Hand-offs come in a *batch* of limited length, after which we release the lock and stay away
 //! from it for a moment. Otherwise a busy process would keep it from all others for ever
 //! (hazard H29).
-//!
-//! If the program has turned it on, the next guard can also be in another process of this host. The
-//! machine then only makes an offer, and `driver/host` does the rest.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::options::LeaseConfig;
-use crate::machine::context::{Context, HostWaiters, NEVER};
+use crate::machine::context::{Context, NEVER};
 use crate::machine::io::{AcquireRequest, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
-use crate::machine::offer::HandoffOffer;
 use crate::machine::op::OpId;
-use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
 use crate::types::time::BootTime;
 
@@ -42,7 +37,7 @@ pub(super) struct HandoffQueues {
     /// Until then we do not contend, so that other processes can get the lock.
     yield_until: BootTime,
     /// How many tokens the last batch needed, as a guess for the next one. It is zero until a guard
-    /// has ended or an offer has come, so the very first hand-off takes a write to reserve tokens.
+    /// has ended, so the very first hand-off takes a write to reserve tokens.
     tokens_needed: u64,
 }
 
@@ -62,22 +57,13 @@ pub(super) struct LocalWaiter {
     pub(super) request: AcquireRequest,
 }
 
-/// Who gets a lease whose guard has ended.
+/// How a lease whose guard has ended passes to the first waiter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Successor {
-    pub(super) recipient: Recipient,
     /// The batch after this hand-off. Unless it `needs_tokens`, its last token is the successor's.
     pub(super) batch: HandoffBatch,
     /// Whether the reserved tokens are used up, so that a renewal has to reserve more first.
     pub(super) needs_tokens: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recipient {
-    /// The first waiter in this process.
-    Task,
-    /// The next process of this host.
-    Process,
 }
 
 impl HandoffQueues {
@@ -130,16 +116,13 @@ impl HandoffQueues {
 
     /// How many tokens an acquisition should reserve with its entry. Without anybody to hand off
     /// to, it reserves none, so that the tokens of an uncontended lock rise one by one.
-    pub(super) fn tokens_to_reserve(&self, request: &AcquireRequest, cx: &Context<'_>) -> u64 {
+    pub(super) fn tokens_to_reserve(&self, request: &AcquireRequest) -> u64 {
         // Its lease never passes on, and a quorum's vote must raise the counter by exactly one.
         if !request.can_hand_off() {
             return 0;
         }
-        // A successor is in sight if a task waits, or if other processes of this host share our
-        // queue. Reserving now then saves a write before the first hand-off.
-        let expects_successor = self.has_waiters(&request.config)
-            || cx.env.host_waiters(&request.config, cx.now.boot) > HostWaiters::None;
-        if expects_successor { self.tokens_needed } else { 0 }
+        // If a task waits, reserving now saves a write before the first hand-off.
+        if self.has_waiters(&request.config) { self.tokens_needed } else { 0 }
     }
 
     /// The queue that has waiters with this config. An empty one is about to be removed.
@@ -252,71 +235,22 @@ impl HandoffQueues {
         // on.
         let mut batch = lease.batch_for_handoff(cx)?;
         self.tokens_needed = batch.reservation_size();
-        let recipient = self.choose_recipient(lease, &batch, cx)?;
+        if !self.has_waiters(lease.config()) {
+            return None;
+        }
 
         match batch.advance(cx.now.boot) {
-            HandoffDecision::HandOff(_) => {
-                Some(Successor { recipient, batch, needs_tokens: false })
-            }
+            HandoffDecision::HandOff(_) => Some(Successor { batch, needs_tokens: false }),
             // The batch may go on, but its tokens are used up. The machine reserves more by a
             // renewal, and then asks again.
-            HandoffDecision::Reserve(_) => Some(Successor { recipient, batch, needs_tokens: true }),
+            HandoffDecision::Reserve(_) => Some(Successor { batch, needs_tokens: true }),
             HandoffDecision::Release => {
                 // The batch is over. Our next waiter knows of the release first, and would win
-                // every race against other processes, so we pause. Only if this was a single hold,
-                // and nobody waits in this process, is there nothing to make up for.
-                if self.has_waiters(lease.config()) || batch.was_handed_off() {
-                    self.yield_until = cx.after(YIELD_TIME / 2 + cx.env.rng().up_to(YIELD_TIME));
-                }
+                // every race against other processes, so we pause.
+                self.yield_until = cx.after(YIELD_TIME / 2 + cx.env.rng().up_to(YIELD_TIME));
                 None
             }
         }
-    }
-
-    /// `None` if nobody waits whom a hand-off could reach. Another process is `Next` once it
-    /// waits and this one has had its turn. Without that, our tasks could starve it.
-    fn choose_recipient(
-        &self,
-        lease: &HeldLease,
-        batch: &HandoffBatch,
-        cx: &Context<'_>,
-    ) -> Option<Recipient> {
-        let host_waiters = cx.env.host_waiters(lease.config(), cx.now.boot);
-
-        // Our own tasks go first, because that is cheapest, until another process is next.
-        if self.has_waiters(lease.config()) && host_waiters != HostWaiters::Next {
-            return Some(Recipient::Task);
-        }
-
-        let offers = match host_waiters {
-            HostWaiters::None => false,
-            // No other process is waiting at this instant, but this lease has already changed
-            // hands, so they are probably just between two acquisitions. Offering it for a few
-            // milliseconds is cheaper than a release and an acquire. A lease under our ticket
-            // would first need a write to leave it, which a mere guess is not worth.
-            HostWaiters::Recent => batch.was_handed_off() && lease.ticket().is_none(),
-            HostWaiters::Waiting | HostWaiters::Next => true,
-        };
-        offers.then_some(Recipient::Process)
-    }
-
-    /// What the next process of this host needs to know, without a lease. `None` without a record.
-    pub(super) fn offer(&self, snapshot: &Snapshot, at: BootTime) -> Option<HandoffOffer> {
-        Some(HandoffOffer {
-            record: Some(Arc::clone(snapshot.shared_record()?)),
-            version: snapshot.version()?.clone(),
-            at,
-            lease: None,
-            not_before: self.yield_until,
-            tokens: self.tokens_needed,
-        })
-    }
-
-    /// Continues where the process that made `offer` has stopped. The processes of a host have to
-    /// yield together, or other hosts would never get the lock.
-    pub(super) fn on_offer(&mut self, offer: &HandoffOffer) {
-        self.yield_until = offer.not_before;
-        self.tokens_needed = offer.tokens;
     }
 }
 

@@ -175,7 +175,7 @@ impl InFlight {
 
     /// Marks the read in flight as stale, because we are about to know a newer record than it may
     /// return. With no read in flight, or one that is marked already, there is nothing to do.
-    pub(super) fn supersede_read(&mut self) {
+    fn supersede_read(&mut self) {
         if let ReadState::Pending(start) = self.read {
             self.read = ReadState::Superseded(start);
         }

@@ -13,7 +13,6 @@ use std::time::Duration;
 use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::LossReason;
-use crate::machine::offer::HandoffOffer;
 use crate::machine::op::OpId;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::Access;
@@ -264,9 +263,6 @@ pub enum Event {
     TookOver(ExpiryRule),
     /// For logs: several requests in a row have failed, but acquisitions keep trying.
     Outage(Error),
-    /// The lease is to be offered to the next process of this host. The driver takes over the duty
-    /// to answer this release, unless it has been answered already.
-    Offered(Option<OpId>, Box<HandoffOffer>),
 }
 
 /// The result of an operation that has not failed.

@@ -39,7 +39,6 @@ mod idle;
 mod in_flight;
 mod io;
 mod leases;
-mod offer;
 mod op;
 mod outbox;
 mod queueing;
@@ -62,12 +61,12 @@ use crate::machine::acquire::{
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanups;
 pub(crate) use crate::machine::context::NEVER;
-pub use crate::machine::context::{Context, Environment, HostWaiters, StoreProfile};
+pub use crate::machine::context::{Context, Environment, StoreProfile};
 use crate::machine::errors::{is_transient, queue_failed};
 pub(crate) use crate::machine::errors::{
     limit_mismatch, too_many_conflicts, unreadable, wrong_kind,
 };
-use crate::machine::handoff::{HandoffQueues, Recipient};
+use crate::machine::handoff::HandoffQueues;
 pub(crate) use crate::machine::idle::IdleMachine;
 use crate::machine::in_flight::{
     InFlight, PendingQuery, PendingWrite, ReadMode, RequestStart, Requester, WriteSource,
@@ -77,7 +76,6 @@ pub use crate::machine::io::{
     SessionLiveness, SessionState, Update, Wait, Write,
 };
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
-pub use crate::machine::offer::{HandoffOffer, OfferedLease};
 pub use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue};
@@ -85,7 +83,6 @@ pub(crate) use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
-use crate::protocol::admission::handoff::HandoffBatch;
 use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, Ticket};
 use crate::storage::{Read, RetryPolicy, WriteOutcome};
 use crate::types::error::{Error, Result};
@@ -95,11 +92,6 @@ use crate::types::time::BootTime;
 /// How often the driver sends the write of an update while it gets no clear answer. More attempts
 /// outlast a longer fault of the store, but its caller hears of the failure later.
 const UPDATE_ATTEMPTS: u32 = 5;
-
-/// A lease that another process has offered is only used within this time. After that we cannot
-/// tell what has kept it waiting, so we release it and contend at the store. A live process takes
-/// an offer within milliseconds, so the exact value matters little.
-const OFFER_TTL: Duration = Duration::from_millis(100);
 
 /// The state machine of one record in one process.
 #[derive(Clone, Debug, Default)]
@@ -285,7 +277,7 @@ impl RecordMachine {
     ///
     /// Leases come first, so that one which is lost is never handed off. The queues come last,
     /// because the first two steps may have removed their predecessors.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_>) {
+    fn advance(&mut self, cx: &mut Context<'_>) {
         // Backwards, because a lease may be removed. Each cleanup is stored at once: asking the
         // next guard about a loss runs the user's clock, and a panic there must not lose it (hazard
         // H31).
@@ -297,8 +289,7 @@ impl RecordMachine {
 
         self.resolve_acquisitions(cx);
 
-        // Backwards, because an offer to another process removes its lease.
-        for index in (0..self.leases.len()).rev() {
+        for index in 0..self.leases.len() {
             if self.leases.get_mut(index).is_vacated() {
                 self.hand_off_or_release(index, cx);
             }
@@ -557,18 +548,6 @@ impl RecordMachine {
         // also how we recognise our write when its response is lost (hazard H1).
         batch.record.nonce = Nonce::from_random(cx.env.rng().bits());
 
-        // A lease with reserved tokens may pass to another process of this host. If its entry kept
-        // our pid, a waiter could see us exit and end a lease that is still in use (hazard H54).
-        // Without hand-off between processes, the pid stays true and waiters may rely on it.
-        if cx.env.store().has_host_handoff {
-            for (id, mutation) in &batch.mutations {
-                // An acquisition with a ticket writes its entry under an id that follows from that.
-                let holder = batch.record.holders.first().map(|entry| entry.id);
-                let id = if *mutation == Mutation::Acquire { holder.unwrap_or(*id) } else { *id };
-                batch.record.remove_pid_if_reserved(id);
-            }
-        }
-
         let record: Arc<Record> = batch.record.into();
         let pending = PendingWrite {
             start: self.request_start(cx),
@@ -709,8 +688,8 @@ impl RecordMachine {
 
     /// Makes the record that was read the new snapshot, or lets each part fail those who needed it.
     fn on_read_finished(&mut self, read: Result<Box<Read>>, cx: &Context<'_>) {
-        // We discard a read that a write or an offer has overtaken. It may show an older record,
-        // without our entry, and a holder would conclude that it had lost its lease.
+        // We discard a read that a write has overtaken. It may show an older record, without our
+        // entry, and a holder would conclude that it had lost its lease.
         let Some(start) = self.in_flight.on_read_finished() else { return };
         let error = match read {
             Ok(read) => return self.update_snapshot(start, cx, |old| old.after_read(*read)),
@@ -800,7 +779,7 @@ impl RecordMachine {
         next: impl FnOnce(Snapshot) -> Snapshot,
     ) {
         self.snapshot = next(std::mem::take(&mut self.snapshot));
-        self.snapshot.set_position(Some(start.last_op), self.outbox.last_op());
+        self.snapshot.set_position(start.last_op, self.outbox.last_op());
         self.snapshot.set_requested_at(start.at);
 
         // This comes first, because acquisitions ask whether a write is still ambiguous.
@@ -1037,7 +1016,7 @@ impl RecordMachine {
     /// be stuck behind its retries for a whole TTL.
     fn has_predecessor(&self, config: &Arc<LeaseConfig>) -> bool {
         self.leases.will_hand_off_to(config, &self.lease_retry)
-            || self.acquirers.index_for_handoff(config).is_some()
+            || self.acquirers.will_hand_off_to(config)
     }
 
     /// Sends those waiters to the store that can no longer expect a hand-off in time.
@@ -1061,171 +1040,30 @@ impl RecordMachine {
             lease.release_at_store();
             return;
         };
-        let is_for_process = successor.recipient == Recipient::Process;
 
-        // Our own waiters will use the lease or release it, so the old guard's caller can go on
-        // now. After an offer it has to stay until the lease is taken, or its process might exit
-        // and leave the lock held by nobody (hazard H34).
-        if !is_for_process && let Some(op) = lease.take_release_op() {
+        // Our own waiters will use the lease or release it, so the old guard's caller can go on now.
+        if let Some(op) = lease.take_release_op() {
             self.outbox.reply(op, Ok(Reply::Released(ReleaseOutcome::Released)));
         }
 
         // The next guard begins only after the last write of this one, or the old guard's payload
-        // could overwrite the new one's. Another process also needs the record's latest version,
-        // which any write in flight is about to change.
-        if lease.has_unwritten_ops() || (is_for_process && self.in_flight.is_writing()) {
+        // could overwrite the new one's.
+        if lease.has_unwritten_ops() {
             return;
         }
 
-        // Another process cannot renew our ticket, so the entry needs a lease of its own. And if we
-        // have no snapshot to pass on, the same renewal gets us one.
-        let needs_renewal =
-            is_for_process && (lease.ticket().is_some() || self.snapshot.is_unknown());
         // The next guard needs a token that an acknowledged write has reserved. Any other would be
         // issued again by the next acquisition at the store (hazard H28).
-        if successor.needs_tokens || needs_renewal {
+        if successor.needs_tokens {
             lease.reserve_tokens(self.handoff.tokens_needed());
             return;
         }
 
-        // A task is only chosen as the successor if one waits, so `pop_first` always finds it.
-        if is_for_process {
-            self.offer_lease(index, successor.batch, cx);
-        } else if let Some(waiter) = self.handoff.pop_first(lease.config()) {
+        // There is only a successor if a task waits, so `pop_first` always finds it.
+        if let Some(waiter) = self.handoff.pop_first(lease.config()) {
             self.outbox.emit(Event::Ended(lease.guard()));
             lease.hand_off(waiter.op, waiter.request, successor.batch, &mut self.outbox);
         }
-    }
-}
-
-// Hand-off between the processes of one host. It is off unless the program turns it on, and nothing
-// above needs it. `driver/host` keeps a queue of the processes and carries the offers between them.
-impl RecordMachine {
-    /// The acquisitions that could take a lease from another process, each with its config.
-    pub fn contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
-        self.acquirers.host_contenders()
-    }
-
-    /// Whether this process has a lease that could pass to acquisitions with this config.
-    pub(crate) fn has_lease_for(&self, config: &Arc<LeaseConfig>) -> bool {
-        self.leases.has_lease_for(config)
-    }
-
-    /// Notes whether another process of this host is ahead of the acquisition `op`, and contends at
-    /// the store for both.
-    pub(crate) fn set_behind_on_host(&mut self, op: OpId, is_behind: bool, cx: &Context<'_>) {
-        self.acquirers.set_behind_on_host(op, is_behind, &mut self.outbox, cx);
-    }
-
-    /// An offer of just the snapshot, which saves the next process a read. `None` without a record.
-    pub fn snapshot_offer(&self, at: BootTime) -> Option<HandoffOffer> {
-        self.handoff.offer(&self.snapshot, at)
-    }
-
-    /// Gives the lease at `index` to the driver, to offer it to the next process with the last
-    /// token of `batch`. From here on this machine neither renews nor releases it.
-    fn offer_lease(&mut self, index: usize, batch: HandoffBatch, cx: &Context<'_>) {
-        let offer = self.snapshot_offer(cx.now.boot);
-        let lease = self.leases.get_mut(index);
-        let release = lease.take_release_op();
-
-        // There always is one. The caller has ruled out an unknown snapshot, and a snapshot without
-        // a record would have ended the lease.
-        if let Some(mut offer) = offer {
-            offer.lease = Some(OfferedLease { sent: lease.valid_from(), batch });
-            self.outbox.emit(Event::Offered(release, offer.into()));
-        }
-        self.leases.remove(index, Ok(ReleaseOutcome::Released), &mut self.outbox);
-    }
-
-    /// Whether an offer may be accepted or reclaimed now. The response to a write in flight could
-    /// be older than the offer's record, and would replace it.
-    pub fn can_accept_offer(&self) -> bool {
-        !self.in_flight.is_writing()
-    }
-
-    /// Takes what another process has offered. Its lease, if it has one, goes to our first
-    /// acquisition with this config. If we cannot use it, we release it, since now nobody else
-    /// will.
-    pub fn accept_offer(
-        &mut self,
-        offer: HandoffOffer,
-        config: &Arc<LeaseConfig>,
-        cx: &Context<'_>,
-    ) {
-        let is_recent = cx.now.boot.since(offer.at) < OFFER_TTL;
-        let Some((mut lease, batch)) = self.adopt_offer(offer, config) else { return };
-
-        match self.acquirers.index_for_handoff(config) {
-            Some(index) if is_recent && lease.is_healthy(cx) => {
-                let (op, request) = self.withdraw(index, cx);
-                lease.hand_off(op, request, batch, &mut self.outbox);
-                self.leases.insert(lease);
-            }
-            // Our caller has gone, the offer is stale, or the lease is so near its end that a new
-            // guard would be at risk from the start. A caller that is left contends at the store.
-            _ => {
-                self.release_unused(lease);
-            }
-        }
-    }
-
-    /// Takes back an offer that no process has accepted, and releases its lease at the store.
-    /// Returns the id of that release, or `None` if the offer had no lease.
-    pub(crate) fn reclaim_offer(
-        &mut self,
-        offer: HandoffOffer,
-        config: &Arc<LeaseConfig>,
-    ) -> Option<OpId> {
-        let (lease, _) = self.adopt_offer(offer, config)?;
-        self.release_unused(lease)
-    }
-
-    /// Replaces our snapshot by the offer's record if that is safe, and returns the offer's lease,
-    /// still without a guard. `None` if it has no lease, and was only meant to save us a read.
-    fn adopt_offer(
-        &mut self,
-        mut offer: HandoffOffer,
-        config: &Arc<LeaseConfig>,
-    ) -> Option<(HeldLease, HandoffBatch)> {
-        debug_assert!(self.can_accept_offer(), "the outcome of a write would undo the offer");
-        // Without the record we could neither renew nor release the entry, so the offer is useless.
-        let record = offer.record.take()?;
-        self.handoff.on_offer(&offer);
-
-        // A read that was sent before the offer may show a record without the offered entry.
-        self.in_flight.supersede_read();
-
-        // We cannot tell whether the offer's record is older or newer than our own writes. If we
-        // have any to account for, only the store can say what has become of them, so we read
-        // again.
-        let has_own_writes = self.acquirers.may_be_in_record()
-            || self.in_flight.has_ambiguous_write()
-            || !self.cleanups.is_empty()
-            || !self.leases.is_empty();
-        if has_own_writes {
-            self.snapshot.forget();
-        } else {
-            // It is good enough to write over. But no request of ours has fetched it, so it answers
-            // no caller.
-            let old = std::mem::take(&mut self.snapshot);
-            self.snapshot = old.after_write(Arc::clone(&record), offer.version, offer.at);
-            self.snapshot.set_position(None, self.outbox.next_op());
-            self.acquirers.waive_read();
-        }
-
-        let OfferedLease { sent, batch } = offer.lease?;
-        // Only an exclusive lock is handed off, so the offered entry is the record's one holder.
-        let entry = record.holders.first()?;
-        Some((HeldLease::new(self.outbox.next_op(), Arc::clone(config), entry, sent), batch))
-    }
-
-    /// Releases at the store a lease that came with an offer and has no guard. Nobody else would,
-    /// and the lock would stay taken until it expires. Returns the id of that release.
-    fn release_unused(&mut self, lease: HeldLease) -> Option<OpId> {
-        let guard = lease.guard();
-        self.leases.insert(lease);
-        self.release(guard, ReleaseKind::Release)
     }
 }
 
@@ -1310,12 +1148,6 @@ impl RecordMachine {
         let is_ours = |id| self.leases.contains(id) || self.acquirers.contains(id);
 
         record.wanted_since.is_some() || !record.holders.iter().all(|entry| is_ours(entry.id))
-    }
-
-    /// The oldest holder in another process. `None` if the snapshot shows no holders but our own,
-    /// or has no record.
-    pub(crate) fn remote_holder(&self) -> Option<HolderId> {
-        self.leases.remote_holder(&self.snapshot)
     }
 
     /// The compact form of this machine, if it holds one lease and nothing else can happen before

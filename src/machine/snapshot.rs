@@ -174,8 +174,8 @@ impl Snapshot {
         self.observations.since(entry)
     }
 
-    /// Whether this version comes from a write of ours, or from an offer of another process of this
-    /// host, and has not been read in full since. We then lack its `Last-Modified` time.
+    /// Whether this version comes from a write of ours, and has not been read in full since. We
+    /// then lack its `Last-Modified` time.
     pub(super) fn is_written_by_us(&self) -> bool {
         self.written_by_us
     }
@@ -353,11 +353,10 @@ impl Snapshot {
     }
 
     /// Records where this snapshot stands among the operations. The two ids are the newest
-    /// operations when its request was sent and when its response arrived. `requested_after` is
-    /// `None` if no request of ours has fetched it, and it then answers no caller.
-    pub(super) fn set_position(&mut self, requested_after: Option<OpId>, received_after: OpId) {
-        debug_assert!(requested_after <= Some(received_after), "a response follows its request");
-        self.requested_after = requested_after;
+    /// operations when its request was sent and when its response arrived.
+    pub(super) fn set_position(&mut self, requested_after: OpId, received_after: OpId) {
+        debug_assert!(requested_after <= received_after, "a response follows its request");
+        self.requested_after = Some(requested_after);
         self.received_after = Some(received_after);
     }
 
@@ -466,7 +465,7 @@ mod tests {
         let later = earlier.next();
         let mut snapshot = Snapshot::default().after_read(absent());
 
-        snapshot.set_position(Some(earlier), later);
+        snapshot.set_position(earlier, later);
 
         assert!(snapshot.was_requested_after(earlier));
         assert!(!snapshot.was_requested_after(later));

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::options::LockOptions;
 use crate::lease::state::LossReason;
-use crate::machine::context::{Environment, HostWaiters, StoreProfile};
+use crate::machine::context::{Environment, StoreProfile};
 use crate::machine::io::{AcquireRequest, Role, Update, Wait};
 use crate::machine::op::OpId;
 use crate::machine::snapshot::Snapshot;
@@ -129,10 +129,6 @@ impl Environment for TestEnv {
 
     fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
         self.sessions.get(&session).copied()
-    }
-
-    fn host_waiters(&self, _: &LeaseConfig, _: BootTime) -> HostWaiters {
-        HostWaiters::None
     }
 
     fn apply_update(&mut self, _: OpId, _: &Snapshot, _: ClockReading) -> Result<Option<Record>> {

@@ -681,17 +681,6 @@ fn second_admission_of_a_ticket_does_not_continue_the_lease_from_its_first() {
 }
 
 #[test]
-fn waiter_with_a_ticket_keeps_polling_behind_another_process_of_its_host() {
-    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
-    let talk = &mut waiter.talk;
-    talk.machine.set_behind_on_host(waiter.op, true, &Context::new(talk.now, &mut talk.env));
-
-    waiter.admit_with(&[]);
-
-    assert!(waiter.talk.now.boot.since(START.boot) < SECOND);
-}
-
-#[test]
 fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
     let waiter = FirstWaiter::new(Mode::Exclusive, &[]);
     let admission = waiter.record_after_admission(&[]);

@@ -4,8 +4,8 @@
 //!
 //! - The directory store relies on how Unix renames, links and deletes files that others have open.
 //!   On Windows, `file://` is refused, and [`DirectoryStore`] is a type without values.
-//! - Wake-ups and hand-offs between processes rely on Linux's pipes and file locks. They only save
-//!   time and requests, so elsewhere waiters poll. `driver/mod.rs` leaves them out on Windows.
+//! - Wake-ups between processes rely on Linux's pipes and file locks. They only save time, so
+//!   elsewhere waiters poll. `driver/mod.rs` leaves them out on Windows.
 
 #![cfg_attr(
     not(any(feature = "aws-base", feature = "gcp-base")),

@@ -93,9 +93,6 @@ impl Lock {
         /// store, or sooner if other hosts queue, the lock is released there, so that they get it.
         /// This takes 0.5 to 5 s.
         ///
-        /// Other processes of the host take part only if you turn on
-        /// [`host_handoff`](crate::StoreBuilder::host_handoff).
-        ///
         /// It is never used for a fair lock or in a session, without
         /// [`auto_renew`](Self::auto_renew), or with a payload, a shortest or longest hold, or a
         /// heartbeat.
@@ -256,10 +253,8 @@ impl Lock {
     ///
     /// # Warning
     /// Nothing checks that the holder is dead, and the lock is free at once. **You vouch that the
-    /// process and all work that it has started have stopped, and that it had not begun to release
-    /// the lock.** Otherwise two holders work at the same time: a release may have handed the same
-    /// entry to another process. If in doubt, use [`break_lease`](Self::break_lease), which waits
-    /// for the holder.
+    /// process and all work that it has started have stopped.** Otherwise two holders work at the
+    /// same time. If in doubt, use [`break_lease`](Self::break_lease), which waits for the holder.
     ///
     /// # Errors
     /// The name is invalid, or the store refuses the write or still does not answer after twelve

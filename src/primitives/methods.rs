@@ -82,10 +82,6 @@ macro_rules! common_setters {
         /// Name the job in [`owner`](Self::owner). Identify the holder by its owner, not by its
         /// token or id, because a later task of the same process and owner may have the lease by
         /// now.
-        ///
-        /// A lease that may have passed to [another process](crate::StoreBuilder::host_handoff)
-        /// only expires. So that others can always ask about this lock's holders, the option turns
-        /// off hand-offs.
         #[must_use = "it returns the changed value"]
         pub fn dead_if<F: Future<Output = bool> + Send + 'static>(
             mut self,
@@ -93,9 +89,6 @@ macro_rules! common_setters {
         ) -> Self {
             let is_dead = std::sync::Arc::new(move |holder| futures::FutureExt::boxed(is_dead(holder)));
             self.target.dead_if = Some($crate::driver::dead_if::DeadIf(is_dead));
-            // After a hand-off, the record may not show which process has the lock. Others could
-            // then not ask about our holders.
-            self.options.no_local_handoff = true;
             self
         }
     };

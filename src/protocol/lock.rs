@@ -474,22 +474,15 @@ fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
 }
 
 /// Whether a waiter may end `entry` because it has found the owner that the entry names to be dead.
-pub(crate) fn may_be_declared_dead(current: &Record, entry: &HolderEntry) -> bool {
+pub(crate) fn may_be_declared_dead(entry: &HolderEntry) -> bool {
     // A minimum hold time is meant to outlast its holder.
     if entry.released_at.is_some() {
         return false;
     }
-    // A text that was cut to fit into the name of a ticket may name another job.
+    // A text that was cut to fit into the name of a ticket may name another job (hazard H54).
     let Owner { label, host, note, .. } = &entry.owner.known;
     let is_cut = [label, host].into_iter().chain(note).any(|text| text.ends_with(Owner::CUT));
-    if entry.ticket.is_some() && is_cut {
-        return false;
-    }
-    // A process that may hand its lease off to another process removes its pid, and the entry then
-    // does not say who uses it. A lease that only passes between tasks dies with their process
-    // (hazard H54).
-    let may_have_moved = current.may_have_handed_off(entry) && entry.owner.pid.is_none();
-    !may_have_moved
+    entry.ticket.is_none() || !is_cut
 }
 
 /// Changes the limit of a semaphore.

@@ -237,18 +237,6 @@ impl Record {
         (entry.token..=last).contains(&token)
     }
 
-    /// Removes the process id from the entry of `id`, if that entry has reserved tokens.
-    ///
-    /// A process calls this if it may hand the lease off to another process, which takes no write.
-    /// A waiter could otherwise find the first process dead, and end a lease that the second one is
-    /// using (hazard H54). Without reserved tokens there is no hand-off, so the id stays true.
-    pub(crate) fn remove_pid_if_reserved(&mut self, id: HolderId) {
-        let has_reserved = self.entry(id).is_some_and(|entry| self.may_have_handed_off(entry));
-        if has_reserved && let Some(entry) = self.entry_mut(id) {
-            entry.owner.known.pid = None;
-        }
-    }
-
     // Breaks
 
     /// The pending break of the acquisition `id`, if an operator has told it to stop.

@@ -19,14 +19,12 @@ pub(crate) struct StoreIdentity {
     /// fail together. Those who compare locks and not stores add the prefix or the key themselves.
     pub(crate) address: u64,
     /// Everything else that could make one address lead to different objects, such as the account.
-    /// A lease is only handed off to a process for which this is equal too, because otherwise that
-    /// process might work under a lease on another record than its own.
     access: u64,
 }
 
 impl StoreIdentity {
     /// Keeps only digests of `address`, which says where the store is, and of `access`. That is the
-    /// settings and the profile for a bucket, and the device and the inode for a directory.
+    /// settings and the profile for a bucket.
     pub(super) fn new(address: impl Hash, access: impl Hash) -> Self {
         Self { address: digest(address), access: digest(access) }
     }
@@ -35,8 +33,8 @@ impl StoreIdentity {
 /// A hash that is equal in all processes of one build. It is not cryptographic.
 fn digest(value: impl Hash) -> u64 {
     // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree. Another
-    // release of Rust may hash differently. Its processes then miss our hand-offs and wake-ups,
-    // which costs only time.
+    // release of Rust may hash differently. Its processes then miss our wake-ups, which
+    // costs only time.
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

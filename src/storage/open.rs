@@ -269,8 +269,6 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
 /// There is another option, or the directory is missing or cannot hold locks.
 #[cfg(unix)]
 fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    use std::os::unix::fs::MetadataExt;
-
     use crate::platform::DirectoryStore;
     use crate::storage::identity::StoreIdentity;
 
@@ -292,12 +290,9 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         if may_create { DirectoryStore::create(&root) } else { DirectoryStore::open(&root) };
     let directory = opened.map_err(|error| unusable_directory(&root, error))?;
 
-    // Containers may have different directories under one path, so the device and the inode are
-    // part of the identity too. Otherwise a lease could be handed to a process whose record is in
-    // another directory. The path is resolved, so that a quorum notices a directory that is listed
-    // again through a link. If either look-up fails, we make do with what we have.
+    // The path is resolved, so that a quorum notices a directory that is listed again through a
+    // link. If that fails, we make do with what we have.
     let real_path = std::fs::canonicalize(&root).unwrap_or(root);
-    let inode = std::fs::metadata(&real_path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     Ok(OpenedStore {
         objects: Arc::new(directory.clone()),
         deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
@@ -305,7 +300,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         listing: None,
         // The whole path of the URL is the root of the store, so none is left for a prefix.
         prefix: Path::default(),
-        identity: Some(StoreIdentity::new(real_path, inode)),
+        identity: Some(StoreIdentity::new(real_path, ())),
         queue: Arc::default(),
     })
 }

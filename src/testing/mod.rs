@@ -113,7 +113,7 @@ impl FakeStore {
                 ..OpenOptions::default()
             };
             let records = open::in_memory(connection.into_object_store(), options);
-            let client = Client::new(records, "memory:///".to_owned(), tasks.clone(), false, false);
+            let client = Client::new(records, "memory:///".to_owned(), tasks.clone(), false);
             Store { client: Arc::new(client) }
         };
         let connection = Connection::new(clock.clone());

@@ -130,8 +130,7 @@ pub struct Owner {
     pub label: String,
     /// The holder's host. At most 255 bytes.
     pub host: String,
-    /// The process id on that host. It is missing if the lease may have been
-    /// [handed off](crate::StoreBuilder::host_handoff) to another process there.
+    /// The process id on that host. `None` if the record does not name one.
     pub pid: Option<u32>,
     /// Free text. At most 1,024 bytes.
     pub note: Option<String>,

@@ -89,8 +89,8 @@ impl AnyGuard {
 
     /// The history entry of the previous holder, which tells whether it released or crashed, and so
     /// whether the work may have to clean up after it. Of several locks, one that expired or was
-    /// broken wins. `None` for the first holder of a lock, after a hand-off within this host, and
-    /// for shards, which have no such entry of their own.
+    /// broken wins. `None` for the first holder of a lock, and for shards, which have
+    /// no such entry of their own.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),

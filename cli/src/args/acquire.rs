@@ -77,12 +77,6 @@ pub(crate) struct OwnerArgs {
     /// --no-wait, CHECK runs only once. leaselock kills CHECK's process group if CHECK takes longer
     /// than 30s, or if CHECK is still running when leaselock stops waiting for the lock.
     ///
-    /// If you set LEASELOCK_HOST_HANDOFF=true, CHECK works only on holders that were themselves
-    /// started with --dead-if, so add the option to every command that takes the lock. The reason
-    /// is that LEASELOCK_HOST_HANDOFF lets holder A pass the lock to process B on the same host,
-    /// without telling the store. CHECK could then find A dead while B is using the lock. A holder
-    /// that was started with --dead-if never passes the lock on, so it is safe to check.
-    ///
     /// In the example below, $JOB is the id that your scheduler has given to the job, and
     /// ./job-has-ended is a script that you write. The script reads the holder's job id from the
     /// field owner.label on stdin, and asks the scheduler whether that job has ended:

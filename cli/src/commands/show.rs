@@ -74,14 +74,6 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
 /// alone cannot tell that.
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &format::owner(&holder.owner))];
-
-    // A lease that processes hand off among themselves, without a write, cannot name its process.
-    if holder.owner.pid.is_none() {
-        lines.push(field(
-            "  process",
-            "unknown: any process of this host may have it by a hand-off",
-        ));
-    }
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &format::printable(note)));
     }

@@ -74,7 +74,6 @@ pub(crate) fn field(name: &str, value: &str) -> String {
 }
 
 /// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`]. The
-/// record has no pid if the lease may have been handed off to another process of its host, and the
 /// label or the host may be empty. Leaving them out avoids a stray comma or empty parentheses.
 pub(crate) fn owner(owner: &Owner) -> String {
     let mut process = owner.host.clone();

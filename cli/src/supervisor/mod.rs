@@ -183,8 +183,8 @@ impl<'a> Supervisor<'a> {
         // The child may have taken the terminal even if its exec failed.
         self.terminal.take_from_child();
 
-        // The release that follows may hand our entry to another process of this host. If we died
-        // after that, the watchdog would free a lock that is in use (hazard H42).
+        // From here on the lock is ours to release. The watchdog cannot tell our exit from a crash,
+        // and would otherwise try to free the lock once more.
         self.watchdog.send(&ToWatchdog::Holders(Vec::new()));
         outcome
     }

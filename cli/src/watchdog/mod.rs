@@ -140,8 +140,7 @@ impl Watchdog {
                         }
                     }
                     // This counts without a child too: the list comes before `Start`, and is
-                    // emptied after `Ended`. A release may hand the same entry to another process,
-                    // whose lock we would otherwise free after a later crash (hazard H42).
+                    // emptied after `Ended`.
                     (Some(ToWatchdog::Holders(current)), _) => holders = current,
                     (Some(ToWatchdog::Deadlines(deadlines)), Some(enforcer)) => {
                         enforcer.set_deadlines(deadlines);

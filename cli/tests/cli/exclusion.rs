@@ -20,7 +20,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::support::{Sandbox, boot, leaselock, under};
+use crate::support::{boot, leaselock};
 
 /// The mark is a link that names its process. Creating a link is atomic, and the name shows whether the process
 /// still lives.
@@ -134,10 +134,6 @@ impl Contest<'_> {
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);
         command.args(["sh", "increment", &sleep.as_secs_f64().to_string()]);
         command.stdout(Stdio::null()).stderr(Stdio::piped());
-        // Every third run is like a process of another host.
-        if !round.is_multiple_of(3) {
-            command.env("LEASELOCK_HOST_HANDOFF", "true");
-        }
         let child = {
             let mut wrappers = self.wrappers.lock().unwrap();
             let child = command.spawn().unwrap();
@@ -312,28 +308,4 @@ fn no_increment_is_lost_during_store_errors(backend: Backend) {
     if backend.is_http() {
         contest(backend, Trouble::Storm);
     }
-}
-
-/// The record shows only the holders that acquired the lock at the store.
-#[test]
-#[cfg(target_os = "linux")]
-fn loops_of_one_host_hand_the_lock_on_without_a_request() {
-    let sandbox = Sandbox::new();
-    let script = r#"for _ in 1 2 3 4 5 6 7 8 9 10; do
-        LEASELOCK_HOST_HANDOFF=true "$0" run a -- sh -c 'echo "$LEASELOCK_TOKEN" >> tokens; sleep 0.02' || exit
-    done"#;
-    let start = |()| under(&sandbox, &["sh", "-c", script], &[]).spawn().unwrap();
-    for mut shell in [(); 3].map(start) {
-        assert!(shell.wait().unwrap().success());
-    }
-    let tokens = fs::read_to_string(sandbox.file("tokens")).unwrap();
-    let tokens: Vec<u64> = tokens.lines().map(|token| token.parse().unwrap()).collect();
-    assert!(tokens.len() == 30 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-    let shown = sandbox.show("a");
-    assert_eq!(shown["state"], "free");
-    let history = shown["history"].as_array().unwrap();
-    let at_store: Vec<_> = history.iter().filter_map(|past| past["token"].as_u64()).collect();
-    let first = at_store.iter().min().unwrap();
-    let mut later = tokens.iter().filter(|token| *token > first);
-    assert!(later.any(|token| !at_store.contains(token)), "{tokens:?}, {at_store:?}");
 }

@@ -32,14 +32,10 @@ struct Hold {
 impl Hold {
     /// Asks for the lock `a`. Without `--ttl`, the lease outlasts the test.
     fn start(sandbox: &Sandbox, options: &[&str]) -> Self {
-        Self::start_with(sandbox, options, &[])
-    }
-
-    fn start_with(sandbox: &Sandbox, options: &[&str], variables: &[(&str, &str)]) -> Self {
         let (ours, its) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut command = sandbox.leaselock(&["hold", "a"]);
-        command.args(options).env("LEASELOCK_TTL", "1h").envs(variables.iter().copied());
+        command.args(options).env("LEASELOCK_TTL", "1h");
         command.stderr(File::create(sandbox.file("log")).unwrap());
         let mut child = command.stdin(Stdio::piped()).stdout(OwnedFd::from(its)).spawn().unwrap();
         Self { input: child.stdin.take(), output: Some(BufReader::new(ours)), child }
@@ -313,24 +309,6 @@ fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
             scope.spawn(move || check(kind));
         }
     });
-}
-
-#[test]
-fn waiter_of_this_host_gets_no_hand_off_after_a_crash() {
-    let sandbox = Sandbox::new();
-    let start =
-        || Hold::start_with(&sandbox, &["--ttl", "8s"], &[("LEASELOCK_HOST_HANDOFF", "true")]);
-    let mut first = start();
-    first.expect("held");
-    let mut second = start();
-    first.expect("wanted");
-    first.write("release\n");
-    // It has waited, so it heads the queue of this host.
-    second.expect("held");
-    let mut third = start();
-    wait_until("the waiter", || line_of(&sandbox.file("log")).contains("waiting"));
-    second.input = None;
-    assert_eq!(third.expect("held")["previous"], "expired");
 }
 
 #[test]

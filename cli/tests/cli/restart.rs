@@ -55,15 +55,13 @@ fn crash_frees_a_quorum() {
     assert_code(&finish(&mut run(&members[0], &[&stores[..], &["-w", "20s"]].concat(), "")), 0);
 }
 
-/// The second and the third run get the lease from a process of their host, if that ends in time.
+/// The third run has waited, so it may hold the lock under its ticket.
 #[test]
-fn crash_after_a_handoff_frees_the_lock() {
+fn crash_after_a_wait_frees_the_lock() {
     let sandbox = Sandbox::new();
     let script = "mkdir first || mkdir second || { echo $$ > pid; exec sleep 600; }; sleep 0.2";
     let arguments = ["run", "--ttl", "1h", "a", "--", "sh", "-c", script];
-    let start = |arguments: &[&str]| {
-        Running::start(sandbox.leaselock(arguments).env("LEASELOCK_HOST_HANDOFF", "true"))
-    };
+    let start = |arguments: &[&str]| Running::start(&mut sandbox.leaselock(arguments));
     let runs = [(); 3].map(|()| start(&arguments));
     pid_in(&sandbox.file("pid"));
     let waiter = start(&["run", "--ttl", "1h", "a", "--", "true"]);

@@ -73,11 +73,10 @@ pub(crate) fn open(
     options: BTreeMap<String, String>,
     prefix: Option<String>,
     check: bool,
-    host_handoff: Option<bool>,
     credential_provider: Option<Py<PyAny>>,
 ) -> PyResult<Store> {
     let credential_provider = credential_provider.map(Arc::new);
-    let config = StoreConfig { url, options, prefix, check, host_handoff, credential_provider };
+    let config = StoreConfig { url, options, prefix, check, credential_provider };
     Ok(Store { shared: SharedStore::open(py, config)? })
 }
 
@@ -159,8 +158,7 @@ impl Store {
     ///   or have waited for half of the `ttl`.
     /// - local_handoff: if another thread or task of this process is waiting, a
     ///   release passes the lock straight to it, without a request to the
-    ///   store. To do the same between processes, see `host_handoff` of
-    ///   `leaselock.open`.
+    ///   store.
     /// - polling: a `Polling`, which says how often a waiter looks at the lock.
     /// - store_clock: how a waiter decides that the holder's lease has expired.
     ///   With True, the default, the waiter takes the lock at once if both the
@@ -471,12 +469,11 @@ impl Store {
 
     /// The pickle contains the options that were given, with secrets.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let StoreConfig { url, options, prefix, check, host_handoff, credential_provider } =
-            self.shared.config();
+        let StoreConfig { url, options, prefix, check, credential_provider } = self.shared.config();
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
 
         let open = py.import("leaselock._leaselock")?.getattr("open")?;
-        pickle::recipe(open, (url, options, prefix, check, host_handoff, provider), None)
+        pickle::recipe(open, (url, options, prefix, check, provider), None)
     }
 
     fn __repr__(&self) -> String {

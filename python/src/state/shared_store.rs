@@ -26,8 +26,6 @@ pub(crate) struct StoreConfig {
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) prefix: Option<String>,
     pub(crate) check: bool,
-    /// `None` leaves the choice to the environment variable.
-    pub(crate) host_handoff: Option<bool>,
     pub(crate) credential_provider: Option<Arc<Py<PyAny>>>,
 }
 
@@ -38,9 +36,6 @@ impl StoreConfig {
             .check_preconditions(self.check);
         if let Some(prefix) = &self.prefix {
             builder = builder.prefix(prefix);
-        }
-        if let Some(is_enabled) = self.host_handoff {
-            builder = builder.host_handoff(is_enabled);
         }
         if let Some(provider) = &self.credential_provider {
             builder = credentials::add_provider(py, builder, provider)?;
@@ -77,7 +72,6 @@ impl SharedStore {
             options: BTreeMap::new(),
             prefix: None,
             check: false,
-            host_handoff: None,
             credential_provider: None,
         };
         Arc::new(Self { config, store: ForkLocalSlot::new(store) })

@@ -34,9 +34,7 @@ use crate::machine::io::{AcquireRequest, Event, Role, SessionState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{
-    OwnTickets, PollSchedule, Queue, ReleaseEstimate, host_yield_time, waiting_since,
-};
+use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, ReleaseEstimate, waiting_since};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::record::{Kind, Record, SessionAddress};
@@ -191,32 +189,18 @@ impl Acquirers {
         needed.max().map_or(timeout, |needed| needed.min(timeout))
     }
 
-    /// The first acquisition that can hand off with this config. Its lease will pass to others with
-    /// that config, and a lease of theirs can pass to it.
-    pub(super) fn index_for_handoff(&self, config: &Arc<LeaseConfig>) -> Option<usize> {
-        self.pending.iter().position(|acquire| {
+    /// Whether one of them contends for a lease that will then pass to waiters with this config.
+    pub(super) fn will_hand_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.pending.iter().any(|acquire| {
             acquire.request().can_hand_off() && is_same_config(&acquire.request().config, config)
         })
     }
 
-    /// The acquisitions that are willing to wait for a lease from another process of this host. One
-    /// that cannot hand off needs its token from the store, and a `Try` needs the store's answer
-    /// now.
-    pub(super) fn host_contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
-        let waits = |acquire: &&PendingAcquire| {
-            acquire.request().can_hand_off() && acquire.request().wait != Wait::Try
-        };
-        self.pending.iter().filter(waits).map(|acquire| (acquire.op(), &acquire.request().config))
-    }
-
     /// Whether one of them is polling `record` for its turn, and would gain from being woken early.
-    /// A `Try` never sleeps. One that is behind another process of this host leaves the polling to
-    /// that process, and one whose entry is in the record has had its turn.
+    /// A `Try` never sleeps, and one whose entry is in the record has had its turn.
     pub(super) fn is_polling(&self, record: &Record) -> bool {
         self.pending.iter().any(|acquire| {
-            acquire.request().wait != Wait::Try
-                && !acquire.waiter().is_behind_on_host()
-                && record.entry(acquire.id()).is_none()
+            acquire.request().wait != Wait::Try && record.entry(acquire.id()).is_none()
         })
     }
 
@@ -398,13 +382,7 @@ impl Acquirers {
             polls.on_holder_seen(&estimate, snapshot.unchanged_since(holder).unwrap_or(now), now);
         }
 
-        let mut next = polls.next_poll(now, cx.env.store().round_trip, cx.env.rng());
-        // The process ahead of us polls for the whole host. Our polls are then only a safeguard in
-        // case it is frozen, and more of them would just multiply the requests.
-        if self.pending.iter().all(|acquire| acquire.waiter().is_behind_on_host()) {
-            next = next.max(snapshot.last_seen().plus(host_yield_time(cx)));
-        }
-
+        let next = polls.next_poll(now, cx.env.store().round_trip, cx.env.rng());
         let is_due = cx.poll_deadline(next);
         if is_due {
             polls.on_polled(now);
@@ -425,37 +403,10 @@ impl Acquirers {
         self.must_read_after = Some(outbox.next_op());
     }
 
-    /// Lifts [`require_read`](Self::require_read), because we have got the latest record otherwise.
-    pub(super) fn waive_read(&mut self) {
-        self.must_read_after = None;
-    }
-
     /// Notes that releases on this host wake us from now on. One that came just before has woken
     /// nobody, so `poll_next_read` asks for one more read.
     pub(super) fn on_wakeups_enabled(&mut self, outbox: &mut Outbox) {
         self.wakeups_enabled_at = Some(outbox.next_op());
-    }
-
-    /// Notes whether another process of this host is ahead of the acquisition `op`. If that has
-    /// changed, the lock has probably changed hands, so we read again. Repeating the same state
-    /// does nothing, or it would cause a read and prolong the silence each time. The acquisition
-    /// may also have ended since the driver has seen it.
-    pub(super) fn set_behind_on_host(
-        &mut self,
-        op: OpId,
-        is_behind: bool,
-        outbox: &mut Outbox,
-        cx: &Context<'_>,
-    ) {
-        let Some(index) = self.index_of(op) else { return };
-        let (waiter, _) = self.pending[index].waiter_mut();
-        // A ticket may be admitted at any moment. If its owner then kept silent for the process ahead
-        // on this host, that process would wait for the ticket, and the lock would stand still.
-        let is_behind = is_behind && waiter.ticket().is_none();
-        if waiter.is_behind_on_host() != is_behind {
-            waiter.set_behind_on_host(is_behind, cx);
-            self.require_read(outbox);
-        }
     }
 
     // Responses

@@ -208,10 +208,6 @@ impl HeldLease {
         stays_under_ticket && has_nothing_to_say && self.is_release_due()
     }
 
-    pub(in crate::machine) fn valid_from(&self) -> ClockReading {
-        self.valid_from
-    }
-
     /// Whether its guard has ended.
     pub(super) fn is_releasing(&self) -> bool {
         self.release.is_some()
@@ -757,7 +753,7 @@ impl HeldLease {
 
     /// Whether the lease is valid and not at risk. A hand-off does not extend it, so a new guard
     /// would otherwise begin its work on a lease that is about to end, or has ended.
-    pub(in crate::machine) fn is_healthy(&self, cx: &Context<'_>) -> bool {
+    fn is_healthy(&self, cx: &Context<'_>) -> bool {
         cx.now.since(self.valid_from) < self.config.at_risk_after
     }
 
@@ -813,7 +809,7 @@ impl HeldLease {
         batch: HandoffBatch,
         outbox: &mut Outbox,
     ) {
-        debug_assert!(self.release.is_none() || self.is_vacated(), "a release may be on its way");
+        debug_assert!(self.is_vacated(), "a release may be on its way");
         debug_assert!(batch.was_handed_off(), "each guard has a token of its own");
         self.guard = guard;
         self.batch = Some(Box::new(batch));

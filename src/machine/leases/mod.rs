@@ -131,11 +131,6 @@ impl Leases {
         holders.find(|id| !self.contains(*id))
     }
 
-    /// Whether one of the leases can be handed off to waiters with this config.
-    pub(super) fn has_lease_for(&self, config: &Arc<LeaseConfig>) -> bool {
-        self.leases.iter().any(|lease| lease.hands_off_to(config))
-    }
-
     /// Whether waiters with this config should wait for one of our leases, rather than go to the
     /// store. A release whose writes are failing will hand nothing off, and its retries can take a
     /// whole TTL. Waiters should not be stuck behind it, and learn of the failure themselves.

@@ -23,4 +23,4 @@ mod waiter;
 pub(super) use crate::machine::queueing::poll::{Outlook, PollSchedule, ReleaseEstimate};
 pub(super) use crate::machine::queueing::queue::Queue;
 pub(super) use crate::machine::queueing::tickets::{OwnTickets, TicketEnd};
-pub(super) use crate::machine::queueing::waiter::{Waiter, host_yield_time, waiting_since};
+pub(super) use crate::machine::queueing::waiter::{Waiter, waiting_since};

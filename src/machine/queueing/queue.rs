@@ -431,7 +431,7 @@ mod tests {
 
     fn snapshot_of(record: Record) -> Snapshot {
         let mut snapshot = Snapshot::default().after_read(found(record, 1));
-        snapshot.set_position(Some(OpId::FIRST), OpId::FIRST);
+        snapshot.set_position(OpId::FIRST, OpId::FIRST);
         snapshot
     }
 

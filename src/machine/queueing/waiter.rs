@@ -18,12 +18,6 @@ use crate::record::Ticket;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
-/// How long we leave a free lock to a process that is ahead of us in this host's queue: one second
-/// or four round trips, whichever is longer. The wait is bounded because that process may be
-/// frozen.
-const MIN_HOST_YIELD_TIME: Duration = Duration::from_secs(1);
-const HOST_YIELD_ROUND_TRIPS: u32 = 4;
-
 /// How long a newcomer that cannot list the queue leaves a free lock to a waiter that has marked the
 /// record. This is the longest usual delay between that waiter's polls.
 const UNSEEN_WAITER_YIELD_TIME: Duration = Duration::from_secs(5);
@@ -45,8 +39,6 @@ pub(in crate::machine) struct Waiter {
     remote_holder: Option<HolderId>,
     /// The time that it last tried to write into the record as a sign that it waits, and when.
     mark: Option<(WallTime, BootTime)>,
-    /// Set while another process of this host is ahead of us. We send nothing before this time.
-    behind_on_host_until: Option<BootTime>,
 }
 
 // Joining the queue.
@@ -202,43 +194,6 @@ impl Waiter {
     }
 }
 
-// Other processes of this host.
-impl Waiter {
-    /// Until when we should leave a free lock to a process that is ahead of us on this host. The
-    /// time is limited, because that process may be frozen.
-    pub(in crate::machine) fn yield_until(
-        &self,
-        snapshot: &Snapshot,
-        cx: &Context<'_>,
-    ) -> Option<BootTime> {
-        // With holders, we are taking over from an expired one. There was no release that the other
-        // process would need time to notice.
-        if !snapshot.record()?.holders.is_empty() || !self.is_behind_on_host() {
-            return None;
-        }
-        Some(snapshot.first_seen().plus(host_yield_time(cx)))
-    }
-
-    /// Whether another process of this host is ahead of us, and contends at the store for both.
-    /// That stays so after `behind_on_host_until` has passed. It is never so without hand-off
-    /// between processes.
-    pub(in crate::machine) fn is_behind_on_host(&self) -> bool {
-        self.behind_on_host_until.is_some()
-    }
-
-    /// Until when we send nothing because of that process. `None` if no process is ahead of us.
-    pub(in crate::machine) fn behind_on_host_until(&self) -> Option<BootTime> {
-        self.behind_on_host_until
-    }
-
-    /// Notes whether another process of this host is ahead of us, and contends for us all. It may
-    /// be frozen, so after a while we go to the store as well. That is after three yield times, a
-    /// judgment between needless requests and the delay behind a frozen process.
-    pub(in crate::machine) fn set_behind_on_host(&mut self, is_behind: bool, cx: &Context<'_>) {
-        self.behind_on_host_until = is_behind.then(|| cx.after(host_yield_time(cx) * 3));
-    }
-}
-
 /// The time by which `request` is sorted into the queue: when it began, by our wall clock.
 ///
 /// A host whose clock is an hour ahead would wait behind an hour of later arrivals. So if the
@@ -262,11 +217,6 @@ pub(in crate::machine) fn waiting_since(
     } else {
         since
     }
-}
-
-/// See [`MIN_HOST_YIELD_TIME`].
-pub(in crate::machine) fn host_yield_time(cx: &Context<'_>) -> Duration {
-    MIN_HOST_YIELD_TIME.max(cx.env.store().round_trip.saturating_mul(HOST_YIELD_ROUND_TRIPS))
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! When a lease may pass to the next local waiter without a request to the store.
 //!
 //! A release and the next acquisition take two round trips. If the next waiter is in the same
-//! process, or on the same host, we can save both and *hand off* the lease: the entry in the record
-//! stays as it is, and only the guard changes. The hand-offs from an acquisition to its release
-//! form a *batch*.
+//! process, we can save both and *hand off* the lease: the entry in the record stays as it is, and
+//! only the guard changes. The hand-offs from an acquisition to its release form a *batch*.
 //!
 //! Two things must still hold:
 //!
@@ -15,8 +14,6 @@
 //!   more local waiters (hazard H29).
 
 use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
 
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
@@ -42,9 +39,7 @@ const MAX_RESERVATION: u64 = 1 << 16;
 const MICROS_PER_RESERVED_TOKEN: u64 = 8;
 
 /// The hand-offs of one lease since it was acquired at the store.
-///
-/// A hand-off to another process saves this in a file, so the names of the fields are a format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HandoffBatch {
     started: BootTime,
     /// The token of the current holder.

@@ -33,7 +33,7 @@ pub(super) mod s3;
 pub(super) struct StoreAddress {
     /// The server, in one form for all its spellings. It is only compared and hashed into the
     /// identity, by which a quorum refuses a store that is listed twice. Processes of one host also
-    /// find each other's wake-up pipes and hand-offs by it. It must not be printed, because for an
+    /// find each other's wake-up pipes by it. It must not be printed, because for an
     /// emulator of Google's it is a whole private key.
     pub(super) server: String,
     /// The bucket, or Azure's container.
@@ -72,11 +72,7 @@ impl StoreAddress {
     }
 
     /// The identity of the store. Some servers have a bucket of this name for each account, and any
-    /// of the settings or the `profile` may choose the account, so all of them count. Otherwise a
-    /// lease could be handed to a process of this host whose record is in the bucket of another
-    /// account. A setting that differs without choosing the account, such as a timeout, only costs
-    /// the hand-off. A program's own provider of credentials cannot be compared, and does not
-    /// count.
+    /// of the settings or the `profile` may choose the account, so all of them count.
     pub(super) fn identity<K>(
         &self,
         settings: &Settings<K>,

@@ -61,8 +61,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let builder = configured_builder!(AmazonS3Builder, settings);
     let (builder, address) =
         location::s3::locate(url, builder, &settings, host_preferences(&profile))?;
-    // The profile may choose the account, so it is part of the store's identity. Otherwise a lease
-    // could be handed to a process of this host whose bucket has the same name in another account.
+    // The profile may choose the account, so it is part of the store's identity.
     let identity = address.identity(&settings, Some(choice.name()));
 
     let provider = provider_for_deletes(&builder, &settings);

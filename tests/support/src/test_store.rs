@@ -75,15 +75,6 @@ impl TestStore {
         object.bytes().await.expect("the test's object is read").to_vec()
     }
 
-    /// Copies an object below the prefix to the same path in the bucket of `other`, as a copy of the bucket would.
-    ///
-    /// # Panics
-    /// When it cannot be read or written.
-    pub async fn copy_to(&self, other: &Self, key: &str) {
-        let (objects, path) = (other.object_store(), self.path(key));
-        objects.put(&path, self.get(key).await.into()).await.expect("the copy is written");
-    }
-
     /// Deletes an object below the prefix, without the library's client.
     ///
     /// # Panics

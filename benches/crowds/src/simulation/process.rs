@@ -1,8 +1,8 @@
 //! What one simulated process does.
 //!
 //! Each has its own `Store`, connection, clock and random numbers. The library keeps its state
-//! machines and sessions in the `Store`, and neither wakes other processes of the host nor hands
-//! locks to them on a custom store. So the processes meet only in the bucket.
+//! machines and sessions in the `Store`, and on a custom store it wakes no other process of the
+//! host. So the processes meet only in the bucket.
 //!
 //! They do share the host name and the pid in their records, which the public API cannot change. A
 //! library that counts its competitors by these sees none, and polls more often than it should.
@@ -37,7 +37,6 @@ impl Process {
             // On a bucket, a process reads the cached result of the check. A custom store has no
             // such cache, so every process would run the whole check.
             .check_preconditions(false)
-            .host_handoff(false)
             .runtime(TaskRuntime::Current)
             .clock(Arc::new(HostClock::random()))
             .seed(fastrand::u64(..))

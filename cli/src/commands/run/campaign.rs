@@ -344,9 +344,8 @@ impl Campaign<'_> {
     /// Gives the lock up without a release. `holders_to_free` is empty if some work may have
     /// survived or `--min-hold` is not over, and the lease then expires by itself.
     async fn on_watchdog_died(&mut self, guard: AnyGuard, holders_to_free: &[HolderId]) {
-        // Dropping the guard would release the lock, although some work may have survived. And if
-        // none has, we remove the entry below, so a release could hand another process of this host
-        // an entry that is no longer in the record (hazard H42).
+        // Dropping the guard would release the lock, although some work may have survived. If none
+        // has, we remove the entry below (hazard H42).
         std::mem::forget(guard);
         self.summary.report.set_outcome(RunOutcome::Lost);
 

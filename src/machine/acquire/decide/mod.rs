@@ -171,16 +171,16 @@ impl Decider<'_> {
         }
     }
 
-    /// Until when the acquisition sends nothing, because it is the turn of others: of other hosts
-    /// after a batch of our hand-offs, or of a process that is ahead of us on this host.
+    /// Until when the acquisition sends nothing, because it is the turn of other processes after a
+    /// batch of our hand-offs.
     fn silent_until(&self) -> BootTime {
-        let mut until = self.acquire.waiter().behind_on_host_until().unwrap_or_default();
         // The pause after a batch keeps the next batch from starting at once. An acquisition that
         // cannot hand off starts none, and would be delayed for nothing.
         if self.acquire.request().can_hand_off() {
-            until = until.max(self.view.handoff.yield_until());
+            self.view.handoff.yield_until()
+        } else {
+            BootTime::default()
         }
-        until
     }
 
     /// Whether the snapshot is likely enough to be current that we decide on it without a read.
@@ -234,7 +234,7 @@ impl Decider<'_> {
         }
 
         let current = self.batch.current(snapshot);
-        let params = self.params(cx);
+        let params = self.params();
         match request.role {
             // A majority of the quorum has issued this token already, and our entry must carry the
             // same. Every other role takes the record's next token.
@@ -244,7 +244,7 @@ impl Decider<'_> {
     }
 
     /// The acquisition in the form that the protocol takes.
-    fn params(&self, cx: &Context<'_>) -> AcquireParams {
+    fn params(&self) -> AcquireParams {
         let request = self.acquire.request();
         let snapshot = self.view.snapshot;
 
@@ -266,7 +266,7 @@ impl Decider<'_> {
             identity: request.config.identity.clone(),
             payload: request.config.payload.clone(),
             token_floor,
-            reserve: self.view.handoff.tokens_to_reserve(request, cx),
+            reserve: self.view.handoff.tokens_to_reserve(request),
             renews_in: self.acquire.renews_in(),
         }
     }
@@ -290,17 +290,12 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None)));
         }
 
-        // For a while, we leave the lock to a process that is ahead of us on this host, or to a waiter
-        // that we cannot see in the queue. Afterwards we read again, and a snapshot from after `until`
-        // that still shows the lock free ends the yielding. A last attempt does not yield, since it
-        // cannot wait and the lock is free.
-        let waiter = self.acquire.waiter();
-        let mut yield_until = waiter.yield_until(snapshot, cx);
-        if !self.may_use_queue(cx) {
-            yield_until = yield_until.max(waiter.yield_to_sign_until(snapshot, cx));
-        }
+        // For a while, we leave the lock to a waiter that we cannot see in the queue. Afterwards we
+        // read again, and a snapshot from after `until` that still shows the lock free ends the
+        // yielding. A last attempt does not yield, since it cannot wait and the lock is free.
         if !is_last_attempt
-            && let Some(until) = yield_until
+            && !self.may_use_queue(cx)
+            && let Some(until) = self.acquire.waiter().yield_to_sign_until(snapshot, cx)
             && snapshot.last_seen() < until
         {
             return if cx.poll_deadline(until) { self.read() } else { Next::Sleep };
@@ -351,7 +346,7 @@ impl Decider<'_> {
             self.queue.on_ticket_ended(ticket);
         }
         let keeps_ticket = self.acquire.keeps_ticket(current, entry);
-        let record = lock::activate_grant(current, &self.params(cx), keeps_ticket, cx.now.wall);
+        let record = lock::activate_grant(current, &self.params(), keeps_ticket, cx.now.wall);
 
         match self.prepare_write(cx) {
             Some(next) => next,

@@ -121,8 +121,7 @@ impl Decider<'_> {
         }) || (access.queue && is_blocked_by_others);
 
         let (waiter, request) = self.acquire.waiter_mut();
-        // A ticket would overtake the processes that are ahead of us on this host.
-        if has_reason && !waiter.is_behind_on_host() {
+        if has_reason {
             waiter.join(request);
         }
         waiter.has_joined()
@@ -167,7 +166,7 @@ impl Decider<'_> {
         let may_use_queue = self.may_use_queue(cx);
 
         let (waiter, request) = self.acquire.waiter_mut();
-        let was_overtaken = waiter.on_holder_seen(remote_holder) && !waiter.is_behind_on_host();
+        let was_overtaken = waiter.on_holder_seen(remote_holder);
         let is_losing = was_overtaken || Waiter::has_waited_long(request, snapshot);
         is_losing && may_use_queue && waiter.join(request)
     }

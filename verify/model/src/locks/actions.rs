@@ -44,8 +44,6 @@ pub(super) enum Action {
     Poll(u8),
     /// A timer runs a machine. Until then, its process is paused.
     Wake(Address),
-    /// A process takes the lease that was left on its host.
-    Take(u8),
     /// A process restarts without its memory.
     Crash(u8),
     /// With the index of the request.
@@ -198,8 +196,6 @@ impl World {
                 allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
             }
         }
-        let may_take = config.program(process).shares_host && node.machine.can_accept_offer();
-        allow(may_take && state.offer.is_some(), Action::Take(process));
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
     }
 
@@ -282,13 +278,6 @@ impl World {
             Action::Poll(process) => {
                 state.process_mut(process).has_news = false;
                 (process, Input::Poll)
-            }
-            Action::Take(process) => {
-                let offer = state.offer.take().expect("a lease was left");
-                if self.config.has(Mutant::LeftLeaseKept) && state.waits(process) {
-                    state.offer = Some(offer.clone());
-                }
-                (process, Input::AcceptOffer(offer))
             }
             Action::Wake(at) => return self.feed(state, at, Input::Wake),
             Action::Crash(process) => {

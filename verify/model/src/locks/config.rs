@@ -85,8 +85,6 @@ pub(super) struct Program {
     pub(super) local_handoff: bool,
     /// Whether it holds the lock under a session that it has opened itself.
     pub(super) has_session: bool,
-    /// Whether it shares a host with the other such processes.
-    pub(super) shares_host: bool,
 }
 
 /// How often each thing may happen on one path, for all processes together.

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading};
 use leaselock::internals::machine::{
-    AcquireRequest, Action, Context, Environment, Event, Grant, HostWaiters, LeaseConfig, LeaseOp,
-    OpId, Query, QueryResult, Randomness, Read, RecordMachine, ReleaseKind, Reply, Response, Role,
+    AcquireRequest, Action, Context, Environment, Event, Grant, LeaseConfig, LeaseOp, OpId, Query,
+    QueryResult, Randomness, Read, RecordMachine, ReleaseKind, Reply, Response, Role,
     SessionLiveness, SessionState, Snapshot, StoreProfile, StoreTimeBounds, Update, Wait, Write,
     WriteOutcome,
 };
@@ -46,8 +46,6 @@ pub(super) struct Circumstances {
     pub(super) at: Address,
     pub(super) life: u8,
     pub(super) tick: u8,
-    /// Whether another process of the host waits.
-    pub(super) is_awaited: bool,
 }
 
 /// One transition.
@@ -63,7 +61,6 @@ pub(super) struct Driver<'a> {
 
 /// The process, as its machine sees it.
 struct Process<'a> {
-    circumstances: Circumstances,
     judge: Judge<'a>,
     guards: &'a [Guard],
     counter: Counter,
@@ -127,7 +124,7 @@ impl Driver<'_> {
             pauses: self.config.is_timed,
         };
         let judge = Judge { now, ..self.judge };
-        let mut process = Process { circumstances, judge, guards: &self.node.guards, counter };
+        let mut process = Process { judge, guards: &self.node.guards, counter };
         let output = run(&mut self.node.machine, &mut Context::new(now, &mut process));
         self.node.drawn = process.counter.drawn.into_inner();
         output
@@ -166,13 +163,6 @@ impl Driver<'_> {
             }
             Input::AllowLateRenewals => {
                 self.node.guards.iter_mut().for_each(|guard| guard.renews_late = true);
-                return;
-            }
-            Input::AcceptOffer(offer) => {
-                let lease_config = Arc::clone(&self.lease_config);
-                self.with_machine(|machine, cx| {
-                    machine.accept_offer((**offer).clone(), &lease_config, cx)
-                });
                 return;
             }
             Input::Read(_, served, true) => {
@@ -388,7 +378,6 @@ impl Driver<'_> {
                         guard.broken.get_or_insert((breaks[0].id, guard.sent));
                     }
                 }
-                Event::Offered(_, offer) => self.outputs.push(Output::Offered(Shared::new(*offer))),
                 Event::TookOver(rule) => self.note(true, Milestone::of_takeover(rule)),
                 _ => {}
             }
@@ -514,7 +503,6 @@ impl Driver<'_> {
         let is_ticket = self.circumstances.at.key.is_ticket();
         let milestone = match self.input {
             _ if is_ticket => Milestone::TicketOpened,
-            Input::AcceptOffer(_) => Milestone::TakenFromProcess,
             Input::Release(..) if self.node.machine.has_unflushed_writes() => {
                 Milestone::HandedOnWhileRenewing
             }
@@ -579,7 +567,6 @@ impl Environment for Process<'_> {
 
     fn store(&self) -> StoreProfile {
         let config = self.judge.config;
-        let program = config.program(self.circumstances.at.process);
         let margin = config.store_clock.filter(|_| !config.has(Mutant::NoStoreClockMargin));
         StoreProfile {
             round_trip: Duration::from_millis(1),
@@ -587,7 +574,6 @@ impl Environment for Process<'_> {
             write_time: Duration::from_secs(1),
             margin: margin.unwrap_or_default(),
             is_verified: true,
-            has_host_handoff: program.shares_host,
         }
     }
 
@@ -608,10 +594,6 @@ impl Environment for Process<'_> {
             return Some(self.judge.now);
         }
         Some(self.judge.session(AcquisitionId::of(session))?.sent)
-    }
-
-    fn host_waiters(&self, _: &LeaseConfig, _: BootTime) -> HostWaiters {
-        if self.circumstances.is_awaited { HostWaiters::Waiting } else { HostWaiters::None }
     }
 
     /// The only update ends an expired session.

@@ -69,7 +69,6 @@ described! {
         HandedOnByRenewal: "handed on with tokens of a renewal",
         HandedOnWhileRenewing: "handed on during a renewal",
         AcquiredAfterHandoff: "acquired after hand-offs of another",
-        TakenFromProcess: "taken from another process of the host",
         TakenByStoreClock: "taken over by the store's clock",
         TakenAfterCrash: "taken over by identity",
         FoundReplaced: "ambiguous write was replaced",

@@ -72,8 +72,6 @@ pub(super) enum Mutant {
     LateAnswerRevives,
     /// An overdue holder continues because a read shows its entry.
     ReadRevives,
-    /// The watchdog frees a lease that its holder has left to another process.
-    WitnessAfterLeaving,
     /// A renewal without an answer extends the lease.
     ExtendedWithoutAnswer,
     /// A contender forgets the time of its first write when the store refuses a later one.
@@ -98,8 +96,6 @@ pub(super) enum Mutant {
     HandedOnAfterLoss,
     /// A lease is measured from its hand-off.
     LeaseRestartedByHandoff,
-    /// A lease that a process has taken stays on offer to others of its host.
-    LeftLeaseKept,
     /// A contender takes over from an expired session without ending it.
     SessionNotEnded,
     /// A contender ends a session that may have been renewed since it was last read.

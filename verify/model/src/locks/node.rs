@@ -8,9 +8,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use leaselock::clock::BootTime;
-use leaselock::internals::machine::{
-    HandoffOffer, OpId, Query, RecordMachine, Response, Role, SessionState,
-};
+use leaselock::internals::machine::{OpId, Query, RecordMachine, Response, Role, SessionState};
 use leaselock::internals::record::{SessionAddress, Ticket};
 use leaselock::{FencingToken, HolderId, Result};
 
@@ -104,7 +102,6 @@ pub(super) enum Input {
     StopRenewals,
     /// A guard under this session allows late renewals, and so the session does too.
     AllowLateRenewals,
-    AcceptOffer(Shared<HandoffOffer>),
     /// The object, the tick at which the store read it, and whether the machine has this version.
     Read(Option<Object>, u8, bool),
     ReadFailed,
@@ -135,7 +132,6 @@ pub(super) enum Output {
     NotOpened,
     /// The tokens of a member are not larger than this one. It may be free.
     PreVoted(FencingToken, bool),
-    Offered(Shared<HandoffOffer>),
     Note(Note),
     /// A caller has learned that the run with this token has a result.
     Reported(FencingToken, Invariant),

@@ -51,7 +51,7 @@ impl World {
         // A session may have been renewed after its first read, and is then watched once more.
         let session = 2 * lease(self.config.ttl);
         // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
-        let yields = self.config.processes.iter().any(|it| it.tasks > 1 || it.shares_host);
+        let yields = self.config.processes.iter().any(|it| it.tasks > 1);
         let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
         let holders = state.record(Key::Lock(0)).into_iter().flat_map(|record| &record.holders);
         let holders = holders.map(|it| if it.session.is_some() { session } else { lease(it.ttl) });
@@ -79,8 +79,7 @@ fn duty(state: &State, actions: &[Action]) -> Option<Action> {
         Action::Request(.., Fate::Complete)
         | Action::Wake(_)
         | Action::Poll(_)
-        | Action::Disperse
-        | Action::Take(_) => true,
+        | Action::Disperse => true,
         _ => false,
     })
 }

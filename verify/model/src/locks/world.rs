@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use leaselock::internals::machine::{HandoffOffer, LeaseConfig, Query, QueryResult, Response};
+use leaselock::internals::machine::{LeaseConfig, Query, QueryResult, Response};
 use leaselock::internals::record::Record;
 use leaselock::{FencingToken, HolderId, Result};
 
@@ -42,8 +42,6 @@ pub(super) struct State {
     pub(super) requests: Vec<Request>,
     pub(super) tickets: Vec<(AcquisitionId, TicketState)>,
     pub(super) deletions: Vec<Deletion>,
-    /// The lease that a process has left to others of its host.
-    pub(super) offer: Option<Shared<HandoffOffer>>,
     /// The entry that a watchdog is going to free.
     pub(super) witnessed: Option<HolderId>,
     /// The entry whose break has had the first of two writes, with the session that it was under.
@@ -87,11 +85,8 @@ impl World {
 
     /// What a machine makes of an input.
     pub(super) fn transition(&mut self, state: &State, at: Address, input: &Input) -> Transition {
-        let shares_host = |process| self.config.program(process).shares_host;
-        let awaits = |other| other != at.process && shares_host(other) && state.waits(other);
-        let is_awaited = shares_host(at.process) && self.processes().any(awaits);
         let life = state.process(at.process).life;
-        let circumstances = Circumstances { at, life, tick: state.tick, is_awaited };
+        let circumstances = Circumstances { at, life, tick: state.tick };
         // Only the machine of a lock looks at the sessions of its process.
         let sessions = if at.is_lock() { state.sessions_of(at.process) } else { 0 };
         let key = fingerprint((state.node(at), circumstances, sessions, input));
@@ -150,12 +145,6 @@ impl World {
                 }
                 Output::PreVoted(floor, is_free) => {
                     self.count_pre_vote(state, at, *floor, *is_free)
-                }
-                Output::Offered(offer) => {
-                    state.offer = Some(offer.clone());
-                    if self.config.has(Mutant::WitnessAfterLeaving) {
-                        state.witnessed = offer.record.as_ref().map(|it| it.holders[0].id);
-                    }
                 }
                 Output::Note(note) => state.past.add(*note),
                 Output::Reported(token, invariant) => {
@@ -227,7 +216,6 @@ impl World {
             let this = state.process(process);
             if this.acquisitions < program.acquisitions
                 || this.round.is_some()
-                || (program.shares_host && state.offer.is_some())
                 || state.nodes.iter().any(|(at, node)| is_own(*at) && !node.is_idle())
                 || state.requests.iter().any(|it| is_own(it.at) && it.is_awaited())
             {

@@ -11,7 +11,7 @@ use leaselock::internals::machine::{LeaseOp, Wait};
 use leaselock::internals::record::{Kind, Mode};
 
 use crate::locks::actions::Action::{
-    self, Acquire, AcquireRefused, AcquireUnheard, Disperse, Exit, Quorum, Take, Tick, Wake,
+    self, Acquire, AcquireRefused, AcquireUnheard, Disperse, Exit, Quorum, Tick, Wake,
 };
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
 use crate::locks::milestones::{Milestone, Milestone as Seen};
@@ -46,7 +46,6 @@ const SLOW: Program = Program {
     permits: 1,
     local_handoff: true,
     has_session: false,
-    shares_host: false,
 };
 const FAST: Program = Program { rate: FAST_RATE, ..SLOW };
 const SLOW_TWICE: Program = Program { acquisitions: 2, ..SLOW };
@@ -56,7 +55,6 @@ const FAST_TRY: Program = Program { wait: Wait::Try, ..FAST };
 const IMPATIENT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), ..FAST };
 const TWO_TASKS: Program = Program { tasks: 2, ..SLOW_TWICE };
 const READER: Program = Program { mode: Mode::Shared, ..FAST };
-const ON_HOST: Program = Program { shares_host: true, ..SLOW };
 const SLOW_READER: Program = Program { mode: Mode::Shared, ..SLOW };
 const IN_SESSION: Program = Program { has_session: true, ..SLOW };
 
@@ -296,18 +294,6 @@ fn handoffs() -> Vec<Row> {
         may_queue: false,
         ..line
     };
-    let host = Config {
-        processes: &[Program { acquisitions: 2, ..ON_HOST }, ON_HOST, FAST_TRY],
-        opening: &[Acquire(0), Acquire(1), Exit(0, 0, Release), Take(1), Acquire(0)],
-        store_clock: Some(Duration::ZERO),
-        ..line
-    };
-    let back = Config {
-        processes: &[Program { acquisitions: 2, ..ON_HOST }, ON_HOST],
-        tick: ENDS_ALL,
-        opening: FIRST_HOLDS,
-        ..LOCK
-    };
     let together = Config { processes: &[TWO_TASKS, FAST], tick: LONGER_TICK, ..LOCK };
     let apart =
         Config { processes: &[Program { local_handoff: false, ..TWO_TASKS }, FAST], ..together };
@@ -336,25 +322,6 @@ fn handoffs() -> Vec<Row> {
             Seen::HandedOnByRenewal,
             together,
             budget!(delays: ANY, faults: 1, cancels: 1),
-        ),
-        ("hand-off: between processes", Seen::TakenFromProcess, host, budget!(ticks: 3, delays: 1)),
-        (
-            "hand-off: between processes, a crash",
-            Seen::TakenFromProcess,
-            back,
-            budget!(ticks: 1, delays: 1, crashes: 1),
-        ),
-        (
-            "hand-off: between processes, a fault",
-            Seen::TakenFromProcess,
-            back,
-            budget!(delays: 1, faults: 1, cancels: 1),
-        ),
-        (
-            "hand-off: between processes, a slow read",
-            Seen::TakenFromProcess,
-            back,
-            budget!(delays: 1, faults: 1, slow_reads: 1),
         ),
         (
             "hand-off: a mark",
@@ -848,11 +815,6 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("timer not reset by a renewal", M::TimerNotReset, "observation"),
     ("trusted until release acknowledged", M::TrustedUntilAcknowledged, "observation"),
     ("sleep: a read revives", M::ReadRevives, "sleep: late renewals"),
-    (
-        "watchdog: frees a lease that was left",
-        M::WitnessAfterLeaving,
-        "hand-off: between processes",
-    ),
     ("token reset", M::TokenReset, "a deletion"),
     ("prune: a plain delete", M::PlainDelete, "prune: two pruners"),
     ("prune: no test of the token", M::CounterNotTested, "prune: a counter ahead"),
@@ -876,17 +838,6 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
         "hand-off: restarts the lease",
         M::LeaseRestartedByHandoff,
         "hand-off: tokens from acquisition",
-    ),
-    (
-        "between processes: left lease kept",
-        M::LeftLeaseKept,
-        "hand-off: between processes, a crash",
-    ),
-    ("between processes: old token", M::TokenNotAdvanced, "hand-off: between processes"),
-    (
-        "between processes: restarts the lease",
-        M::LeaseRestartedByHandoff,
-        "hand-off: between processes",
     ),
     ("once: result of another run", M::ResultOfAnotherRun, "once: a result"),
     ("once: result ignored", M::ResultIgnored, "once: a result"),

@@ -1,4 +1,4 @@
-//! Processes of one host that share a lock, some of which are killed, frozen or use other options.
+//! Processes that share a lock, some of which are killed, frozen or use other options.
 //!
 //! Each process runs this test binary again, with its role in an environment variable. A file is the checker:
 //! each holder writes its token there, and finds it again while its guard is valid.
@@ -77,7 +77,7 @@ fn contend() {
             u64::from_le_bytes(bytes)
         };
         let url = url::Url::from_directory_path(folder.join("store")).unwrap().to_string();
-        let store = Store::builder(url).host_handoff(true).open().await.unwrap();
+        let store = Store::builder(url).open().await.unwrap();
         let lock = store.lock("shared").owner(variable(OWNER).unwrap_or(String::new()));
         let lock = lock.ttl(Duration::from_millis(variable(TTL).unwrap_or(30_000)));
         let hold = variable(HOLD).map(Duration::from_micros);
@@ -111,7 +111,7 @@ fn folder() -> tempfile::TempDir {
     folder
 }
 
-/// Processes are killed and frozen, and their folders deleted. One host has other options.
+/// Processes are killed and frozen, and their wake-up pipes deleted. One has other options.
 #[test]
 fn holders_exclude_each_other_despite_faults() {
     let folder = folder();
@@ -138,9 +138,9 @@ fn holders_exclude_each_other_despite_faults() {
             }
             _ => {
                 let user = rustix::process::geteuid().as_raw();
-                let queues = folder.path().join(format!("host{}/leaselock-{user}", chosen % 2));
-                for queue in std::fs::read_dir(queues).into_iter().flatten() {
-                    let _ = std::fs::remove_dir_all(queue.unwrap().path());
+                let pipes = folder.path().join(format!("host{}/leaselock-{user}", chosen % 2));
+                for pipe in std::fs::read_dir(pipes).into_iter().flatten().flatten() {
+                    let _ = std::fs::remove_file(pipe.path());
                 }
             }
         }
