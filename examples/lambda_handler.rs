@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use leaselock::{ErrorKind, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, Store};
 
 /// For calls of up to 60 s: a lease is safe to use for 0.9 × TTL.
 const TTL: Duration = Duration::from_secs(70);
@@ -54,8 +54,12 @@ async fn handle(store: &Store, event: Event) -> Result<&'static str, Failure> {
     let mut rows = table.bytes().map(|old| old.to_vec()).unwrap_or_default();
     rows.extend(format!("{}\n", event.row).bytes());
     table.put(rows).await?;
-    match guard.release().await? {
-        ReleaseOutcome::Released | ReleaseOutcome::Unconfirmed => Ok("written"),
-        ReleaseOutcome::AlreadyLost(_) => Ok("written, but the lease was lost before the release"),
+    match guard.release().await {
+        Ok(_) => Ok("written"),
+        // The fence has accepted the write, so an error would only make the caller repeat it.
+        Err(error) if error.kind() == ErrorKind::Lost => {
+            Ok("written, but the lease was lost before the release")
+        }
+        Err(error) => Err(error.into()),
     }
 }

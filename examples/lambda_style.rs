@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::{ErrorKind, Lock, LockGuard, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, Lock, LockGuard, Store};
 
 const STATE: &str = "examples/lambda_style/state";
 
@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         other => return Err(format!("the store should refuse a late write: {other:?}").into()),
     }
     other.release().await?;
-    assert!(matches!(guard.release().await?, ReleaseOutcome::AlreadyLost(_)));
+    assert!(guard.release().await.is_err_and(|error| error.kind() == ErrorKind::Lost));
     let state = store.objects().read(STATE).await?.ok_or("the state is missing")?;
     println!("the state: {}", String::from_utf8_lossy(state.bytes()));
     Ok(())

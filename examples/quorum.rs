@@ -132,7 +132,7 @@ async fn work(lock: QuorumLock, checker: ExclusionChecker, shared: Arc<Shared>) 
         let outcome = match guard.release().await {
             Ok(ReleaseOutcome::Released) => continue,
             Ok(ReleaseOutcome::Unconfirmed) => &shared.unconfirmed,
-            Ok(ReleaseOutcome::AlreadyLost(_)) | Err(_) => &shared.lost,
+            Err(_) => &shared.lost,
         };
         outcome.fetch_add(1, Ordering::SeqCst);
     }

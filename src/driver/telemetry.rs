@@ -60,8 +60,9 @@ pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
 pub(super) fn report_release(lock: &str, outcome: &Result<ReleaseOutcome>) {
     match outcome {
         Ok(ReleaseOutcome::Unconfirmed) => tracing::warn!(%lock, "the release is not confirmed"),
+        // The guard reports a loss itself.
+        Err(error) if error.loss_reason().is_some() => {}
         Err(error) => tracing::warn!(%lock, %error, "the release failed"),
-        // The lock was released, or the lease was lost, which its guard reports itself.
-        Ok(_) => {}
+        Ok(ReleaseOutcome::Released) => {}
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::lease::state::LossReason;
 use crate::protocol::once::Completion;
 use crate::record::{Explanation, Payload};
 use crate::runtime::tasks::Spawn;
@@ -95,13 +94,12 @@ impl ReleaseKind {
     }
 }
 
-/// How a release ended.
+/// How the release of a lease ended that was held until then. The release of a lost lease fails
+/// with [`Lost`](crate::ErrorKind::Lost) instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReleaseOutcome {
     /// The lock is free, or will be at the end of its minimum hold.
     Released,
-    /// The lease had been lost before the release.
-    AlreadyLost(LossReason),
     /// The store did not confirm the release in time. The lock becomes free when the lease expires,
     /// at the latest.
     Unconfirmed,

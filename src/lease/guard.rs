@@ -369,13 +369,10 @@ impl LockGuard {
     pub(crate) async fn run_and_release<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
         let output = self.run(work(&self)).await?;
 
-        match self.release().await? {
-            // The release may be the first request to find that the lease was taken away, in which
-            // case the work may have overlapped with another holder.
-            ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
-            // An unconfirmed release only delays the next holder. The work was done under the lock.
-            ReleaseOutcome::Released | ReleaseOutcome::Unconfirmed => Ok(output),
-        }
+        // The release may be the first request to find that the lease was taken away, and then
+        // fails. An unconfirmed one only delays the next holder: the work was done under the lock.
+        self.release().await?;
+        Ok(output)
     }
 
     /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's
@@ -383,7 +380,10 @@ impl LockGuard {
     /// the next holder in.
     ///
     /// # Errors
-    /// The store refused, for example because credentials were withdrawn. The lease expires.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost before the release, so the work may have
+    ///   overlapped with another holder's. The release may be the first request to find that out.
+    /// - Any other kind: the store refused, for example because credentials were withdrawn. The
+    ///   lease expires.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
@@ -430,7 +430,6 @@ impl LockGuard {
             // For this kind of release, `Released` means that the result is stored, even after a
             // break. After any other loss it is not, and another caller may run the work again.
             ReleaseOutcome::Released => Ok(()),
-            ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
             ReleaseOutcome::Unconfirmed => {
                 // If the store does not confirm a result, the backend replies with an error. So
                 // this outcome means that it dropped the command without a reply.
@@ -482,7 +481,7 @@ impl LockGuard {
                 (Some(_), Some(outcome)) if records_result => outcome,
                 // Every other loss is reported, even if the release of a broken entry has
                 // succeeded. The caller must not conclude that it held the lock until now.
-                (Some(reason), _) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+                (Some(reason), _) => Err(lost(&reason)),
             }
         }
     }
@@ -562,9 +561,9 @@ mod tests {
         let (guard, clock, inbox) = acquire();
         clock.set(at(127));
 
-        let outcome = guard.release().now_or_never().unwrap().unwrap();
+        let error = guard.release().now_or_never().unwrap().unwrap_err();
 
-        assert_eq!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Expired));
+        assert_eq!(error.loss_reason(), Some(&LossReason::Expired));
         assert_eq!(inbox.releases(), 0);
     }
 

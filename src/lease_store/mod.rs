@@ -375,8 +375,9 @@ impl LeaseStore {
     /// holder in.
     ///
     /// # Errors
-    /// The store failed, or did not confirm the write. If you do not call again, the lock is free
-    /// after its TTL.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost before the release.
+    /// - Any other kind: the store failed, or did not confirm the write. If you do not call again,
+    ///   the lock is free after its TTL.
     ///
     /// # Cancel safety
     /// Dropping the future is like an error.
@@ -387,7 +388,10 @@ impl LeaseStore {
         let release =
             |current: &Record, own| lock::release(current, own, None, self.now().wall).ok();
         self.update_entry(lease, release, OnConflict::Retry).await?;
-        Ok(lease.loss().map_or(ReleaseOutcome::Released, ReleaseOutcome::AlreadyLost))
+        match lease.loss() {
+            Some(reason) => Err(lost(&reason)),
+            None => Ok(ReleaseOutcome::Released),
+        }
     }
 
     /// Force-releases the lock `name`.

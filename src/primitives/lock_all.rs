@@ -310,8 +310,7 @@ impl MultiLockGuard {
     /// [`Released`](ReleaseOutcome::Released) means that the store confirmed every release.
     ///
     /// # Errors
-    /// The store refused a write, for example because credentials were withdrawn. That lease
-    /// expires.
+    /// As [`LockGuard::release`], for any of the locks. The others are still released.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release.
@@ -357,9 +356,9 @@ pub(crate) async fn release_all(
         match outcome {
             Ok(ReleaseOutcome::Released) => released += 1,
             Ok(ReleaseOutcome::Unconfirmed) => {}
-            Ok(ReleaseOutcome::AlreadyLost(reason)) => {
+            Err(loss) if loss.loss_reason().is_some() => {
                 not_lost -= 1;
-                first_loss.get_or_insert(reason);
+                first_loss.get_or_insert(loss);
             }
             Err(error) => {
                 first_error.get_or_insert(error);
@@ -372,10 +371,10 @@ pub(crate) async fn release_all(
 
     // The loss of a minority is not the loss of a quorum. We report one only if too few guards
     // remain for the whole to have been held.
-    if let Some(reason) = first_loss
+    if let Some(loss) = first_loss
         && not_lost < needed
     {
-        return Ok(ReleaseOutcome::AlreadyLost(reason));
+        return Err(loss);
     }
     match first_error {
         Some(error) => Err(error),

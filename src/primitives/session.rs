@@ -159,8 +159,7 @@ impl Session {
     /// first has the outcome.
     ///
     /// # Errors
-    /// The store refused the write, for example because credentials were withdrawn. The lease
-    /// expires.
+    /// As [`LockGuard::release`](crate::LockGuard::release), for the lease of the session.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop it.

@@ -241,7 +241,10 @@ impl CompositeTask {
         reply: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
     ) {
         let result = self.release_members(kind).await;
-        if let Err(error) = &result {
+        // The guard reports a loss itself.
+        if let Err(error) = &result
+            && error.loss_reason().is_none()
+        {
             tracing::warn!(lock = %self.state.name, %error, "the release failed");
         }
         if let Some(reply) = reply {

@@ -67,7 +67,7 @@ pub enum ErrorKind {
     /// The work of a [`Once`](crate::Once) was done for a request with another
     /// [fingerprint](crate::Once::fingerprint), so its result is not the answer to this one.
     FingerprintMismatch,
-    /// The lease was lost while the work ran.
+    /// The lease was lost while the work ran, or before its release.
     Lost,
     /// The store refused a fenced write: a holder with a larger token has claimed the object.
     Fenced {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leaselock::once::Outcome;
 use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store, block_on};
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::timing::FAST_RENEWAL;
 
 struct Directory {
@@ -62,10 +63,7 @@ fn check_returns_the_reason_of_the_loss() {
     let error = guard.check().expect_err("is broken");
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(error.to_string().contains(&reason.to_string()), "{error}");
-    assert!(matches!(
-        block_on(guard.release()).expect("is answered"),
-        ReleaseOutcome::AlreadyLost(_)
-    ));
+    assert_eq!(loss_of(block_on(guard.release())), reason);
 }
 
 /// The library itself must watch the time, because there is no runtime with a timer here.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use leaselock::clock::Clock as _;
 use leaselock::{
-    Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum,
-    ReleaseOutcome, Store,
+    Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum, Store,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::loss::loss_of;
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -181,7 +181,7 @@ async fn h48_other_locks_of_the_session_stay_held() {
         world.clock.pass(RENEWAL).await;
         assert!(!guard.is_held());
         assert_eq!(world.info().await.holders.len(), stays);
-        assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+        assert_eq!(loss_of(guard.release().await), broken());
         let again = session.lock("x").try_acquire().await.expect("is free");
         world.clock.pass(TTL).await;
         other.confirm().await.expect("is held");
@@ -194,7 +194,7 @@ async fn release_before_the_next_renewal_reports_the_break_and_keeps_no_minimum_
     let world = World::new();
     let guard = world.process().await.lock("x").min_hold(TTL).acquire().await.expect("is free");
     world.break_first().await;
-    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    assert_eq!(loss_of(guard.release().await), broken());
     world.assert_ended_as_broken().await;
 }
 
@@ -210,8 +210,7 @@ async fn h47_broken_run_keeps_its_key_until_it_ends() {
         world.clock.pass(noticed_after).await;
         assert!(once.inspect().await.expect("reads").holders[0].broken);
         assert!(once.try_start().await.is_busy());
-        let outcome = run.fail("stopped").await.expect("ends");
-        assert!(matches!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })));
+        assert!(matches!(loss_of(run.fail("stopped").await), LossReason::Broken { .. }));
         let info = once.inspect().await.expect("reads");
         assert!(info.holders.is_empty() && info.done.is_none(), "{info:?}");
         assert_eq!(info.history[0].ended.as_str(), "broken");
@@ -233,7 +232,7 @@ async fn h47_quorum_keeps_its_broken_members_until_the_holder_has_stopped() {
     for world in &worlds {
         assert!(world.info().await.holders[0].broken);
     }
-    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    assert_eq!(loss_of(guard.release().await), broken());
     for world in &worlds {
         world.assert_ended_as_broken().await;
     }
@@ -288,7 +287,7 @@ async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
     // Another operator is faster, and the holder obeys.
     world.break_first().await;
     let token = meant.token();
-    meant.release().await.expect("ends");
+    assert!(matches!(loss_of(meant.release().await), LossReason::Broken { .. }));
     let successor = lock.acquire().await.expect("is free");
 
     line.release_puts();
@@ -312,7 +311,7 @@ async fn retried_break_keeps_the_result_of_the_next_run() {
 
     // Another operator is faster, the run stops, and the next one does the work.
     force(world.process().await).await.expect("breaks");
-    meant.fail("stopped").await.expect("ends");
+    assert!(matches!(loss_of(meant.fail("stopped").await), LossReason::Broken { .. }));
     start().await.finish(&2).await.expect("is recorded");
 
     line.release_puts();
@@ -345,7 +344,7 @@ async fn h48_history_shows_a_break_that_has_reached_only_the_session() {
     assert!(!guard.is_held());
     assert!(!world.info().await.holders[0].broken);
 
-    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    assert_eq!(loss_of(guard.release().await), broken());
     world.assert_ended_as_broken().await;
 }
 

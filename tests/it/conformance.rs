@@ -12,6 +12,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
@@ -228,7 +229,7 @@ async fn forced_release_notifies_the_holder(test_store: TestStore) {
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is notified");
     let (by, text) = (Some("ops".to_owned()), Some("stuck".to_owned()));
     assert_eq!(reason, LossReason::Broken { by, reason: text });
-    assert!(matches!(guard.release().await, Ok(ReleaseOutcome::AlreadyLost(_))));
+    assert_eq!(loss_of(guard.release().await), reason);
     let next = operator.try_acquire().await.expect("free");
     assert!(next.token() > broken.token);
 }
@@ -281,7 +282,7 @@ async fn unreadable_record_ends_the_lease(test_store: TestStore) {
     test_store.put("x.lock", b"oops").await;
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is notified");
     assert_eq!(reason, LossReason::RecordUnreadable);
-    assert!(matches!(guard.release().await, Ok(ReleaseOutcome::AlreadyLost(_))));
+    assert_eq!(loss_of(guard.release().await), reason);
     assert_eq!(test_store.get("x.lock").await, b"oops", "it is unchanged");
 }
 

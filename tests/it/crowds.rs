@@ -474,7 +474,7 @@ async fn next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_st
     world.pass(5 * SECOND).await;
     assert!(!waiting.is_finished(), "the broken holder may still be working");
 
-    world.within(SECOND, guard.release()).await.expect("is answered");
+    world.within(SECOND, guard.release()).await.expect_err("is broken");
     let next = world.within(5 * SECOND, waiting).await.expect("no panic").expect("acquires");
     assert_eq!(next.previous().expect("has one").ended, EndReason::Broken);
 }

@@ -284,7 +284,7 @@ async fn next_waiter_acquires_again_after_a_lost_lease() {
     assert!(!second.is_held());
     let token = third.token();
     // A release of the lost lease does not affect the new holder.
-    assert!(matches!(second.release().await, Ok(ReleaseOutcome::AlreadyLost(_))));
+    assert_eq!(second.release().await.expect_err("is lost").kind(), leaselock::ErrorKind::Lost);
     assert!(third.is_held());
     let fourth = waiter(&store).await;
     release(third).await;

@@ -14,6 +14,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::loss::loss_of;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -186,7 +187,7 @@ async fn h7_process_knows_after_a_freeze_that_its_lease_is_over() {
     world.clock.advance(TTL);
     assert!(!guard.is_held());
     assert_eq!(guard.remaining(), Duration::ZERO);
-    assert!(matches!(guard.release().await, Ok(ReleaseOutcome::AlreadyLost(LossReason::Expired))));
+    assert_eq!(loss_of(guard.release().await), LossReason::Expired);
 }
 
 #[tokio::test]

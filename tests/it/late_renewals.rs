@@ -5,6 +5,7 @@ use std::time::Duration;
 use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::loss::loss_of;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -77,8 +78,7 @@ async fn sleep_that_only_the_wall_clock_counts_is_followed_by_a_renewal() {
 async fn release_of_an_overdue_lease_reports_its_loss() {
     let (_objects, clock, guard) = holder(|lock| lock).await;
     clock.advance(TTL);
-    let released = guard.release().await.expect("answers");
-    assert_eq!(released, ReleaseOutcome::AlreadyLost(LossReason::Expired));
+    assert_eq!(loss_of(guard.release().await), LossReason::Expired);
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -393,8 +394,8 @@ async fn late_save(objects: Arc<dyn ObjectStore>, prefix: &str) {
     state.put("second").await.expect("saves");
 
     assert_eq!(first.confirm(&frozen).await.expect_err("is lost").kind(), ErrorKind::Lost);
-    let lost = ReleaseOutcome::AlreadyLost(LossReason::TakenOver { by: Some(next.token()) });
-    assert_eq!(first.release(&frozen).await.expect("is answered"), lost);
+    let lost = LossReason::TakenOver { by: Some(next.token()) };
+    assert_eq!(loss_of(first.release(&frozen).await), lost);
     assert_eq!(second.release(&next).await.expect("releases"), ReleaseOutcome::Released);
 }
 
@@ -546,8 +547,7 @@ fn broken_lease_blocks_others_until_its_holder_has_stopped() {
     assert!(at_once(try_acquire(&operator)).is_none());
     assert_eq!(error_of(leases.confirm(&lease)), ErrorKind::Lost);
     assert!(lease.remaining(clock.now()).is_zero());
-    let outcome = at_once(leases.release(&lease)).expect("is answered");
-    assert!(matches!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })));
+    assert!(matches!(loss_of(at_once(leases.release(&lease))), LossReason::Broken { .. }));
 
     let found = at_once(try_acquire(&leases)).expect("is free").token();
     assert_eq!(error_of(operator.break_lease("x", order)), ErrorKind::TokenMismatch { found });

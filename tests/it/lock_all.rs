@@ -16,6 +16,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
@@ -112,7 +113,7 @@ async fn loss_of_one_lock_ends_the_whole_guard(test_store: TestStore) {
     assert_eq!(ended.kind(), ErrorKind::Lost);
     // The caller's work may still be ending, so that "a" stays held until the guard is released.
     assert_eq!(state(&elsewhere, "a").await, LockState::Held);
-    assert_eq!(guard.release().await.expect("answers"), ReleaseOutcome::AlreadyLost(reason));
+    assert_eq!(loss_of(guard.release().await), reason);
     let free = elsewhere.lock_all(["a", "b", "c"]).acquire_timeout(LONG).await;
     assert!(free.acquired().is_some());
 }

@@ -427,7 +427,7 @@ async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: Test
     operator.lock("a").break_lease(order).await.expect("breaks");
     let reason = tokio::time::timeout(LONG, broken.lost()).await.expect("is lost");
     assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
-    broken.release().await.expect("is answered");
+    broken.release().await.expect_err("is broken");
     let attempt = operator.lock("a").try_acquire().await;
     release(attempt.expect("is free")).await;
     second.confirm().await.expect("is held");

@@ -20,6 +20,7 @@ use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use leaselock_test_support::test_store::TestStore;
@@ -359,10 +360,7 @@ async fn lease_survives_the_loss_of_one_entry_but_not_of_two() {
     assert!(guard.renew().await.is_err());
     assert!(!guard.is_held());
     assert_eq!(guard.lost().await, LossReason::RecordDeleted);
-    assert_eq!(
-        guard.release().await.expect("answers"),
-        ReleaseOutcome::AlreadyLost(LossReason::RecordDeleted)
-    );
+    assert_eq!(loss_of(guard.release().await), LossReason::RecordDeleted);
 }
 
 #[tokio::test]

@@ -315,8 +315,8 @@ fn guard_dropped_during_the_close_of_its_session_does_not_block_it() {
     let closer = thread::Builder::new().name("closer".into()).spawn(move || {
         let _ = send.send(futures::executor::block_on(session.close()));
     });
-    let closed = closed.recv_timeout(LONG).expect("does not hang").expect("is answered");
-    assert!(matches!(closed, ReleaseOutcome::AlreadyLost(_)), "{closed:?}");
+    let closed = closed.recv_timeout(LONG).expect("does not hang");
+    assert_eq!(closed.expect_err("is lost").kind(), ErrorKind::Lost);
     closer.expect("starts").join().expect("no panic");
 }
 

@@ -12,6 +12,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
@@ -546,7 +547,7 @@ async fn release_after_a_break_reports_the_break() {
     let order = leaselock::Break::expecting(guard.token()).by("ops").reason("stuck");
     world.lock().await.break_lease(order).await.expect("breaks");
     let gone = LossReason::Broken { by: Some("ops".into()), reason: Some("stuck".into()) };
-    assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::AlreadyLost(gone));
+    assert_eq!(loss_of(guard.release().await), gone);
 }
 
 #[tokio::test]
@@ -554,13 +555,11 @@ async fn release_without_a_readable_record_writes_nothing() {
     let world = World::new();
     let guard = world.acquire().await;
     world.raw.delete(&"x.lock".into()).await.expect("deletes");
-    let gone = ReleaseOutcome::AlreadyLost(LossReason::RecordDeleted);
-    assert_eq!(guard.release().await.expect("is answered"), gone);
+    assert_eq!(loss_of(guard.release().await), LossReason::RecordDeleted);
     assert_eq!(world.state().await, LockState::Absent);
     let guard = world.acquire().await;
     world.raw.put(&"x.lock".into(), "nonsense".into()).await.expect("writes");
-    let gone = ReleaseOutcome::AlreadyLost(LossReason::RecordUnreadable);
-    assert_eq!(guard.release().await.expect("is answered"), gone);
+    assert_eq!(loss_of(guard.release().await), LossReason::RecordUnreadable);
 }
 
 #[tokio::test]

@@ -175,10 +175,10 @@ impl AnyGuard {
             // We release nothing, because the next child may get the same shards. The worker leaves
             // its group when this program ends. The caller still needs to know of a loss, because
             // another worker may then have had these shards while the child ran.
-            (Self::Shards(set), _) => Ok(match set.watch().status().phase {
-                LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
-                _ => ReleaseOutcome::Released,
-            }),
+            (Self::Shards(set), _) => match set.watch().status().phase {
+                LeasePhase::Lost(reason) => Err(reason.into()),
+                _ => Ok(ReleaseOutcome::Released),
+            },
         }
     }
 }

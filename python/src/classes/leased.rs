@@ -164,7 +164,6 @@ pub(super) fn report_release(
         // The work was protected until its end. Others merely have to wait for the lease to expire.
         Ok(ReleaseOutcome::Unconfirmed) => Ok(false),
         _ if work == WorkOutcome::Raised => Ok(false),
-        Ok(ReleaseOutcome::AlreadyLost(reason)) => Err(errors::lost(&reason)),
         Err(error) => Err(errors::from_library(error)),
     }
 }

@@ -72,9 +72,10 @@ impl Run {
                 None => run.abandon().await,
             };
             match (work, ended) {
-                (WorkOutcome::Returned, Err(error)) => Err(error),
-                // Our error would replace the exception of the work.
-                (WorkOutcome::Raised, _) | (_, Ok(_)) => Ok(()),
+                // After a loss the work can run again too, which is all that the caller wants.
+                (WorkOutcome::Returned, Err(error)) if error.loss_reason().is_none() => Err(error),
+                // If the work has raised, our error would replace its exception.
+                _ => Ok(()),
             }
         })
     }

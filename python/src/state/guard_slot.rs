@@ -118,11 +118,11 @@ impl GuardSlot {
         async move {
             let mut is_confirmed = is_release_confirmed.write().await;
             let Some(guard) = guard else {
-                return Ok(match phase {
-                    LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
-                    _ if *is_confirmed => ReleaseOutcome::Released,
-                    _ => ReleaseOutcome::Unconfirmed,
-                });
+                return match phase {
+                    LeasePhase::Lost(reason) => Err(reason.into()),
+                    _ if *is_confirmed => Ok(ReleaseOutcome::Released),
+                    _ => Ok(ReleaseOutcome::Unconfirmed),
+                };
             };
 
             let outcome = unwrap_when_unique(guard).await.release().await;

@@ -41,6 +41,14 @@ pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
     }
 }
 
+/// The error [`Lost`](ErrorKind::Lost) with this reason, for example for the output of
+/// [`LockGuard::lost`](crate::LockGuard::lost).
+impl From<LossReason> for Error {
+    fn from(reason: LossReason) -> Self {
+        lost(&reason)
+    }
+}
+
 // This is here because `Error` belongs to a lower layer, which does not know `LossReason`.
 impl Error {
     /// Why the lease was lost, if this error is [`Lost`](ErrorKind::Lost). A lease that was

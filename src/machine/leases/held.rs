@@ -92,7 +92,7 @@ pub(super) enum EntryStatus {
     /// An operator has broken it, but its entry is still there for us to release.
     Broken(LossReason),
     /// Its entry is gone, by our own release or otherwise.
-    Gone(ReleaseOutcome),
+    Gone(Result<ReleaseOutcome>),
 }
 
 impl HeldLease {
@@ -576,7 +576,7 @@ impl HeldLease {
 
     /// Looks for our entry in a new snapshot, and adopts its count of renewals.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) -> EntryStatus {
-        let gone = |reason| EntryStatus::Gone(ReleaseOutcome::AlreadyLost(reason));
+        let gone = |reason| EntryStatus::Gone(Err(lost(&reason)));
         // We cannot renew an entry that we cannot read. And a deleted record may be created again
         // by anybody, so the lease protects nothing any more (hazard H9).
         let Some(record) = snapshot.record() else {
@@ -602,7 +602,7 @@ impl HeldLease {
             }
             // Otherwise a release whose response went missing would be reported as a lost lease.
             Err(why) if self.is_own_release(record, &why) => {
-                EntryStatus::Gone(ReleaseOutcome::Released)
+                EntryStatus::Gone(Ok(ReleaseOutcome::Released))
             }
             // We keep the lease until its guard ends, and then remove the entry. If we forgot it
             // now, waiters would have to wait for its expiry.
@@ -677,13 +677,13 @@ impl HeldLease {
             && !records_result
         {
             let PendingBreak { by, reason, .. } = *pending_break;
-            outcome = Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { by, reason }));
+            outcome = Err(lost(&LossReason::Broken { by, reason }));
         }
 
         // Operations that are still open can no longer be carried out, and their callers would wait
         // for ever. Without a more exact reason, they are told that the lease has expired.
         let mut reason = LossReason::Expired;
-        if let Ok(ReleaseOutcome::AlreadyLost(loss)) = &outcome {
+        if let Some(loss) = outcome.as_ref().err().and_then(Error::loss_reason) {
             reason = loss.clone();
             outbox.emit(Event::Lost(self.guard, loss.clone()));
         }

@@ -299,7 +299,7 @@ impl Leases {
             // Any other loss is final. The guard has told its work to stop, so renewing the entry
             // would keep the lock for nobody, and handing it off could make two holders.
             Some(reason) => {
-                return self.abandon(index, Ok(ReleaseOutcome::AlreadyLost(reason)), outbox, cx);
+                return self.abandon(index, Err(reason.into()), outbox, cx);
             }
         }
 
@@ -461,7 +461,7 @@ impl Leases {
                 }
                 // It was released or taken over, is renewed by a clone, or the record is deleted or
                 // corrupt. There is no entry that we may remove, and so no cleanup.
-                EntryStatus::Gone(outcome) => self.remove(index, Ok(outcome), outbox),
+                EntryStatus::Gone(outcome) => self.remove(index, outcome, outbox),
             }
         }
     }

@@ -157,7 +157,7 @@ impl Release {
 
         match (outcome, last_error) {
             (Ok(ReleaseOutcome::Released), _) => Ok(ReleaseOutcome::Released),
-            (Ok(ReleaseOutcome::AlreadyLost(reason)), _) => Err(lost(&reason)),
+            (Err(error), _) if error.kind() == ErrorKind::Lost => Err(error),
             // The deadline has passed without any error, as when the process was suspended.
             (Ok(ReleaseOutcome::Unconfirmed), None) => Err(lost(&LossReason::Expired)),
             // An attempt may have stored the result, so the caller should ask before it runs the

@@ -264,8 +264,7 @@ impl Leadership {
     /// Resigns, with one write. The next candidate that polls is elected.
     ///
     /// # Errors
-    /// The store refused the write, for example because credentials were withdrawn. The leadership
-    /// expires.
+    /// As [`LockGuard::release`].
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the resignation.

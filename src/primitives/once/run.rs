@@ -167,8 +167,7 @@ impl Run {
     /// caller runs it.
     ///
     /// # Errors
-    /// The store refused the write, for example because credentials were withdrawn. The lease
-    /// expires.
+    /// As [`LockGuard::release`].
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release.

@@ -134,7 +134,7 @@ impl LocalShards {
             self.finished.insert(guard.shard, reply);
         } else if let Some(reply) = reply {
             let reason = LossReason::TakenOver { by: None };
-            let _ = reply.send(Ok(ReleaseOutcome::AlreadyLost(reason)));
+            let _ = reply.send(Err(reason.into()));
         }
     }
 

@@ -9,6 +9,7 @@ pub mod directory_object;
 pub mod emulators;
 pub mod exclusion;
 pub mod imports;
+pub mod loss;
 pub mod proxy;
 pub mod record;
 pub mod recorder;

@@ -108,14 +108,12 @@ impl World {
         guard: usize,
         release: Option<&leaselock::Result<ReleaseOutcome>>,
     ) {
-        let outcome = match release {
-            Some(Ok(release)) => Some(release),
-            Some(Err(_)) => Some(&ReleaseOutcome::Unconfirmed),
-            None => None,
-        };
-        self.checker.guard_released(self.now, guard, outcome, &self.hosts);
+        self.checker.guard_released(self.now, guard, release, &self.hosts);
         self.checker.watch_shared_lease(self.now, guard, &mut self.events);
-        if let Some(Err(error)) = release {
+        // The checker has judged a loss by its reason.
+        if let Some(Err(error)) = release
+            && error.loss_reason().is_none()
+        {
             let process = self.checker.holder_of(guard);
             self.judge_error(process, "a release", error.kind());
         }

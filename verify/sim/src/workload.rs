@@ -191,11 +191,14 @@ impl User {
                 self.with_world(|world| world.guard_releasing(number));
                 let release = guard.guard.release().await;
                 let fine = match &release {
-                    // An operator's break may still have been on its way.
-                    Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })) => true,
-                    // A lease that was handed on may be older than the end of faults.
-                    Ok(ReleaseOutcome::AlreadyLost(_)) if options.group.is_some() => true,
-                    other => matches!(other, Ok(ReleaseOutcome::Released)),
+                    Ok(outcome) => *outcome == ReleaseOutcome::Released,
+                    Err(error) => match error.loss_reason() {
+                        // An operator's break may still have been on its way.
+                        Some(LossReason::Broken { .. }) => true,
+                        // A lease that was handed on may be older than the end of faults.
+                        Some(_) => options.group.is_some(),
+                        None => false,
+                    },
                 };
                 self.with_world(|world| {
                     world.guard_released(number, Some(&release));

@@ -164,7 +164,6 @@ impl Process {
         match outcome {
             ReleaseOutcome::Released => {}
             ReleaseOutcome::Unconfirmed => observer.on_unconfirmed_release(),
-            ReleaseOutcome::AlreadyLost(_) => observer.on_failed_call("lease lost"),
         }
     }
 

@@ -347,17 +347,18 @@ impl Holder<'_> {
 
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         match released {
-            // Only the release has found the loss. The program gets `lost` as its answer.
-            Ok(ReleaseOutcome::AlreadyLost(reason)) if !self.has_reported_loss => {
-                self.report_loss(&reason)
-            }
-            // A program that knows of the loss must not get a second `lost`, but it still waits for
-            // an answer to its line.
-            Ok(ReleaseOutcome::Released | ReleaseOutcome::AlreadyLost(_)) => {
-                self.pipes.send(json!({ "event": "released" }));
-            }
+            Ok(ReleaseOutcome::Released) => self.pipes.send(json!({ "event": "released" })),
             Ok(ReleaseOutcome::Unconfirmed) => self.send_with_message("released", unconfirmed),
-            Err(error) => self.send_with_message("released", &format!("{unconfirmed} ({error:#})")),
+            Err(error) => match error.loss_reason() {
+                // A program that knows of the loss must not get a second `lost`, but it still waits
+                // for an answer to its line.
+                Some(_) if self.has_reported_loss => {
+                    self.pipes.send(json!({ "event": "released" }))
+                }
+                // Only the release has found the loss. The program gets `lost` as its answer.
+                Some(reason) => self.report_loss(reason),
+                None => self.send_with_message("released", &format!("{unconfirmed} ({error:#})")),
+            },
         }
         if self.has_reported_loss { exit::LOST } else { 0 }
     }

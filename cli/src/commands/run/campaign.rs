@@ -510,11 +510,11 @@ impl Campaign<'_> {
             biased;
             released = guard.release(reason) => match released {
                 Ok(ReleaseOutcome::Released) => {}
-                Ok(ReleaseOutcome::AlreadyLost(loss)) => {
-                    return Some(redact::redact(&loss.to_string()));
-                }
                 Ok(ReleaseOutcome::Unconfirmed) => self.job.inform(unconfirmed),
-                Err(error) => self.job.inform(&format!("{unconfirmed} ({error:#})")),
+                Err(error) => match error.loss_reason() {
+                    Some(loss) => return Some(redact::redact(&loss.to_string())),
+                    None => self.job.inform(&format!("{unconfirmed} ({error:#})")),
+                },
             },
             // The child has ended, so it is safe to let an impatient user skip a slow store.
             signal = self.signals.repeated_termination_signal() => {

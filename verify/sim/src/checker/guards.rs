@@ -195,7 +195,7 @@ impl Checker {
         &mut self,
         now: Time,
         number: usize,
-        release: Option<&ReleaseOutcome>,
+        release: Option<&leaselock::Result<ReleaseOutcome>>,
         hosts: &[Host],
     ) {
         self.refresh(now, number, hosts);
@@ -205,14 +205,11 @@ impl Checker {
             self.violate(now, "a released guard is not held", || format!("p{process}'s {id}"));
         }
         self.guards[number].over = true;
-        let loss = match release {
-            Some(ReleaseOutcome::AlreadyLost(reason)) => Some(reason),
-            _ => None,
-        };
+        let loss = release.and_then(|release| release.as_ref().err()?.loss_reason());
         self.handoff_holder_left(now, number, loss);
         self.locks[lock].recording.add(user, UserEvent::Ended);
         match release {
-            Some(ReleaseOutcome::Released) => {
+            Some(Ok(ReleaseOutcome::Released)) => {
                 self.counts.add("releases");
                 self.check_quorum_release(now, number);
                 let record = self.locks[lock].record.as_ref();
@@ -227,8 +224,10 @@ impl Checker {
                     self.violate(now, "a released lock is free", || format!("{id}"));
                 }
             }
-            Some(ReleaseOutcome::AlreadyLost(reason)) => self.judge_loss(now, number, reason),
-            Some(ReleaseOutcome::Unconfirmed) => self.counts.add("releases unconfirmed"),
+            Some(_) => match loss {
+                Some(reason) => self.judge_loss(now, number, reason),
+                None => self.counts.add("releases unconfirmed"),
+            },
             None => self.counts.add("releases dropped"),
         }
     }

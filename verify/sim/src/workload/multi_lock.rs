@@ -52,11 +52,11 @@ impl User {
             self.with_world(|world| world.guard_releasing(number));
         }
         let release = guard.release().await;
-        let fine = matches!(
-            &release,
+        let fine = match &release {
+            Ok(outcome) => *outcome == ReleaseOutcome::Released,
             // An operator's break may still have been on its way.
-            Ok(ReleaseOutcome::Released | ReleaseOutcome::AlreadyLost(LossReason::Broken { .. }))
-        );
+            Err(error) => matches!(error.loss_reason(), Some(LossReason::Broken { .. })),
+        };
         self.report_pair_release(numbers, Some(&release));
         if !fine {
             self.with_world(|world| {

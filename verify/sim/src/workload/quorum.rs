@@ -61,8 +61,8 @@ impl User {
         self.with_world(|world| world.guard_releasing(number));
         let release = held.guard.release().await;
         let fine = match &release {
-            Ok(ReleaseOutcome::AlreadyLost(reason)) => excused(reason),
-            other => matches!(other, Ok(ReleaseOutcome::Released)),
+            Ok(outcome) => *outcome == ReleaseOutcome::Released,
+            Err(error) => error.loss_reason().is_some_and(excused),
         };
         self.report_release(number, &watch, Some(&release));
         if !fine {
