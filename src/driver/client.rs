@@ -193,11 +193,8 @@ impl Client {
     }
 
     /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
-    pub(crate) async fn release_all(
-        &self,
-        is_chosen: impl Fn(Kind, &LeaseState) -> bool,
-    ) -> ShutdownReport {
-        self.services.guards.release_all(is_chosen).await
+    pub(crate) async fn release_all(&self, is_chosen: impl Fn(Kind, &LeaseState) -> bool) {
+        self.services.guards.release_all(is_chosen, &mut ShutdownReport::default()).await;
     }
 
     /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
@@ -225,14 +222,13 @@ impl Client {
         let flushed = async {
             // Sessions come last, because the locks under them would be lost instead of released.
             // They are no locks of the program, so the report does not count them.
-            report = self.release_all(|kind, _| kind != Kind::Session).await;
+            self.services.guards.release_all(|kind, _| kind != Kind::Session, &mut report).await;
             self.release_all(|kind, _| kind == Kind::Session).await;
 
             // Guards that were dropped earlier and cancelled acquisitions may still be writing.
             self.services.wait_for_shutdown_tokens().await;
         };
 
-        // If the time runs out during the first of those steps, the report stays empty.
         if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, flushed).await {
             tracing::warn!(%late, "the store was shut down with writes in flight");
         }

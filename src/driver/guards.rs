@@ -5,7 +5,8 @@
 
 use std::sync::{Arc, Weak};
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
@@ -20,8 +21,8 @@ use crate::runtime::tasks::Spawn;
 pub struct ShutdownReport {
     /// The number of guards whose locks were released.
     pub released: usize,
-    /// The number of guards whose release the store did not confirm, or that were lost during the
-    /// shutdown. Guards that were lost or dropped before their turn do not count.
+    /// The number of guards whose release the store did not confirm within the 30 s of a shutdown,
+    /// or that were lost during it. Guards that were lost or dropped before their turn do not count.
     pub unconfirmed: usize,
 }
 
@@ -101,10 +102,15 @@ impl GuardList {
     }
 
     /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
+    ///
+    /// # Cancel safety
+    /// The releases go on without the future. `report` is right at any time, because a release
+    /// counts as unconfirmed until the store has confirmed it.
     pub(super) async fn release_all(
         &self,
         is_chosen: impl Fn(Kind, &LeaseState) -> bool,
-    ) -> ShutdownReport {
+        report: &mut ShutdownReport,
+    ) {
         // Every guard must stop trusting its lease before any release is sent, because the next
         // holder may start as soon as that is applied. One release can free the locks of several
         // guards: that of a shard worker frees all its shards.
@@ -121,7 +127,7 @@ impl GuardList {
             ended.push((state, backend, beginning));
         }
 
-        let mut replies = Vec::new();
+        let mut replies = FuturesUnordered::new();
         for (state, backend, beginning) in ended {
             match beginning {
                 BeginRelease::Started => {
@@ -148,16 +154,15 @@ impl GuardList {
             }
         }
 
-        let mut report = ShutdownReport::default();
-        for outcome in join_all(replies).await {
-            match outcome {
-                Ok(Ok(ReleaseOutcome::Released)) => report.released += 1,
-                // The store has not confirmed it or has failed, the lease was lost meanwhile, or
-                // the record has closed the channel without a reply.
-                _ => report.unconfirmed += 1,
+        report.unconfirmed += replies.len();
+        while let Some(outcome) = replies.next().await {
+            // Otherwise the store has not confirmed it or has failed, the lease was lost meanwhile,
+            // or the record has closed the channel without a reply.
+            if matches!(outcome, Ok(Ok(ReleaseOutcome::Released))) {
+                report.unconfirmed -= 1;
+                report.released += 1;
             }
         }
-        report
     }
 
     /// The list must be unlocked while we call a backend. That call may grant the lock to a waiter,

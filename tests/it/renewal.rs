@@ -468,6 +468,23 @@ async fn release_continues_after_a_short_outage() {
 }
 
 #[tokio::test]
+async fn shutdown_that_runs_out_of_time_counts_every_guard() {
+    let world = World::new();
+    // The store ignores our failures for this name.
+    let objects = CountingStore::new(Arc::clone(&world.raw) as _).ignoring("reachable");
+    let store = world.clock.process(objects.as_store()).open().await.expect("opens");
+    let mut guards = Vec::new();
+    for name in ["a", "b", "reachable"] {
+        guards.push(store.lock(name).ttl(4 * TTL).acquire().await.expect("acquires"));
+    }
+    objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+
+    let report = world.passing(store.shutdown()).await;
+
+    assert_eq!((report.released, report.unconfirmed), (1, 2));
+}
+
+#[tokio::test]
 async fn release_is_retried_until_the_lease_ends() {
     for reads_fail in [false, true] {
         let world = World::new();
