@@ -164,6 +164,32 @@ def exit_leased(self: Any, *exception: object) -> Awaitable[None]:
     return await_call(self._exit_block(raised=exception[0] is not None))
 
 
+class Cancellation:
+    """Tells work that runs under a lease whether it has been asked to stop. Its caller creates this."""
+
+    def __init__(self) -> None:
+        import asyncio
+
+        self.is_sent = False
+        self._caller = asyncio.current_task()
+        self._earlier_requests = _requests_to_cancel(self._caller)
+
+    def has_reached_work(self) -> bool:
+        """Only the task of the work may ask this."""
+        import asyncio
+
+        # The end of `asyncio.run` cancels all tasks at once, so the work can return before its
+        # caller has passed the cancellation on. The work's own count is no proof, because a
+        # timeout inside the work can leave it raised.
+        is_caller_cancelled = _requests_to_cancel(self._caller) > self._earlier_requests
+        return self.is_sent or (is_caller_cancelled and _requests_to_cancel(asyncio.current_task()) > 0)
+
+
+def _requests_to_cancel(task: Any) -> int:
+    """Python counts them since version 3.11."""
+    return task.cancelling() if hasattr(task, "cancelling") else 0
+
+
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
@@ -171,6 +197,11 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     cancels `work` and raises `Lost`. If you give up the guard yourself,
     with `release` or `detach`, `work` is not cancelled and runs to its end.
     """
+    return await run_under(self, work, Cancellation())
+
+
+async def run_under(self: _leaselock.Leased, work: Awaitable[T], cancellation: Cancellation) -> T:
+    """`run_async`, which notes in `cancellation` when it cancels `work`."""
     import asyncio
 
     try:
@@ -202,14 +233,14 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
         raise
     except BaseException:
         # Our caller is cancelled, and will release the lock. The work has to end before that.
-        await _cancel_and_wait(working)
+        await _cancel_and_wait(working, cancellation)
         raise
     finally:
         lost.cancel()
 
     # If the work is still running here, the lease has ended under it.
     if not working.done():
-        await _cancel_and_wait(working)
+        await _cancel_and_wait(working, cancellation)
         try:
             self.check()
         except Lost as reason:
@@ -217,7 +248,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     return working.result()
 
 
-async def _cancel_and_wait(working: asyncio.Future[Any]) -> None:
+async def _cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellation) -> None:
     """Cancel `working` and wait for its end, even if this task is cancelled meanwhile.
 
     The work may still be cleaning up, and needs the lock until it has ended. So a cancellation of
@@ -227,6 +258,7 @@ async def _cancel_and_wait(working: asyncio.Future[Any]) -> None:
 
     cancelled = None
     while not working.done():
+        cancellation.is_sent = True
         working.cancel()
         try:
             await asyncio.wait({working})

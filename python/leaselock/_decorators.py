@@ -36,6 +36,7 @@ class Decorated:
         others = [each for name, each in self._signature.parameters.items() if name != "guard"]
         self._public_signature = self._signature.replace(parameters=others)
         self._wants_guard = "guard" in self._signature.parameters
+        self.has_arguments = bool(others)
         self.is_async = inspect.iscoroutinefunction(work)
 
     def template(self, text: str) -> Template:
@@ -92,7 +93,7 @@ def refuse_unfinished(result: T) -> T:
     """
     import inspect
 
-    # A generator expression is only a lazy result. The function that made it has done its work.
+    # A generator expression is only a lazy result. The body of the function that made it has run.
     is_generator = (
         inspect.isgenerator(result)
         and result.gi_code.co_name != "<genexpr>"

@@ -14,7 +14,7 @@ from .errors import InvalidName
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Collection, Mapping, Optional, Union
+    from typing import Any, Callable, Collection, Mapping, Optional, Union
 
 #: How Python prints an object that has no text of its own: `<shop.Order object at 0x7f3a…>`.
 MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
@@ -25,7 +25,8 @@ def escape(text: Union[str, bytes]) -> str:
 
     A name is a path whose parts are separated by slashes. Use this for a part
     that comes from users' data, such as an email address or a URL. Different
-    texts never give the same part.
+    texts never give the same part. Empty text raises `InvalidName`, because it
+    usually stands for a missing value, which many callers would share.
 
     >>> "pages/" + escape("https://example.com/a b")
     'pages/https=3A=2F=2Fexample.com=2Fa=20b'
@@ -61,11 +62,7 @@ def check_key(key: str) -> None:
 
     if re.search(r"\{[A-Za-z_][^{}]*\}", key):
         raise InvalidName(f"only a decorator fills in {key!r}, so all callers would share one result: use an f-string")
-    if re.search(r"(?<![A-Za-z0-9])None(?![A-Za-z0-9])", key):
-        raise InvalidName(
-            f"the key {key!r} has the word 'None', so all callers that lack this value would share one result: "
-            "check for the missing value first"
-        )
+    _leaselock.refuse_missing_value(key)
     if re.search(MEMORY_ADDRESS, key):
         raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
 
@@ -94,13 +91,18 @@ class Template:
             if before is not None and after is not None and not between:
                 raise ValueError(f"{text!r} needs a '/' between its fields: 1 and 23 would be the same as 12 and 3")
 
-    def fill(self, arguments: Mapping[str, Any]) -> str:
-        """The name for one call. Raises `InvalidName` if a value does not identify the work."""
+    def fill(self, arguments: Mapping[str, Any], check: Optional[Callable[[str], None]] = None) -> str:
+        """The name for one call. Raises `InvalidName` if a value does not identify the work.
+
+        `check` gets the name without the texts that were escaped. Those come from users, who may
+        call themselves "None" or "null".
+        """
         import string
 
-        filled = ""
+        filled = unescaped = ""
         for index, (literal, field, spec, conversion) in enumerate(self._pieces):
             filled += literal
+            unescaped += literal
             if field is None:
                 continue
             value, _ = string.Formatter().get_field(field, (), arguments)
@@ -117,6 +119,9 @@ class Template:
                     advice = f"separate the fields with '/', and write {{{field}:escape}}"
                     raise self._refusal(field, f"is {text!r}, which contains the separator {separator!r}", advice)
             filled += text
+            unescaped += "…" if spec == "escape" and isinstance(value, (str, bytes)) else text
+        if check is not None:
+            check(unescaped)
         return filled
 
     def _text_of(self, field: str, value: Any, spec: str, conversion: Optional[str]) -> str:
@@ -132,7 +137,10 @@ class Template:
         if value is None:
             raise self._refusal(field, "is None", "check for the missing value before the call")
         if spec == "escape" and isinstance(value, (str, bytes)) and value:
-            return escape(value)  # Users may write anything, even "None".
+            # Users may write anything, even "None". But these two come from a fault in a web page.
+            if value in ("undefined", "[object Object]"):
+                raise self._refusal(field, f"is {value!r}", "correct the client, which sends a missing value")
+            return escape(value)
         if isinstance(value, datetime.datetime) and value.tzinfo and not (spec or conversion):
             value = value.astimezone(datetime.timezone.utc)  # One instant has many texts.
         if isinstance(value, pathlib.PurePath) and not conversion:
@@ -174,19 +182,31 @@ def has_fixed_form(value: Any) -> bool:
     return isinstance(value, (numbers.Integral, datetime.date, uuid.UUID))
 
 
-def fingerprint_of(request: Any) -> bytes:
-    """The bytes that describe a request, which are equal in every process.
+def fingerprint_json(request: Any) -> str:
+    """A request as JSON, which the library makes canonical and digests.
 
-    Text and bytes stay as they are, so that a Rust program gets the same fingerprint for them.
-    Other values become JSON with sorted keys, because equal dicts can differ in their order.
+    `json.dumps` alone would not do, because it cannot write a `Decimal` as a number.
     """
+    import decimal
     import json
+    import math
 
-    if isinstance(request, bytes):
-        return request
-    if not isinstance(request, str):
-        request = json.dumps(request, sort_keys=True, separators=(",", ":"), default=_plain)
-    return str.encode(request, "utf-8", "surrogatepass")
+    if isinstance(request, dict):
+        members = []
+        for key, value in request.items():
+            name = fingerprint_json(key)
+            members.append((name if name.startswith('"') else json.dumps(name)) + ":" + fingerprint_json(value))
+        # The library sorts too, but not JSON that has no canonical form.
+        return "{" + ",".join(sorted(members)) + "}"
+    if isinstance(request, (list, tuple)):
+        return "[" + ",".join(map(fingerprint_json, request)) + "]"
+    if isinstance(request, (float, decimal.Decimal)) and not math.isfinite(request):
+        raise ValueError(f"a fingerprint cannot contain {request}, which JSON lacks: pass None or a text instead")
+    if isinstance(request, decimal.Decimal):
+        return str(request)
+    if request is None or isinstance(request, (str, int, float)):
+        return json.dumps(request)
+    return fingerprint_json(_plain(request))
 
 
 def _plain(value: Any) -> Any:
@@ -195,13 +215,13 @@ def _plain(value: Any) -> Any:
     There is no fallback to `str` or `repr`, which could differ for equal requests.
     """
     import dataclasses
-    import decimal
     import enum
+    import numbers
 
-    if isinstance(value, decimal.Decimal):
-        return {"decimal": value.as_integer_ratio()}  # 5.1 and 5.10 are the same amount.
     if isinstance(value, enum.Enum):
         return value.value
+    if isinstance(value, numbers.Integral):  # An integer of NumPy.
+        return int(value)
     if has_fixed_form(value):
         return str(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):

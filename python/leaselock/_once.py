@@ -5,18 +5,19 @@ that holds the lease of the key. This module calls the program's work in between
 
 - Work that has returned is recorded as done, even if the caller is cancelled at that moment.
   Otherwise the next caller would, for example, charge a card again.
-- Work that has raised, or has not really run, ends its run at once, so that the next caller need
-  not wait for the lease to expire.
+- Work that has raised, or may not have finished, is not recorded, and its caller gets an exception.
+  Its run ends at once, so that the next caller need not wait for the lease to expire.
 """
 
 from __future__ import annotations
 
 from contextvars import ContextVar
 
-from ._decorators import Decorated, refuse_unfinished
-from ._leaselock import NativeOnce
+from ._decorators import Decorated
+from ._leaselock import NativeOnce, refuse_missing_value
 from ._names import check_key
 from ._reload import keep_first_classes
+from ._unfinished import finished_result, refuse_pending
 from .errors import Deadlock
 
 TYPE_CHECKING = False
@@ -58,7 +59,13 @@ class Once(NativeOnce):
         this key has recorded.
 
         If `work` raises an exception, the next caller runs it again. If `work`
-        returns, it counts as done, even if its result cannot be stored.
+        returns, it counts as done, even if its result cannot be stored. The
+        exception is a result that shows that the work may not have finished,
+        such as a future or a generator: it raises `TypeError`.
+
+        Commit inside `work`. If it writes into a database transaction that is
+        rolled back after this call, its writes are gone, but the key stays done
+        and every retry gets the old result.
 
         The result is stored as JSON of at most 64 KiB, and must survive the
         conversion to JSON and back unchanged. A `Decimal`, for example, does
@@ -92,7 +99,14 @@ class Once(NativeOnce):
     ) -> T:
         """`run` for a coroutine function.
 
-        If the lease is lost, cancel `work` and raise `Lost`.
+        If the lease is lost, cancel `work` and raise `Lost`. Work that was
+        cancelled does not count as done, even if it catches the cancellation
+        and returns. If `work` returns a future, of asyncio or of
+        `concurrent.futures`, the call waits for that too.
+
+        A cancellation does not stop a thread that `work` awaits, as with
+        `asyncio.to_thread`, so a retry can run beside that thread. For blocking
+        work, write `await asyncio.to_thread(once.run, work)` instead.
         """
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
 
@@ -107,9 +121,13 @@ class Once(NativeOnce):
         `leaselock.escape`.
 
         Arguments that the key does not name are not compared, unless the
-        option `fingerprint` returns them. If `work` has an argument `guard`,
-        it gets the `Run` there, with its `key`, its `token` and `check()`.
+        option `fingerprint` returns them. If the key names none of them and
+        there is no fingerprint, you get a `RuntimeWarning`. If `work` has an
+        argument `guard`, it gets the `Run` there, with its `key`, its `token`
+        and `check()`.
         """
+        import warnings
+
         decorated = Decorated(work)
         template = decorated.template(self.key)
         fingerprint = self._options.get("fingerprint")
@@ -119,9 +137,17 @@ class Once(NativeOnce):
                 "the fingerprint of a decorator is a function of the arguments, "
                 "such as fingerprint=lambda order, amount: amount"
             )
+        if decorated.has_arguments and not template.has_fields and fingerprint is None:
+            message = (
+                f"the key {self.key!r} names no argument of the function, so every call will get the result of the "
+                "first: put the argument that identifies the work into the key, as in 'pay/{order}', "
+                "or pass a fingerprint"
+            )
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
+        check = None if self._options.get("trust_key") else refuse_missing_value
 
         def once_for(arguments: Any, named: Any) -> Once:
-            key = template.fill(decorated.values(arguments, named))
+            key = template.fill(decorated.values(arguments, named), check)
             filled = self._for_call(key, *decorated.with_defaults(arguments, named))
             filled._is_filled_in = True
             return filled
@@ -183,10 +209,7 @@ class Once(NativeOnce):
         with started as run:
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, current_caller())))
             try:
-                result = refuse_unfinished(work(run))
-                # A future may still fail, so its work must not be recorded as done.
-                if hasattr(type(result), "__await__"):
-                    raise TypeError("the work returned something that has yet to be awaited: use run_async")
+                result = refuse_pending(work(run))
             except BaseException as error:
                 # The history gets only the class, because a message can contain private data.
                 run._fail_with_exception(type(error).__name__).wait()
@@ -197,10 +220,7 @@ class Once(NativeOnce):
         return result
 
     async def _run_async(self, work: Callable[[Run], Awaitable[T]]) -> T:
-        import asyncio
-        import inspect
-
-        from ._asyncio import run_async
+        from ._asyncio import Cancellation, run_under
 
         self._check_for_self_wait()
         started = await self.start_async()
@@ -212,6 +232,7 @@ class Once(NativeOnce):
         # has returned. We still need the result then.
         results: list[T] = []
         caller = current_caller()
+        cancellation = Cancellation()
 
         async def working() -> None:
             # This is a task of its own, so the variable ends with it. The caller waits for this
@@ -223,17 +244,10 @@ class Once(NativeOnce):
             ]
             ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
 
-            # A plain function has done its work when it returns. If the work hands back a coroutine
-            # or a future instead of awaiting it, it is done only when that is.
-            answer: Any = work(run)
-            if hasattr(type(answer), "__await__"):
-                answer = await answer
-            while asyncio.isfuture(answer) or inspect.iscoroutine(answer):
-                answer = await answer
-            results.append(refuse_unfinished(answer))
+            results.append(await finished_result(work(run), cancellation))
 
         try:
-            await run_async(run, working())
+            await run_under(run, working(), cancellation)
         except GeneratorExit:  # The event loop has ended. The dropped run releases its lease.
             raise
         except BaseException as error:
@@ -241,7 +255,7 @@ class Once(NativeOnce):
                 await run._fail_with_exception(type(error).__name__).start()
                 raise
 
-            # The work has returned although this task was cancelled or its lease has ended. It must
+            # The work has finished although this task was cancelled or its lease has ended. It must
             # not run again, so we record it if that is still possible. A cancellation goes on
             # afterwards, whatever came of that. After `Lost`, the call below records it.
             if not isinstance(error, Exception):

@@ -62,7 +62,10 @@ mod _leaselock {
             store::{open, shut_down_at_exit},
             testing::NativeFakeStore,
         },
-        convert::{polling::Polling, values::escape},
+        convert::{
+            names::{escape, refuse_missing_value},
+            polling::Polling,
+        },
         interpreter::{forks::after_fork_in_child, log::log_to_python},
     };
 

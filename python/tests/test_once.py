@@ -1,12 +1,17 @@
 """Work that runs once is not repeated, not skipped, and not mistaken for other work."""
 
 import asyncio
+import contextlib
 import dataclasses
 import datetime
 import enum
 import inspect
 import pickle
+import sys
+import threading
 import uuid
+import warnings
+from concurrent.futures import Future, ThreadPoolExecutor
 from decimal import Decimal
 from pathlib import PurePosixPath, PureWindowsPath
 
@@ -91,6 +96,37 @@ def test_encoder_that_fails_or_changes_the_result_does_not_repeat_the_work(store
             once.run(work)
 
 
+class Reply:
+    """A class without `__eq__`."""
+
+    def __init__(self, body):
+        self.body = body
+
+
+class JsonReply(Reply):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("result", "encode", "decode"),
+    [
+        (Reply(1), lambda reply: reply.body, Reply),
+        (JsonReply(1), lambda reply: reply.body, Reply),
+        ([Reply(1)], lambda replies: replies[0].body, lambda body: [Reply(body)]),
+    ],
+    ids=["same class", "base class", "in a list"],
+)
+def test_result_that_compares_by_identity_is_stored(store, result, encode, decode):
+    once = store.once("x", encode=encode, decode=decode)
+    assert once.run(lambda: result) is result
+    assert encode(once.run(never)) == 1
+
+
+def test_decoder_that_does_not_undo_the_encoder_is_named(store):
+    with pytest.raises(leaselock.ResultMissing, match="decode does not undo encode"):
+        store.once("x", encode=lambda reply: reply.body, decode=lambda _: Reply(0)).run(Reply, 1)
+
+
 def test_interrupt_during_the_encoding_waits_for_the_record(store):
     def interrupted(_):
         raise KeyboardInterrupt
@@ -145,6 +181,118 @@ def test_future_that_the_work_returns_is_part_of_the_work(store):
     with pytest.raises(ZeroDivisionError):
         asyncio.run(store.once("x").run_async(forgets_to_await, lambda: 1 / 0))
     assert asyncio.run(store.once("x").run_async(forgets_to_await, lambda: 7)) == 7
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        Future,
+        lambda: [Future()],
+        lambda: (never() for _ in range(2)),
+        lambda: map(never, range(2)),
+        lambda: {"receipts": (never() for _ in range(2))},
+    ],
+    ids=["future", "futures", "generator expression", "map", "in a dict"],
+)
+def test_work_that_returns_before_its_end_is_not_recorded(store, work):
+    with pytest.raises(TypeError, match="does not count as done"):
+        store.once("x").run(work)
+    if work is not Future:
+        with pytest.raises(TypeError, match="does not count as done"):
+            asyncio.run(store.once("x").run_async(work))
+    assert store.once("x").run(lambda: 7) == 7
+
+
+def test_future_of_an_executor_is_part_of_the_work(store):
+    with ThreadPoolExecutor(1) as executor:
+        with pytest.raises(ZeroDivisionError):
+            asyncio.run(store.once("x").run_async(executor.submit, lambda: 1 / 0))
+        assert asyncio.run(store.once("x").run_async(executor.submit, lambda: 7)) == store.once("x").run(never) == 7
+
+
+@pytest.mark.parametrize("has_begun", [True, False])
+def test_cancelled_call_keeps_the_key_while_its_executor_pays(store, has_begun):
+    future = Future()
+
+    async def main():
+        submitted = asyncio.Event()
+
+        def submit():
+            submitted.set()
+            if has_begun:
+                future.set_running_or_notify_cancel()
+            return future
+
+        call = asyncio.ensure_future(store.once("x").run_async(submit))
+        await submitted.wait()
+        call.cancel()
+        if has_begun:
+            with pytest.raises(leaselock.Timeout):
+                await store.once("x", timeout=0.2).start_async()
+            future.set_result("receipt")
+        with pytest.raises(asyncio.CancelledError):
+            await call
+
+    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    assert future.cancelled() != has_begun
+    assert store.once("x").run(lambda: "retry") == ("receipt" if has_begun else "retry")
+
+
+def test_run_in_a_thread_outlasts_the_cancellation_of_its_task(store):
+    paying, may_return = threading.Event(), threading.Event()
+
+    def pay():
+        paying.set()
+        assert may_return.wait(PATIENCE)
+        return "receipt"
+
+    async def main():
+        call = asyncio.ensure_future(asyncio.to_thread(store.once("x").run, pay))
+        assert await asyncio.to_thread(paying.wait, PATIENCE)
+        call.cancel()
+        await asyncio.wait([call])
+        may_return.set()
+        return await store.once("x").run_async(never)
+
+    assert asyncio.run(main()) == "receipt"
+
+
+@pytest.mark.parametrize("stop", ["loss", "caller", "all tasks"])
+def test_work_that_swallows_its_cancellation_is_not_recorded(store, stop):
+    if stop == "all tasks" and sys.version_info < (3, 11):
+        pytest.skip("a task cannot tell that it was cancelled")
+
+    async def main():
+        working = asyncio.get_running_loop().create_future()
+
+        async def gives_up():
+            working.set_result(asyncio.current_task())
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+
+        call = asyncio.ensure_future(store.once("x", ttl=SHORT_TTL).run_async(gives_up))
+        work = await working
+        if stop == "all tasks":
+            work.cancel()
+        if stop == "loss":
+            await store.once("x").break_lease_async(force=True)
+        else:
+            call.cancel()
+        with pytest.raises(leaselock.Lost if stop == "loss" else asyncio.CancelledError):
+            await call
+
+    asyncio.run(main())
+    assert store.once("x", timeout=PATIENCE).run(lambda: "paid") == "paid"
+
+
+def test_work_that_handles_a_timeout_of_its_own_is_recorded(store):
+    async def pay():
+        asyncio.current_task().cancel()  # As the timeouts of some libraries do.
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(PATIENCE)
+        return "receipt"
+
+    assert asyncio.run(store.once("x").run_async(pay)) == store.once("x").run(never) == "receipt"
 
 
 def test_plain_function_in_run_async_is_not_repeated(store):
@@ -272,12 +420,52 @@ def test_path_gives_the_same_key_on_windows_and_unix(store):
 
 def test_escaped_texts_get_locks_of_their_own(url):
     store = leaselock.open(url)
-    texts = ["", ".", "a/b", "a=2Fb", "a b+c", "é", "e\u0301", "\ud800", "x.lock", "ü" * 900, "ü" * 901]
+    texts = [".", "a/b", "a=2Fb", "a b+c", "é", "e\u0301", "\ud800", "x.lock", "ü" * 900, "ü" * 901]
     for number, text in enumerate(texts):
         assert store.once(f"users/{leaselock.escape(text)}/welcome").run(lambda: number) == number
     assert len(list(store.list_once("users/"))) == len(texts)
     with pytest.raises(TypeError, match="NoneType"):
         leaselock.escape(None)
+
+
+@pytest.mark.parametrize("empty", ["", b""])
+def test_empty_text_is_not_escaped(empty):
+    with pytest.raises(leaselock.InvalidName, match="empty.*could share"):
+        leaselock.escape(empty)
+
+
+@pytest.mark.parametrize("word", ["undefined", "null", "[object Object]", "None", "NaN", "nan", "<NA>"])
+def test_key_from_a_missing_value_is_refused_unless_it_is_trusted(store, word):
+    for call in [
+        lambda: store.once(f"pay/{word}").run(never),
+        lambda: asyncio.run(store.once(f"pay/order-{word}/1").run_async(never)),
+        lambda: store.once("pay/{order}")(lambda order: never())(word),
+        lambda: store.once(f"pay/{word}/{{order}}")(lambda order: never())(7),
+    ]:
+        with pytest.raises(leaselock.InvalidName, match="could share.*check for the missing value"):
+            call()
+    assert list(store.list_once()) == []
+
+    assert store.once(f"pay/{word}", trust_key=True).run(lambda: 1) == 1
+    assert store.once("pay/{order}", trust_key=True)(lambda order: 2)(f"not-{word}") == 2
+
+
+def test_missing_value_of_a_web_page_is_refused_even_if_it_is_escaped(store):
+    for header in ["undefined", "[object Object]"]:
+        with pytest.raises(leaselock.InvalidName, match="could share"):
+            store.once("pay/{key:escape}")(lambda key: never())(header)
+
+
+def test_constant_key_on_a_function_with_arguments_warns(store):
+    with pytest.warns(RuntimeWarning, match="names no argument") as warned:
+        store.once("pay")(lambda order: order)
+    assert warned[0].filename == __file__
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        store.once("pay")(lambda guard: None)
+        store.once("pay/{order}")(lambda order, amount: None)
+        store.once("pay", fingerprint=lambda order: order)(lambda order: None)
 
 
 def test_same_key_with_another_amount_is_an_error(store):

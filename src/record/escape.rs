@@ -1,10 +1,12 @@
 //! Turns any text into a valid part of a name.
 //!
 //! The rules for names (see `key`) refuse much of what users' data contains. [`escape`] maps every
-//! input to a text that these rules accept. It must never map two inputs to the same text, because
-//! unrelated work would then share a lock, or be skipped as already done.
+//! input but the empty one to a text that these rules accept. It must never map two inputs to the
+//! same text, because unrelated work would then share a lock, or be skipped as already done.
 
 use sha2::{Digest, Sha256};
+
+use crate::types::error::{Error, ErrorKind, Result};
 
 /// The longest escaped part in bytes. It leaves room for three such parts in a name of 512 bytes,
 /// and for some text of the user's own in a segment of 200.
@@ -20,8 +22,9 @@ const MAX_ESCAPED: usize = 150;
 /// ```
 /// use leaselock::escape;
 ///
-/// assert_eq!(format!("users/{}", escape("ana@example.com")), "users/ana@example.com");
-/// assert_eq!(escape("https://example.com/a b"), "https=3A=2F=2Fexample.com=2Fa=20b");
+/// assert_eq!(format!("users/{}", escape("ana@example.com")?), "users/ana@example.com");
+/// assert_eq!(escape("https://example.com/a b")?, "https=3A=2F=2Fexample.com=2Fa=20b");
+/// # Ok::<(), leaselock::Error>(())
 /// ```
 ///
 /// The rules will not change, because programs that disagreed about them would not exclude each
@@ -31,18 +34,24 @@ const MAX_ESCAPED: usize = 150;
 ///   normalised.
 /// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock` or
 ///   `.once`.
-/// - Every other byte becomes `=` and two upper-case hexadecimal digits. The empty text becomes
-///   `=`.
+/// - Every other byte becomes `=` and two upper-case hexadecimal digits.
 /// - If that gives more than 150 bytes, the part is the first 84 of them, `==`, and the SHA-256
 ///   digest of the input in lower-case hexadecimal. Two such inputs could only share a part through
 ///   a collision of SHA-256.
 ///
 /// Put a slash between two escaped parts. With a separator that can occur in them, such as `-`, the
 /// pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
-pub fn escape(text: impl AsRef<[u8]>) -> String {
+///
+/// # Errors
+/// [`InvalidName`](ErrorKind::InvalidName): the text is empty. It then usually stands for a missing
+/// value, such as a header that was not sent, and all callers without one would share a key.
+pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let bytes = text.as_ref();
     if bytes.is_empty() {
-        return "=".to_owned();
+        let message =
+            "the text to escape is empty, so all callers that lack it could share one name";
+        return Err(Error::new(ErrorKind::InvalidName, message)
+            .with_hint("check that the variable or field which it comes from is set"));
     }
 
     // The escape character is not the usual `%`, because keys are percent-encoded once more on
@@ -69,7 +78,7 @@ pub fn escape(text: impl AsRef<[u8]>) -> String {
         part.truncate(MAX_ESCAPED - digest.len());
         part.push_str(&digest);
     }
-    part
+    Ok(part)
 }
 
 /// The SHA-256 digest of `bytes`, as 64 lower-case hexadecimal digits.
@@ -96,7 +105,7 @@ mod tests {
         let pieces: Vec<&[u8]> =
             texts.iter().map(|text| text.as_bytes()).chain([long.as_bytes(), b"\xff"]).collect();
 
-        let mut all = vec![Vec::new()];
+        let mut all = Vec::new();
         let mut longest = vec![Vec::new()];
         for _ in 0..4 {
             longest = longest
@@ -114,7 +123,7 @@ mod tests {
     fn every_text_gets_a_valid_part_of_its_own() {
         let mut owners = HashMap::new();
         for text in awkward_texts() {
-            let part = escape(&text);
+            let part = escape(&text).unwrap();
             let name = format!("{part}/{part}/{part}");
             let key = key_of(Kind::Once, &Path::default(), &name).unwrap();
             assert_eq!(key.as_ref(), format!("{name}.once"), "the key needs no further encoding");
@@ -127,20 +136,25 @@ mod tests {
 
     #[test]
     fn escaping_a_part_again_gives_another_part() {
-        for text in ["", "a/b", &"x".repeat(500)] {
-            assert_ne!(escape(escape(text)), escape(text));
+        for text in ["a/b", &"x".repeat(500)] {
+            let part = escape(text).unwrap();
+            assert_ne!(escape(&part).unwrap(), part);
         }
     }
 
     #[test]
+    fn empty_text_is_refused() {
+        assert_eq!(escape("").unwrap_err().kind(), ErrorKind::InvalidName);
+    }
+
+    #[test]
     fn the_rules_do_not_change() {
-        assert_eq!(escape(""), "=");
-        assert_eq!(escape(".a.b."), "=2Ea.b=2E");
-        assert_eq!(escape("Cargo.lock"), "Cargo=2Elock");
-        assert_eq!(escape("größe"), "gr=C3=B6=C3=9Fe");
-        assert_eq!(escape("a".repeat(150)), "a".repeat(150));
+        assert_eq!(escape(".a.b.").unwrap(), "=2Ea.b=2E");
+        assert_eq!(escape("Cargo.lock").unwrap(), "Cargo=2Elock");
+        assert_eq!(escape("größe").unwrap(), "gr=C3=B6=C3=9Fe");
+        assert_eq!(escape("a".repeat(150)).unwrap(), "a".repeat(150));
         // A test vector of FIPS 180-2, appendix B.3.
         let digest = "cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
-        assert_eq!(escape("a".repeat(1_000_000)), format!("{}=={digest}", "a".repeat(84)));
+        assert_eq!(escape("a".repeat(1_000_000)).unwrap(), format!("{}=={digest}", "a".repeat(84)));
     }
 }

@@ -21,6 +21,7 @@ mod error;
 pub(crate) mod escape;
 mod fence_metadata;
 mod fields;
+pub(crate) mod fingerprint;
 mod history;
 mod holder;
 mod json;

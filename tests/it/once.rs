@@ -441,6 +441,53 @@ async fn key_with_another_fingerprint_is_an_error() {
 }
 
 #[tokio::test]
+async fn value_has_the_fingerprint_of_its_json_in_any_spelling() {
+    #[derive(Serialize)]
+    struct Payment {
+        city: &'static str,
+        amount: f64,
+    }
+    let once = leaselock::open("memory:///").await.expect("opens").once("pay/7");
+    let paying =
+        |amount| once.clone().fingerprint_json(&Payment { city: "Köln", amount }).expect("is JSON");
+
+    assert!(matches!(run_work(&paying(5.0), 1).await, Outcome::Ran(_)));
+    let from_python = once.clone().fingerprint(r#"{"amount": 5, "city": "K\u00f6ln"}"#);
+    assert!(matches!(run_work(&from_python, 2).await, Outcome::AlreadyDone(_)));
+    let other = paying(5.5).start().await.expect_err("is another request");
+    assert_eq!(other.kind(), ErrorKind::FingerprintMismatch);
+
+    let no_json = std::collections::BTreeMap::from([((1, 2), 3)]);
+    let refused = once.fingerprint_json(&no_json).expect_err("has a tuple as a key");
+    assert_eq!(refused.kind(), ErrorKind::InvalidOptions);
+}
+
+#[tokio::test]
+async fn key_from_a_missing_value_is_refused_unless_it_is_trusted() {
+    let store = leaselock::open("memory:///").await.expect("opens");
+    for key in [
+        "pay/undefined",
+        "pay/null",
+        "pay/[object Object]",
+        "pay/None",
+        "pay/id7[object Promise]",
+        "pay/order_NaN/refund",
+        "nullable/<nil>",
+        "nullable/null.json",
+    ] {
+        let once = store.once(key);
+        let refused = once.start().await.expect_err(key);
+        assert_eq!(refused.kind(), ErrorKind::InvalidName);
+        assert!(refused.hint().is_some_and(|hint| hint.contains("trust_key")), "{refused}");
+        assert_eq!(once.inspect().await.expect("reads").state, LockState::Absent);
+        assert!(matches!(run_work(&once.trust_key(true), 1).await, Outcome::Ran(_)));
+    }
+    for key in ["nullable", "pay/annulled", "pay/Nonesuch", "users/Null", "pay/xNaN7"] {
+        assert!(matches!(run_work(&store.once(key), 1).await, Outcome::Ran(_)));
+    }
+}
+
+#[tokio::test]
 #[cfg(unix)]
 async fn work_that_calls_its_own_key_is_told_so() {
     let directory = tempfile::tempdir().expect("is made");

@@ -174,10 +174,18 @@ pub(crate) struct RunArgs {
     /// leaselock notice if you use the same key for different work by mistake
     ///
     /// If the work of this key has already succeeded with a different text, leaselock exits with 65
-    /// instead of reporting that the work is done. Only a hash of the text is stored.
+    /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
+    /// JSON object or array, its spacing and the order of its members do not matter.
     #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
     #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "shards", "fair", "identity"])]
     pub(crate) fingerprint: Option<String>,
+
+    /// With --once: accept a key with a word such as null, undefined or None
+    ///
+    /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
+    /// All calls that lack the value would share the key, and only the first would do its work.
+    #[arg(long, requires = "once")]
+    pub(crate) trust_key: bool,
 
     /// Keep the lock busy until this long after it was acquired, even if CMD ends sooner
     ///
@@ -292,10 +300,18 @@ pub(crate) struct HoldArgs {
     /// leaselock notice if you use the same key for different work by mistake
     ///
     /// If the work of this key has already succeeded with a different text, leaselock exits with 65
-    /// instead of reporting that the work is done. Only a hash of the text is stored.
+    /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
+    /// JSON object or array, its spacing and the order of its members do not matter.
     #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
     #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
     pub(crate) fingerprint: Option<String>,
+
+    /// With --once: accept a key with a word such as null, undefined or None
+    ///
+    /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
+    /// All calls that lack the value would share the key, and only the first would do its work.
+    #[arg(long, requires = "once")]
+    pub(crate) trust_key: bool,
 
     /// After each renewal, print the event `renewed` with the time at which the lease now ends.
     /// Your program can then watch the clock and stop its work in time, even if `hold` is frozen

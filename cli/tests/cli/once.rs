@@ -355,6 +355,25 @@ fn unset_variable_in_a_key_is_refused() {
 }
 
 #[test]
+fn key_from_a_missing_value_is_refused_unless_it_is_trusted() {
+    let sandbox = Sandbox::new();
+    for key in ["pay/undefined", "pay/null", "pay/[object Object]", "pay/None"] {
+        for words in [&["run", "--once", key, "--", "sh", "-c", JOB][..], &["hold", "--once", key]]
+        {
+            let (input, _open) = std::io::pipe().unwrap();
+            let refused = Running::start(sandbox.leaselock(words).stdin(input)).output();
+            assert_code(&refused, 64);
+            assert!(stderr(&refused).contains("--trust-key"), "{}", stderr(&refused));
+        }
+    }
+    assert_eq!(runs(&sandbox), 0);
+
+    let trusted = ["run", "--once", "--trust-key", "7-not-null", "--", "sh", "-c", JOB];
+    assert_code(&sandbox.output(&trusted), 0);
+    assert_eq!(runs(&sandbox), 1);
+}
+
+#[test]
 fn escaped_text_is_one_part_of_a_key() {
     let sandbox = Sandbox::new();
     for text in ["ana@example.com", "https://example.com/a//b", "..", " a\n", "-q", "a.lock"] {

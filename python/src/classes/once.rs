@@ -8,14 +8,16 @@ use std::sync::Arc;
 
 use leaselock::once::Start;
 use pyo3::IntoPyObjectExt;
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use serde_json::value::RawValue;
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
 use crate::classes::run::Run;
 use crate::convert::options::{Keywords, Options, apply_options};
-use crate::convert::{breaks, dicts, once_result, values};
+use crate::convert::{breaks, dicts, errors, once_result, values};
 use crate::state::shared_store::SharedStore;
 
 const ONCE_OPTIONS: &[&str] = &[
@@ -25,6 +27,7 @@ const ONCE_OPTIONS: &[&str] = &[
     "encode",
     "decode",
     "retention",
+    "trust_key",
     "owner",
     "note",
     "max_hold",
@@ -93,14 +96,14 @@ impl NativeOnce {
         let this = slf.get();
 
         // The subclass refuses a key such as "pay/None", under which unrelated calls would share
-        // one result. That is checked only here, so operators can still inspect or forget one.
-        slf.call_method0("_check_key")?;
-
-        let names = py.import("leaselock._names")?;
-        let mut once = this.build(py)?;
+        // one result. It applies the library's check itself, because it adds Python's words, and
+        // knows which parts the decorator has escaped.
+        if this.options.trust_key != Some(true) {
+            slf.call_method0("_check_key")?;
+        }
+        let mut once = this.build(py)?.trust_key(true);
         if let Some(request) = this.options.python_object(py, "fingerprint")? {
-            let fingerprint = names.call_method1("fingerprint_of", (request,))?;
-            once = once.fingerprint(values::to_bytes(&fingerprint)?);
+            once = with_fingerprint(once, &request)?;
         }
 
         let key = this.key.clone();
@@ -173,4 +176,19 @@ impl NativeOnce {
     fn _is_same_work(&self, other: &Self) -> bool {
         self.key == other.key && self.store.has_same_records(&other.store)
     }
+}
+
+/// Ties `once` to `request`, which is text, bytes, or a value that `_names.py` can write as JSON.
+fn with_fingerprint(
+    once: leaselock::Once,
+    request: &Bound<'_, PyAny>,
+) -> PyResult<leaselock::Once> {
+    if let Ok(bytes) = request.cast::<PyBytes>() {
+        return Ok(once.fingerprint(bytes.as_bytes()));
+    }
+    let names = request.py().import("leaselock._names")?;
+    let json = names.call_method1("fingerprint_json", (request,))?.extract()?;
+    let json =
+        RawValue::from_string(json).map_err(|error| PyValueError::new_err(error.to_string()))?;
+    once.fingerprint_json(&json).map_err(errors::from_library)
 }

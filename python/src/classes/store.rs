@@ -260,13 +260,20 @@ impl Store {
     /// each call uses the function's argument `order` to build the key. A call
     /// with `order=42` has the key "pay/42".
     ///
+    /// Commit inside the work. If a transaction around the call is rolled back,
+    /// the work's writes are gone, but the key stays done.
+    ///
     /// - fingerprint: a value that describes the request, such as the amount of
     ///   a payment. If the key has already succeeded with a different
     ///   fingerprint, the call raises `FingerprintMismatch`. You can also pass
-    ///   a function that computes the value from the work's arguments.
+    ///   a function that computes the value from the work's arguments. Values
+    ///   that are equal as JSON match, also between languages.
     /// - encode, decode: two functions for results that JSON cannot hold.
     ///   `encode` turns the result into a JSON value, and `decode` turns that
-    ///   back. `decode(encode(result))` must equal the result.
+    ///   back into a value of the result's class.
+    /// - trust_key: accept a key with a word such as "None", "null" or
+    ///   "undefined". By default it raises `InvalidName`, because it was
+    ///   probably made from a missing value, and unrelated calls would share it.
     /// - retention: for how many seconds after a success the work counts as
     ///   done. After that time, the next caller runs the work again. With None,
     ///   the default, the work counts as done forever. An expired result stays
@@ -275,7 +282,8 @@ impl Store {
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, ttl=None, timeout=None, fingerprint=None, encode=None, \
-            decode=None, retention=None, owner=None, note=None, max_hold=None, dead_if=None)",
+            decode=None, trust_key=False, retention=None, owner=None, note=None, max_hold=None, \
+            dead_if=None)",
     )]
     fn once(
         slf: &Bound<'_, Self>,

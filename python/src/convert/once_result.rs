@@ -2,8 +2,8 @@
 //!
 //! The first caller gets the value that the work returned, and later callers get what comes back
 //! from the record. If the two differed, a program would behave differently on a retry. So we store
-//! a result only after we have tried the way back, and found it equal. The options `encode` and
-//! `decode` are the program's own conversions for types that JSON lacks.
+//! a result only after we have tried the way back, and found it the same. The options `encode`
+//! and `decode` are the program's own conversions for types that JSON lacks.
 
 use leaselock::once::Completed;
 use pyo3::IntoPyObjectExt;
@@ -36,13 +36,50 @@ pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<V
         return Err(PyValueError::new_err("it has an integer of more than 64 bits"));
     }
 
-    if !decode(py, &stored, options)?.eq(result)? {
-        return Err(PyValueError::new_err(
-            "it would not come back equal; for example, JSON turns tuples into lists, and keys \
-             into text",
-        ));
+    let restored = decode(py, &stored, options)?;
+    match options.python_object(py, "encode")? {
+        Some(encode) => check_conversions(&encode, result, &restored, &written)?,
+        None if restored.eq(result)? => {}
+        None => {
+            return Err(PyValueError::new_err(
+                "it would not come back equal; for example, JSON turns tuples into lists, and \
+                 keys into text",
+            ));
+        }
     }
     Ok(value)
+}
+
+/// Checks that the program's `decode` has undone its `encode`, which made `written` of `result`.
+///
+/// `==` alone cannot tell. Many classes, such as Django's responses, compare by identity, and so
+/// does a list or a dataclass that contains one. So it is enough that `restored` is encoded as the
+/// result was, unless it has changed its class, as from a `Decimal` to a float.
+fn check_conversions(
+    encode: &Bound<'_, PyAny>,
+    result: &Bound<'_, PyAny>,
+    restored: &Bound<'_, PyAny>,
+    written: &str,
+) -> PyResult<()> {
+    let py = result.py();
+    let class = result.get_type();
+    let compares_by_identity =
+        class.getattr("__eq__")?.is(py.get_type::<PyAny>().getattr("__eq__")?);
+
+    if restored.get_type().is(&class) || compares_by_identity {
+        let written_again = values::to_json(&encode.call1((restored,))?)?;
+        if canonical_json(py, &written_again)?.eq(canonical_json(py, written)?)? {
+            return Ok(());
+        }
+    }
+    if restored.eq(result)? {
+        return Ok(());
+    }
+    Err(PyValueError::new_err(format!(
+        "decode does not undo encode: it turns this {} into a different {}",
+        class.name()?,
+        restored.get_type().name()?
+    )))
 }
 
 /// The dict that `Once.start` returns for work that has run before.

@@ -51,6 +51,7 @@ pub(crate) struct Options {
 
     // Work that runs once.
     pub(crate) retention: Option<Duration>,
+    pub(crate) trust_key: Option<bool>,
 
     // `break_lease` and `forget`.
     pub(crate) expect: Option<u64>,
@@ -121,6 +122,7 @@ impl Options {
             "local_handoff" => self.local_handoff = value.extract()?,
 
             "retention" => self.retention = duration()?,
+            "trust_key" => self.trust_key = value.extract()?,
 
             "expect" => self.expect = value.extract()?,
             "force" => self.force = value.extract()?,

@@ -107,12 +107,6 @@ pub(crate) fn unix_seconds(time: SystemTime) -> f64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Escapes these bytes into a part of a name. `leaselock.escape` also takes text.
-#[pyfunction]
-pub(crate) fn escape(text: &[u8]) -> String {
-    leaselock::escape(text)
-}
-
 /// Copies the content of `bytes`, or of any other buffer such as a `bytearray`.
 pub(crate) fn to_bytes(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
     if let Ok(bytes) = value.cast::<PyBytes>() {

@@ -5,6 +5,7 @@
 //! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
 
 mod bytes;
+mod missing;
 mod nesting;
 mod run;
 
@@ -25,10 +26,10 @@ use crate::primitives::expire::expire;
 use crate::primitives::forget::{self, Forget};
 use crate::primitives::methods::{common_setters, flush_method, setters};
 pub use crate::primitives::once::bytes::Bytes;
+pub use crate::primitives::once::missing::check_key;
 use crate::primitives::once::run::RunSettings;
 pub use crate::primitives::once::run::{Recording, Run};
-use crate::record::Kind;
-use crate::record::escape::sha256_hex;
+use crate::record::{Kind, fingerprint};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -43,6 +44,10 @@ use crate::types::holder::HolderId;
 /// lock can close this gap. For a payment, close it at the provider: send the *key* as the
 /// idempotency key, so that the provider recognises the second attempt. The fencing token is of no
 /// use there, because every attempt gets a new one.
+///
+/// **Commit inside the work.** The success is recorded as soon as the work returns. If the work
+/// wrote into a database transaction that is rolled back afterwards, its writes are gone, but the
+/// key stays done and every retry gets the old result.
 ///
 /// ```
 /// use leaselock::once::Outcome;
@@ -68,6 +73,7 @@ pub struct Once {
     retention: Option<Duration>,
     /// The digest of the caller's fingerprint.
     fingerprint: Option<String>,
+    is_key_trusted: bool,
     options: LockOptions,
 }
 
@@ -112,7 +118,13 @@ pub enum Start {
 
 impl Once {
     pub(crate) fn new(target: LockTarget) -> Self {
-        Self { target, retention: None, fingerprint: None, options: LockOptions::default() }
+        Self {
+            target,
+            retention: None,
+            fingerprint: None,
+            is_key_trusted: false,
+            options: LockOptions::default(),
+        }
     }
 
     /// The key.
@@ -146,13 +158,40 @@ impl Once {
     /// `request` is any text or bytes that describe what was asked for, such as the customer and
     /// the amount. Its SHA-256 digest is recorded with the result. A later caller with the same key
     /// and another fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch) instead
-    /// of a receipt for something else.
+    /// of a receipt for something else. If `request` is a JSON object or array, its spacing, the
+    /// order of its members and the spelling of its numbers and strings do not matter.
     ///
     /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails
     /// records none, so the key can then be used for a corrected request.
     #[must_use = "it returns the changed value"]
     pub fn fingerprint(mut self, request: impl AsRef<[u8]>) -> Self {
-        self.fingerprint = Some(sha256_hex(request.as_ref()));
+        self.fingerprint = Some(fingerprint::of_text(request.as_ref()));
+        self
+    }
+
+    /// As [`fingerprint`](Self::fingerprint), for a value such as a struct. Values that are equal
+    /// as JSON have the same fingerprint, in every language.
+    ///
+    /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be written as JSON, for
+    /// example because it has a map whose keys are tuples.
+    pub fn fingerprint_json<T: Serialize + ?Sized>(mut self, request: &T) -> Result<Self> {
+        let digest = fingerprint::of_value(request).map_err(|error| {
+            let message = format!("the fingerprint of {:?} cannot be written as JSON", self.key());
+            Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
+        })?;
+        self.fingerprint = Some(digest);
+        Ok(self)
+    }
+
+    /// Accepts a key with a word such as `null` or `None`, as in `migrations/7-not-null`. By
+    /// default such a key is [refused](check_key), because it was probably made from a missing
+    /// value, and unrelated requests would share its result.
+    #[must_use = "it returns the changed value"]
+    pub fn trust_key(mut self, is_trusted: bool) -> Self {
+        self.is_key_trusted = is_trusted;
         self
     }
 
@@ -233,6 +272,8 @@ impl Once {
     /// # Errors
     /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for another
     ///   request.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the key seems to be made from a missing value, as
+    ///   in `pay/None`. See [`trust_key`](Self::trust_key).
     /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of
     ///   this key. A task that the work has spawned is not recognised, and waits.
     /// - Others as [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
@@ -347,6 +388,10 @@ impl Once {
     async fn contend(&self, wait: Wait) -> Result<Start> {
         // An invalid retention must fail now, and not after the work has run.
         let retention = self.retention.map(check_retention).transpose()?;
+        // Only a run checks this, so that operators can still inspect or forget such a key.
+        if !self.is_key_trusted {
+            check_key(self.key(), &[])?;
+        }
 
         if nesting::is_inside_run(&self.target) {
             let message = format!(

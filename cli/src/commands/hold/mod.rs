@@ -54,6 +54,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         once: args.once,
         retention: args.retention,
         fingerprint: args.fingerprint,
+        trust_key: args.trust_key,
         owner: args.owner,
         locks: args.locks,
         ..RunArgs::default()

@@ -1,0 +1,109 @@
+"""Decides whether the work of a `Once` has finished when its function returns.
+
+A function can return before its work is done: it hands back a future or a generator, or it catches
+a cancellation and gives up. To record that as a success would skip the work for ever. So we wait
+for the rest where we can, and raise an exception where we cannot.
+"""
+
+from __future__ import annotations
+
+from ._decorators import refuse_unfinished
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+    from typing import Any, TypeVar
+
+    from ._asyncio import Cancellation
+
+    T = TypeVar("T")
+
+
+def refuse_pending(result: T) -> T:
+    """Return the result of work, unless it shows that a part of the work may be yet to happen."""
+    refuse_unfinished(result)
+    if hasattr(type(result), "__await__") or _is_thread_future(result):
+        if _is_thread_future(result):
+            result.cancel()  # type: ignore[attr-defined]
+        raise TypeError(
+            "the work returned something that has yet to be awaited, so it does not count as done: "
+            "wait for it inside the work, or use run_async"
+        )
+
+    # Work that starts several things usually returns them in a list.
+    parts: list[Any] = [result]
+    if isinstance(result, (list, tuple, set, dict)):
+        parts += result.values() if isinstance(result, dict) else result
+    for part in parts:
+        if _is_pending(part):
+            raise TypeError(
+                f"the work returned a {type(part).__name__} that has not run to its end, so it does not count as "
+                "done, and the next call will run it again: inside the work, wait for futures and coroutines, "
+                "and turn generators into lists"
+            )
+    return result
+
+
+async def finished_result(answer: Any, cancellation: Cancellation) -> Any:
+    """Await `answer`, which the function of the work has returned, and return the final result.
+
+    If the work hands back a coroutine or a future instead of awaiting it, it is done only when that
+    is.
+    """
+    import asyncio
+    import inspect
+
+    is_awaitable = hasattr(type(answer), "__await__")
+    while is_awaitable or _is_thread_future(answer):
+        if is_awaitable:
+            answer = await answer
+            # After a request to stop, a return proves nothing: the work may just have given up.
+            if cancellation.has_reached_work():
+                raise asyncio.CancelledError
+        else:
+            answer = await _result_of_thread(answer)
+        # Other awaitables can be results, such as the rows of some database libraries.
+        is_awaitable = asyncio.isfuture(answer) or inspect.iscoroutine(answer)
+    return answer if hasattr(type(answer), "__await__") else refuse_pending(answer)
+
+
+async def _result_of_thread(future: Future[T]) -> T:
+    """Await the future of an executor. A cancellation ends the wait only if its work has not begun.
+
+    Nothing can stop it afterwards, so we keep the key until we know how it has ended. `run_under`
+    raises the cancellation then.
+    """
+    import asyncio
+
+    waiting = asyncio.wrap_future(future)
+    while not waiting.done():
+        try:
+            await asyncio.wait({waiting})
+        except asyncio.CancelledError:
+            future.cancel()
+    return waiting.result()
+
+
+def _is_thread_future(value: Any) -> bool:
+    import sys
+
+    # A program that has not imported the module has no such future.
+    futures = sys.modules.get("concurrent.futures")
+    return futures is not None and isinstance(value, futures.Future)
+
+
+def _is_pending(value: Any) -> bool:
+    """Whether it is a future that has not succeeded, or runs code only when somebody asks it to."""
+    import inspect
+
+    if value is None or isinstance(value, (str, int, float, list, dict)):
+        return False
+    if _is_thread_future(value) or hasattr(type(value), "_asyncio_future_blocking"):
+        return not value.done() or value.cancelled() or value.exception() is not None
+    if inspect.isgenerator(value):
+        return inspect.getgeneratorstate(value) != inspect.GEN_CLOSED
+    if inspect.iscoroutine(value):
+        return inspect.getcoroutinestate(value) != inspect.CORO_CLOSED
+    # Not every iterator is lazy work. A database's cursor or an open file is a result.
+    is_lazy = isinstance(value, (map, filter, zip, enumerate)) or type(value).__module__ == "itertools"
+    return is_lazy or inspect.isasyncgen(value)
