@@ -13,6 +13,7 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
+from ._leaselock import Caller
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -107,10 +108,10 @@ def blocking_check(dead_if: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return ask
 
 
-async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, *, in_block: bool = False) -> Any:
+async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, owner: Caller | None) -> Any:
     """Await the guard of an acquisition, and keep it in its lock.
 
-    With `in_block`, the end of `async with lock` releases the guard.
+    It is for `owner` to release. Without one, the end of `async with lock` releases the guard.
 
     This must be a coroutine, and not a function that returns a future. It keeps the guard and
     returns it without an `await` in between. A task that awaited a future could be cancelled after
@@ -118,10 +119,10 @@ async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, *, in_
     """
     import asyncio
 
-    waiting = asyncio.current_task()
+    waiter = Caller.current()
 
     def warn() -> None:
-        lock._warn_of_self_wait([id(task) for task in asyncio.all_tasks() if task is not waiting])
+        lock._warn_of_self_wait(waiter, list(asyncio.all_tasks()))
 
     warning = asyncio.get_running_loop().call_later(SELF_WAIT_WARNING_DELAY, warn)
     guard = None
@@ -131,7 +132,7 @@ async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, *, in_
         finally:
             warning.cancel()
         if guard:  # A busy lock can also give False or None.
-            lock._keep(guard, in_block)
+            lock._keep(guard, owner)
         return guard
     except BaseException:
         # For example Ctrl-C. The caller does not get the guard, so nothing else would release it.
@@ -141,7 +142,7 @@ async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, *, in_
 
 
 async def enter_lock(self: _leaselock.Lock) -> Any:
-    return await await_acquisition(self, self._acquire(), in_block=True)
+    return await await_acquisition(self, self._acquire(), owner=None)
 
 
 async def await_shard(call: _leaselock.Call) -> Any:
@@ -206,7 +207,8 @@ async def run_under(self: _leaselock.Leased, work: Awaitable[T], cancellation: C
 
     try:
         self.check()
-        # This also completes, with None, if the lease is released.
+        caller = Caller.current()
+        # This also completes, with None, if the program releases the lease.
         lost = asyncio.ensure_future(self.lost_async())
     except BaseException:
         if asyncio.iscoroutine(work):
@@ -214,6 +216,7 @@ async def run_under(self: _leaselock.Leased, work: Awaitable[T], cancellation: C
         raise
 
     async def checked() -> T:
+        caller.adopt_current_task()
         result = await work
         # Work that does not await cannot be cancelled, and so can outlive the lease. We check here,
         # at the moment when it ends. By the time our caller wakes, the lease may have been released
@@ -285,7 +288,7 @@ async def lead_async(
     In that case the call raises `Unavailable` instead of the first warning.
     """
     while True:
-        guard: _leaselock.Guard = await await_acquisition(self, self._acquire(timeout=-1))
+        guard: _leaselock.Guard = await await_acquisition(self, self._acquire(timeout=-1), Caller.current())
         try:
             result = await run_async(guard, work(guard))
         except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
@@ -294,8 +297,8 @@ async def lead_async(
         except BaseException as error:
             await guard._exit_block(raised=True).start()
             # The work can also raise `Lost` for another lock. That is its own error, and must not
-            # start a new term.
-            if isinstance(error, Lost) and guard.loss is not None:
+            # start a new term. Nor can there be one after a shutdown.
+            if isinstance(error, Lost) and error.reason != "released" and guard.loss is not None:
                 continue
             raise
 

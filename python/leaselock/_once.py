@@ -14,7 +14,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 
 from ._decorators import Decorated
-from ._leaselock import NativeOnce, refuse_missing_value
+from ._leaselock import Caller, NativeOnce, refuse_missing_value
 from ._names import check_key
 from ._reload import keep_first_classes
 from ._unfinished import finished_result, refuse_pending
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 #: The runs whose work has called the current code, each with the thread or task that does the work.
 #: We use them to notice work that calls its own key, and so would wait for itself forever.
-ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, object], ...]] = ContextVar("leaselock runs", default=())
+ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, Caller], ...]] = ContextVar("leaselock runs", default=())
 
 
 class Once(NativeOnce):
@@ -185,7 +185,7 @@ class Once(NativeOnce):
             # A task inherits the variable, and can outlive the run. That run is in nobody's way.
             if not (self._is_same_work(once) and run.is_held):
                 continue
-            if worker == current_caller():
+            if worker == Caller.current():
                 raise Deadlock(
                     f"the work of {self.key!r} calls that key again, and would wait for itself: "
                     "give the inner work a key of its own"
@@ -207,7 +207,7 @@ class Once(NativeOnce):
             return recorded
 
         with started as run:
-            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, current_caller())))
+            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
             try:
                 result = refuse_pending(work(run))
             except BaseException as error:
@@ -231,19 +231,11 @@ class Once(NativeOnce):
         # The result goes here, and is not returned, because `run_async` can raise after the work
         # has returned. We still need the result then.
         results: list[T] = []
-        caller = current_caller()
         cancellation = Cancellation()
 
         async def working() -> None:
-            # This is a task of its own, so the variable ends with it. The caller waits for this
-            # task, so the runs whose work the caller does are now ours too.
-            task = current_caller()
-            enclosing = [
-                (once, outer_run, task if worker == caller else worker)
-                for once, outer_run, worker in ENCLOSING_RUNS.get()
-            ]
-            ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
-
+            # This is a task of its own, so the variable ends with it.
+            ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
             results.append(await finished_result(work(run), cancellation))
 
         try:
@@ -266,17 +258,6 @@ class Once(NativeOnce):
                 raise
         await run.finish_async(results[0])
         return results[0]
-
-
-def current_caller() -> object:
-    """The asyncio task that is running, or else the thread."""
-    import sys
-    import threading
-
-    asyncio = sys.modules.get("asyncio")
-    if asyncio is not None and asyncio._get_running_loop() is not None:
-        return asyncio.current_task() or threading.get_ident()
-    return threading.get_ident()
 
 
 for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):

@@ -168,7 +168,7 @@ class TokenMismatch(LeaselockError):
 class NotHeld(LeaselockError, RuntimeError):
     """There is nothing to release, break or forget.
 
-    For example, you tried to release a `Lock` object through which nothing was
+    For example, you tried to release a `Lock` that this thread or task has not
     acquired, to break the lease of a free lock, or to call `Once.forget` for a
     key that has no recorded success.
     """

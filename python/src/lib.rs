@@ -66,7 +66,7 @@ mod _leaselock {
             names::{escape, refuse_missing_value},
             polling::Polling,
         },
-        interpreter::{forks::after_fork_in_child, log::log_to_python},
+        interpreter::{caller::Caller, forks::after_fork_in_child, log::log_to_python},
     };
 
     #[pymodule_init]

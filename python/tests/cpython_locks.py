@@ -49,6 +49,17 @@ class TestCPython(lock_tests.LockTests):
     def test_at_fork_reinit(self):
         super().test_at_fork_reinit()
 
+    # A hold belongs to its thread, as with `threading.RLock`. CPython's next two tests release that of another thread.
+    def test_different_thread(self):
+        lock_tests.RLockTests.test_different_thread(self)
+
+    def test_reacquire(self):
+        lock = self.locktype()
+        lock.acquire()
+        assert not lock.acquire(blocking=False)
+        lock.release()
+        assert lock.acquire(blocking=False)
+
     # A wait that runs out raises `Timeout`, as in filelock. If it returned False, a program that ignores the result
     # of `lock.acquire(timeout=5)` would go on without the lock. Apart from that, the next two tests apply.
     def test_timeout(self):

@@ -2,6 +2,9 @@
 
 import asyncio
 import gc
+import queue
+import subprocess
+import sys
 
 import pytest
 
@@ -66,6 +69,43 @@ def test_block_raises_if_its_lock_was_released_under_it(store, form, end):
 def test_every_kind_of_block_raises_after_a_shutdown(store, make, block):
     with pytest.raises(leaselock.Lost):
         block(make(store), store.shutdown)
+
+
+LEASES = {
+    "lock": lambda store: store.lock("x").acquire(),
+    "several": lambda store: store.lock_all(["a", "b"]).acquire(),
+    "quorum": lambda store: leaselock.Quorum([store]).lock("x").acquire(),
+    "session": lambda store: store.session(),
+    "worker": lambda store: store.shards("x", 1).join(),
+}
+
+
+@pytest.mark.parametrize("kind", [*LEASES, "lock of a session"])
+def test_work_is_told_if_its_lock_is_released_under_it(store, kind):
+    session, told = store.session(), queue.Queue()
+    lease = LEASES.get(kind, lambda _: session.lock("x").acquire())(store)
+    lease.on_lost(told.put)
+    store.shutdown() if kind in LEASES else session.close()
+    assert told.get(timeout=PATIENCE) == lease.loss == asyncio.run(lease.lost_async())
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("kind", [*LEASES, "run"])
+@pytest.mark.parametrize("end", ["block", "drop"])
+def test_own_release_is_no_loss(store, kind, end):
+    lease = LEASES.get(kind, lambda _: store.once("x").start())(store)
+    lost = lease.lost_async()
+    if end == "block":
+        with lease:
+            if kind == "run":
+                lease.finish(None)
+    del lease
+    assert asyncio.run(asyncio.wait_for(lost, PATIENCE)) is None
+
+
+def test_exit_of_the_interpreter_is_no_loss(shared_url):
+    code = "import os, sys, leaselock; guard = leaselock.open(sys.argv[1]).lock('x').acquire(); guard.on_lost(lambda _: os._exit(9))"
+    assert subprocess.call([sys.executable, "-c", code, shared_url], timeout=PATIENCE) == 0
 
 
 def test_exception_of_the_block_wins_over_a_shutdown(store):

@@ -36,6 +36,22 @@ def run(request, store):
     return run
 
 
+def test_greenlet_cannot_release_the_hold_of_another(run):
+    run("""
+        lock = store.lock("x")
+        def intrude(number):
+            assert not lock.is_held
+            try:
+                lock.release()
+            except leaselock.NotHeld:
+                return True
+        with lock:
+            assert together(2, intrude) == [True, True]
+        [guard] = together(1, lambda number: lock.acquire())
+        assert all(together(20, intrude)) and guard.release()
+    """)
+
+
 def test_greenlets_take_turns(run):
     run("""
         inside = []

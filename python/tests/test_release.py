@@ -1,4 +1,4 @@
-"""Locks that are acquired without a `with` block, as with `threading.Lock`."""
+"""Locks that are acquired without a `with` block, and released by hand."""
 
 import asyncio
 import contextlib
@@ -41,7 +41,7 @@ def test_lock_stays_held_without_its_guard_in_asyncio(store):
         assert await lock.try_acquire_async()
         gc.collect()
         assert lock.is_held
-        # Another task can release it, for example the next cell of a notebook.
+        # The release is that of the task which has called the method, whichever task awaits it.
         await asyncio.create_task(lock.release_async())
         assert not await lock.locked_async()
 
@@ -100,8 +100,10 @@ def test_each_thread_releases_its_own_permit(store):
     for thread in threads:
         thread.join(PATIENCE)
     assert [guards[True].is_held, guards[False].is_held] == [False, True]
-    # This thread has none. It can release that of a thread which has ended.
-    assert semaphore.release() is True and not guards[False].is_held
+    # This thread has none, and needs the guard even for the permit of a thread which has ended.
+    with pytest.raises(leaselock.NotHeld):
+        semaphore.release()
+    assert guards[False].release() is True
 
 
 def test_dropped_lock_is_released_with_a_warning(store, caplog):
@@ -179,6 +181,9 @@ def test_warning_as_an_exception_ends_the_wait(store):
 
 
 def test_task_that_waits_for_itself_gets_a_warning(store):
+    async def acquire(lock):
+        return await lock.acquire_async()
+
     async def main():
         lock = store.lock("x")
         await lock.acquire_async()
@@ -186,11 +191,11 @@ def test_task_that_waits_for_itself_gets_a_warning(store):
             await store.lock("x").acquire_async(timeout=1.5)
         await lock.release_async()
         # A task that has ended does not release it either.
-        await asyncio.create_task(lock.acquire_async())
+        guard = await asyncio.create_task(acquire(lock))
         with pytest.raises(leaselock.Timeout):
             async with store.lock("x", timeout=1.5):
                 raise AssertionError
-        await lock.release_async()
+        await guard.release_async()
 
     with pytest.warns(RuntimeWarning, match="acquired itself") as warned:
         asyncio.run(main())

@@ -13,8 +13,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use futures::future::{self, FutureExt};
@@ -30,7 +30,7 @@ use crate::classes::leased::{Leased, WorkOutcome, report_release};
 use crate::classes::objects::Objects;
 use crate::convert::values::{self, Json};
 use crate::convert::{dicts, errors};
-use crate::interpreter::caller::Caller;
+use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::gil;
 use crate::state::any_guard::{AnyGuard, GuardRef};
 use crate::state::guard_slot::{GuardOp, GuardSlot, TakeError};
@@ -69,6 +69,9 @@ pub(crate) struct Guard {
     is_delivered: AtomicBool,
     /// Whether a writer has become a reader. The type of the library's guard does not show that.
     is_downgraded: AtomicBool,
+    /// Where the program has released or detached the guard. A `with` block that ends anywhere else
+    /// did not know of that.
+    given_up_at: OnceLock<Place>,
 }
 
 /// Who renews the lease.
@@ -115,6 +118,7 @@ impl Guard {
             slot: GuardSlot::new(guard),
             is_delivered: AtomicBool::new(false),
             is_downgraded: AtomicBool::new(false),
+            given_up_at: OnceLock::new(),
         };
         Leased::with_subclass(lease, this)
     }
@@ -143,7 +147,7 @@ impl Guard {
     }
 
     /// Releases the lock at the end of a `with` block.
-    pub(super) fn release_after(&self, work: WorkOutcome) -> PyResult<Call> {
+    pub(super) fn release_after(&self, py: Python<'_>, work: WorkOutcome) -> PyResult<Call> {
         // A child that was forked inside the block leaves it too, usually by `sys.exit()`. The lock
         // is not the child's to release, and `Forked` would replace its exit code.
         if work == WorkOutcome::Raised && self.lease.belongs_to_parent() {
@@ -151,6 +155,14 @@ impl Guard {
         }
         if work == WorkOutcome::Returned && self.has_ended_early() {
             return Ok(Call::raising(self.lease.ended_early_error()));
+        }
+        if work == WorkOutcome::Returned && self.is_given_up_elsewhere(py)? {
+            let message = format!(
+                "another thread or task has released {:?} while this block was using it: let the \
+                 block end first",
+                self.name
+            );
+            return Ok(Call::raising(errors::named("Lost", &message)));
         }
 
         Ok(Call::map_output(self.begin_release()?, move |py, release| {
@@ -167,7 +179,19 @@ impl Guard {
         &self,
     ) -> PyResult<impl Future<Output = leaselock::Result<ReleaseOutcome>> + use<>> {
         let phase = self.lease.phase().ok_or_else(|| self.lease.not_held_error())?;
+        self.lease.give_up();
         Ok(self.slot.release(phase))
+    }
+
+    /// Whether code other than the `with` block that is ending has released the guard.
+    fn is_given_up_elsewhere(&self, py: Python<'_>) -> PyResult<bool> {
+        let Some(&there) = self.given_up_at.get() else { return Ok(false) };
+        // A lease that was lost before that has a better reason to report.
+        if !self.lease.is_held() && !self.lease.is_released() {
+            return Ok(false);
+        }
+        let here = Place::current(py)?;
+        Ok(here.caller != there.caller && !here.is_in_generator_of(there))
     }
 
     /// Whether the lock was released under the program, so that part of its work was unprotected.
@@ -330,9 +354,16 @@ impl Guard {
     /// your work may have run without it. That happens if the lease was lost,
     /// if `Store.shutdown` was called, or if the lock came from a `Session`
     /// that has been closed.
-    pub(super) fn release(&self) -> PyResult<Call> {
+    ///
+    /// Any thread or task may call this. If the guard is in use by a `with`
+    /// block of another one, that block raises `Lost` at its end.
+    pub(super) fn release(&self, py: Python<'_>) -> PyResult<Call> {
+        let place = Place::current(py)?;
         if self.has_ended_early() {
             return Ok(Call::raising(self.lease.ended_early_error()));
+        }
+        if !self.slot.is_empty() {
+            let _ = self.given_up_at.set(place);
         }
         Ok(Call::map_output(self.begin_release()?, |_, release| {
             report_release(release, WorkOutcome::Returned)
@@ -427,7 +458,8 @@ impl Guard {
     /// the lock's name, `token` its fencing token, and `ttl` the lease's time
     /// to live in seconds. `deadline` is when the lease ends, in seconds since
     /// 1970 by this host's clock.
-    fn detach(&self) -> PyResult<Call> {
+    fn detach(&self, py: Python<'_>) -> PyResult<Call> {
+        let place = Place::current(py)?;
         // All checks come before we take the guard. A refusal after that would drop it, and so
         // release a lock that the program believes it still holds.
         self.held_single_guard("detach")?;
@@ -438,7 +470,11 @@ impl Guard {
         }
 
         match self.slot.try_take() {
-            Ok(AnyGuard::Lock(guard)) => Ok(Call::new(guard.detach(), dicts::detached_lease)),
+            Ok(AnyGuard::Lock(guard)) => {
+                self.lease.give_up();
+                let _ = self.given_up_at.set(place);
+                Ok(Call::new(guard.detach(), dicts::detached_lease))
+            }
             Err(TakeError::InUse) => {
                 Err(PyRuntimeError::new_err(format!("{} is being renewed: try again", self.name)))
             }
@@ -464,8 +500,8 @@ impl Guard {
     }
 
     /// Releases the lock at the end of a `with` block, which may have `raised`.
-    fn _exit_block(&self, raised: bool) -> PyResult<Call> {
-        self.release_after(WorkOutcome::from_raised(raised))
+    fn _exit_block(&self, py: Python<'_>, raised: bool) -> PyResult<Call> {
+        self.release_after(py, WorkOutcome::from_raised(raised))
     }
 
     /// Records that the program receives the guard, so that dropping it gives a warning.
@@ -481,6 +517,7 @@ impl Guard {
 
     /// Releases the lock in the background, without a warning. It neither waits nor raises.
     pub(super) fn _abandon(&self) {
+        self.lease.give_up();
         self.slot.abandon();
     }
 }
@@ -493,6 +530,7 @@ impl Drop for Guard {
         if *self.is_delivered.get_mut() && self.lease.is_held() && self.needs_release() {
             gil::attach(|py| warn_of_drop(py, &self.name));
         }
+        self.lease.give_up();
     }
 }
 

@@ -45,10 +45,11 @@ impl Leased {
     }
 
     /// A text that says why the lease was lost. It is None while the lease is
-    /// held, and also if you have released it.
+    /// held, and also if you have released it. As for `on_lost`, a shutdown or
+    /// the end of the lock's session counts as a loss.
     #[getter]
     fn loss(&self) -> Option<String> {
-        self.lease.loss()
+        self.lease.unwanted_end()
     }
 
     /// Raises `Lost` unless the lease is still held. It sends no request, so
@@ -58,7 +59,9 @@ impl Leased {
     }
 
     /// Calls `callback(reason)` in a new thread if the lease is lost, for
-    /// example to tell your work to stop. A release does not count as a loss.
+    /// example to tell your work to stop. It is also called if
+    /// `Store.shutdown` or `Session.close` releases the lock under you, but not
+    /// after your own release, or when the interpreter exits.
     /// Raises `Lost` if the lease has ended already.
     ///
     /// The callback, and everything that it refers to, stays in memory until
@@ -83,8 +86,9 @@ impl Leased {
         Ok(())
     }
 
-    /// Waits until the lease is lost, and returns the reason. If the lease is
-    /// released instead, it returns None.
+    /// Waits until the lease is lost, and returns the reason, in the cases in
+    /// which `on_lost` would call back. If you release it instead, this returns
+    /// None.
     fn lost_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         Call::map_output(self.lease.ended()?, |_, reason| Ok(reason)).into_coroutine(py)
     }

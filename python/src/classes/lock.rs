@@ -29,7 +29,7 @@ use crate::convert::options::Keywords;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, dicts, errors, values};
-use crate::interpreter::caller::Caller;
+use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::forks::ProcessIdentity;
 use crate::state::any_guard::AnyGuard;
 use crate::state::held_locks;
@@ -106,6 +106,7 @@ impl Lock {
             return Err(errors::named("Forked", &message));
         }
 
+        self.guards.note_attempt(Caller::current(py)?);
         let spec = Arc::clone(&self.spec);
         let work = spec.build(py)?.acquire(timeout);
         Ok(Call::map_output(work, move |py, acquired| match acquired {
@@ -172,7 +173,7 @@ impl Lock {
 
         let message = format!(
             "this thread waits for {:?}, which it has acquired itself: call release() of the \
-             earlier lock or guard, or restart the program (the kernel of a notebook)",
+             earlier guard, or restart the program (the kernel of a notebook)",
             self.spec.name()
         );
         let category = py.get_type::<PyRuntimeWarning>();
@@ -180,35 +181,30 @@ impl Lock {
     }
 
     /// Keeps `guard` alive until it is released.
-    ///
-    /// # Errors
-    /// A cancellation, in which case nothing has been kept.
-    fn keep(&self, guard: &Bound<'_, Guard>, released_by: ReleasedBy) -> PyResult<()> {
-        let caller = Caller::current(guard.py())?;
-        guard.get().deliver_to(caller);
-        self.guards.insert(caller, guard.clone().unbind(), released_by);
-        Ok(())
+    fn keep(&self, guard: &Bound<'_, Guard>, acquired_at: Place, released_by: ReleasedBy) {
+        guard.get().deliver_to(acquired_at.caller);
+        self.guards.insert(acquired_at, guard.clone().unbind(), released_by);
     }
 
     /// The call that releases the guard of the `with` block that is ending. `exception` holds the
     /// arguments of `__exit__`.
     fn exit_block(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
-        let caller = match Caller::current(py) {
-            Ok(caller) => caller,
+        let place = match Place::current(py) {
+            Ok(place) => place,
             Err(cancellation) => {
                 // The block ends all the same, and nothing else would release its guard. Python
-                // raises a cancellation only once, so a second attempt finds the caller.
-                if let Some(guard) = self.guards.take_for_block_exit(Caller::current(py)?) {
+                // raises a cancellation only once, so a second attempt finds the place.
+                if let Some(guard) = self.guards.take_for_block_exit(Place::current(py)?) {
                     guard.get()._abandon();
                 }
                 return Err(cancellation);
             }
         };
 
-        let Some(guard) = self.guards.take_for_block_exit(caller) else {
+        let Some(guard) = self.guards.take_for_block_exit(place) else {
             return Err(PyRuntimeError::new_err("this block has not been entered"));
         };
-        guard.get().release_after(WorkOutcome::from_raised(has_raised(exception)))
+        guard.get().release_after(py, WorkOutcome::from_raised(has_raised(exception)))
     }
 
     /// A lock of the library that serves only to read or break the record, which works the same for
@@ -263,12 +259,13 @@ impl Lock {
         self.spec.name()
     }
 
-    /// Whether the lock was acquired through this object and is still held.
-    /// This sends no request. To ask whether anybody holds the lock, use
-    /// `locked`.
+    /// Whether the calling thread, task or greenlet has acquired the lock
+    /// through this object, and still holds it. This sends no request. To ask
+    /// about a hold from elsewhere, use `Guard.is_held`. To ask whether anybody
+    /// holds the lock, use `locked`.
     #[getter]
-    fn is_held(&self) -> bool {
-        self.guards.is_any_held()
+    fn is_held(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(self.guards.is_held_by(Caller::current(py)?))
     }
 
     /// Acquires the lock and returns a `Guard`, which counts as true in an
@@ -311,23 +308,24 @@ impl Lock {
         self.acquisition(py, Some(Duration::ZERO), IfBusy::ReturnNone)
     }
 
-    /// Releases the lock that was acquired through this object.
-    ///
-    /// Several threads can share the object. In that case, `release` undoes the
-    /// latest `acquire` of the thread that calls it. If that thread has
-    /// acquired nothing, it releases what another thread has acquired, as with
-    /// `threading.Lock`. The same rules apply to asyncio tasks.
+    /// Undoes the latest `acquire` of this object by the calling thread, task
+    /// or greenlet. It never ends the hold of another one. To release a lock
+    /// in another thread or task, pass the `Guard` there, and release that.
     ///
     /// Returns True if the store has confirmed the release. If it returns
     /// False, others may have to wait until the lease expires. Raises `NotHeld`
-    /// if there is nothing to release, and `Lost` if the lock was no longer
-    /// yours, as `Guard.release` does.
+    /// if the caller has nothing to release, and `Lost` if the lock was no
+    /// longer yours, as `Guard.release` does.
     fn release(&self, py: Python<'_>) -> PyResult<Call> {
-        let Some(guard) = self.guards.take_for_release(py, Caller::current(py)?) else {
-            let message = format!("this object does not hold {:?}", self.spec.name());
+        let Some(guard) = self.guards.take_for_release(py, Place::current(py)?) else {
+            let message = format!(
+                "this thread or task has no acquire() of {:?} to undo on this object: release only \
+                 after acquire() has succeeded, and use the guard to release any other hold",
+                self.spec.name()
+            );
             return Err(errors::named("NotHeld", &message));
         };
-        guard.get().release()
+        guard.get().release(py)
     }
 
     /// Whether any process holds the lock right now. This sends a request to
@@ -437,10 +435,11 @@ impl Lock {
     // This is native so that no Python code, and thus no cancellation, comes between keeping the
     // guard and entering the block. An earlier error drops the guard, which releases the lock.
     fn __enter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, Guard>> {
+        let place = Place::current(py)?;
         let acquisition = self.acquire(py, Blocking::Yes, None)?;
         let guard = self.wait_for(py, &acquisition, DIRECT_CALLER)?;
         let guard = guard.into_bound(py).cast_into::<Guard>()?;
-        self.keep(&guard, ReleasedBy::Block)?;
+        self.keep(&guard, place, ReleasedBy::Block);
         Ok(guard)
     }
 
@@ -475,9 +474,16 @@ impl Lock {
         self.wait_for(py, call, CALLER_OF_WRAPPER)
     }
 
-    /// Keeps a guard until it is released, or with `in_block` until the end of `async with lock`.
-    fn _keep(&self, guard: &Bound<'_, Guard>, in_block: bool) -> PyResult<()> {
-        self.keep(guard, if in_block { ReleasedBy::Block } else { ReleasedBy::Program })
+    /// Keeps a guard until `owner` releases it. Without one, the guard belongs to the `async with`
+    /// block that is beginning.
+    fn _keep(&self, guard: &Bound<'_, Guard>, owner: Option<PyRef<'_, Caller>>) -> PyResult<()> {
+        match owner {
+            Some(owner) => {
+                self.keep(guard, Place::outside_of_generators(*owner), ReleasedBy::Program)
+            }
+            None => self.keep(guard, Place::current(guard.py())?, ReleasedBy::Block),
+        }
+        Ok(())
     }
 
     /// Releases in the background a guard that a cancellation has kept from the program.
@@ -500,14 +506,20 @@ impl Lock {
         }))
     }
 
-    /// Warns if an asyncio task seems to wait for itself. `other_tasks` has the `id` of every other
-    /// unfinished task of its event loop.
-    fn _warn_of_self_wait(&self, py: Python<'_>, other_tasks: Vec<usize>) -> PyResult<()> {
+    /// Warns if the asyncio task `waiter` seems to wait for itself. `tasks` are the unfinished tasks
+    /// of its event loop.
+    fn _warn_of_self_wait(
+        &self,
+        py: Python<'_>,
+        waiter: &Caller,
+        tasks: Vec<Bound<'_, PyAny>>,
+    ) -> PyResult<()> {
         // Another task that is still running can release the lock. What remains on this thread is
         // the waiting task, tasks that have finished, and code outside of the event loop.
-        let current = Caller::current(py)?;
+        let running =
+            tasks.into_iter().map(|task| waiter.in_task(task)).collect::<PyResult<Vec<_>>>()?;
         let cannot_release = |holder: Caller| {
-            holder.is_on_thread_of(current) && !holder.is_one_of_tasks(&other_tasks)
+            holder == *waiter || (holder.is_on_thread_of(*waiter) && !running.contains(&holder))
         };
         self.warn_if_held_by(py, cannot_release, DIRECT_CALLER)
     }

@@ -61,10 +61,16 @@ impl Run {
         Py::new(py, Leased::with_subclass(lease, this))
     }
 
+    /// Moves the run out in order to end it. Only the first caller gets it.
+    fn take_run(&self) -> Option<leaselock::once::Run> {
+        self.lease.give_up();
+        self.run.take()
+    }
+
     /// A call that releases the lease, so that the work can run again. With a `failure`, the
     /// history shows the run as failed for that reason. It does nothing if the run has ended.
     fn end_without_result(&self, failure: Option<String>, work: WorkOutcome) -> Call {
-        let run = self.run.take();
+        let run = self.take_run();
         Call::returning_none(async move {
             let Some(run) = run else { return Ok(()) };
             let ended = match failure {
@@ -107,7 +113,7 @@ impl Run {
         // We do not return an error of the encoding yet, not even Ctrl-C. The work is done, so we
         // record the success all the same, with the reason why its result is missing.
         let encoded = once_result::encode(result, &self.options);
-        let run = self.run.take().ok_or_else(|| self.lease.not_held_error())?;
+        let run = self.take_run().ok_or_else(|| self.lease.not_held_error())?;
         let (storable, encoding_error) = match encoded {
             Ok(value) => (Ok(value), None),
             Err(error) => {
@@ -168,6 +174,12 @@ impl Run {
             return Call::raising(self.lease.ended_early_error());
         }
         self.end_without_result(None, WorkOutcome::Returned)
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.lease.give_up();
     }
 }
 

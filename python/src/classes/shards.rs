@@ -152,6 +152,7 @@ impl ShardWorker {
         // If the lease is released although the program had not left, a shutdown has done that, and
         // the program's work went on without its shards.
         let has_ended_early = !worker.is_leaving() && lease.is_released();
+        lease.give_up();
 
         let wait = match work {
             WorkOutcome::Returned => LeaveWait::UntilReleased,
@@ -233,6 +234,12 @@ impl ShardWorker {
     /// Leaves the group at the end of a `with` block, which may have `raised`.
     fn _exit_block(&self, raised: bool) -> PyResult<Call> {
         self.leave_after(WorkOutcome::from_raised(raised))
+    }
+}
+
+impl Drop for ShardWorker {
+    fn drop(&mut self) {
+        self.lease.give_up();
     }
 }
 

@@ -29,6 +29,7 @@ use crate::convert::options::{Keywords, Options, apply_options};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::{self, Seconds};
 use crate::interpreter::gil;
+use crate::state::lease_view;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_store::{SharedStore, StoreConfig};
 
@@ -84,6 +85,7 @@ pub(crate) fn open(
 /// If a store does not respond in time, its leases are left to expire.
 #[pyfunction]
 pub(crate) fn shut_down_at_exit(py: Python<'_>) -> PyResult<()> {
+    lease_view::begin_exit();
     let stores = SharedStore::all_open();
     let shutdowns = join_all(stores.iter().map(leaselock::Store::shutdown));
     // We block the whole thread even under gevent. Other greenlets would otherwise go on with their

@@ -1,60 +1,164 @@
 //! Identifies the thread, greenlet or asyncio task that is calling.
 //!
 //! Many callers can share one `Lock` object, and `lock.release()` has no argument that says which
-//! acquisition to end. So we remember the caller of each acquisition. That also lets us warn a
-//! caller that waits for a lock which it holds itself.
+//! hold to end. A hold therefore belongs to the [`Caller`] that has acquired it. That also lets us
+//! warn a caller that waits for a lock which it holds itself.
+//!
+//! A `with` block can change its caller, because a generator can be resumed anywhere. FastAPI does
+//! that with every dependency that is not `async`. So a block is known by its [`Place`].
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, ThreadId};
 
+use pyo3::exceptions::PyValueError;
+use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 
-use crate::interpreter::greenlets::{Greenlet, call_if_imported};
+use crate::interpreter::greenlets::{self, Greenlet, call_if_imported};
+
+/// The attribute in which a task or greenlet keeps its number. Its address would not do, because
+/// Python gives that to the next one, which would then inherit the holds of a task that has ended.
+const NUMBER: &str = "_leaselock_caller";
+
+/// Flags of a code object, as in the module `inspect`.
+const CO_GENERATOR: u32 = 0x20;
+const CO_COROUTINE: u32 = 0x80;
+const CO_ASYNC_GENERATOR: u32 = 0x200;
 
 /// A thread or greenlet, and the asyncio task that runs on it.
+#[pyclass(frozen, eq, module = "leaselock")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     thread: Thread,
-    /// Python's `id` of the task. `None` outside of a task.
-    task: Option<usize>,
+    /// The number of the asyncio task. Outside of one, that of a greenlet which no hub schedules,
+    /// because such greenlets share their thread as tasks do.
+    task: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Thread {
     Native(ThreadId),
-    /// Python's `id` of a greenlet.
-    Green(usize),
+    /// The number of a greenlet of gevent or eventlet.
+    Green(u64),
 }
 
+#[pymethods]
 impl Caller {
+    /// The caller of this function.
+    ///
     /// # Errors
     /// This can run Python code, and so raise the exception with which another thread cancels this
     /// one. Python raises that only once, so it must be passed on.
+    #[staticmethod]
     pub(crate) fn current(py: Python<'_>) -> PyResult<Self> {
-        let greenlet_id = match Greenlet::current(py)? {
-            Some(greenlet) => greenlet.id()?,
-            None => None,
-        };
-        let thread = match greenlet_id {
-            Some(id) => Thread::Green(id),
-            None => Thread::Native(thread::current().id()),
-        };
+        let greenlet = greenlets::current_unless_main(py)?.map(number_of).transpose()?;
+        let task = current_task(py)?.map(number_of).transpose()?;
 
-        // Outside of an event loop, `current_task` raises an exception that we could not tell from
-        // a cancellation. So we first ask whether a loop is running.
-        let task = match call_if_imported(py, "asyncio", "_get_running_loop")? {
-            Some(_) => call_if_imported(py, "asyncio", "current_task")?,
-            None => None,
-        };
-        Ok(Self { thread, task: task.map(|task| task.as_ptr() as usize) })
+        Ok(match greenlet {
+            Some(number) if Greenlet::current(py)?.is_some() => {
+                Self { thread: Thread::Green(number), task }
+            }
+            // SQLAlchemy runs parts of a task in greenlets, so the task comes first.
+            _ => Self { thread: Thread::Native(thread::current().id()), task: task.or(greenlet) },
+        })
     }
 
+    /// Makes the running task count as this caller. This is for the task in which we run the
+    /// caller's work while the caller waits. To the program, that is still its own task.
+    fn adopt_current_task(&self, py: Python<'_>) -> PyResult<()> {
+        match (current_task(py)?, self.task) {
+            (Some(task), Some(number)) => task.setattr(NUMBER, number),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Caller {
     /// Whether both run on the same thread or greenlet, in whatever asyncio task.
     pub(crate) fn is_on_thread_of(self, other: Self) -> bool {
         self.thread == other.thread
     }
 
-    /// Whether this is one of the asyncio tasks with these Python `id`s.
-    pub(crate) fn is_one_of_tasks(self, task_ids: &[usize]) -> bool {
-        self.task.is_some_and(|task| task_ids.contains(&task))
+    /// The caller that `task` is, if it runs on the same thread as this one.
+    pub(crate) fn in_task(self, task: Bound<'_, PyAny>) -> PyResult<Self> {
+        Ok(Self { task: Some(number_of(task)?), ..self })
     }
+}
+
+/// A caller, and the innermost generator that it is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) caller: Caller,
+    /// The address of the generator's frame, which stays the same until the generator ends.
+    generator: Option<usize>,
+}
+
+impl Place {
+    /// # Errors
+    /// As [`Caller::current`].
+    pub(crate) fn current(py: Python<'_>) -> PyResult<Self> {
+        Ok(Self { caller: Caller::current(py)?, generator: current_generator(py)? })
+    }
+
+    /// The place of an acquisition that begins no block.
+    pub(crate) fn outside_of_generators(caller: Caller) -> Self {
+        Self { caller, generator: None }
+    }
+
+    pub(crate) fn is_in_generator(self) -> bool {
+        self.generator.is_some()
+    }
+
+    /// Whether both are in one generator, whoever runs it.
+    pub(crate) fn is_in_generator_of(self, other: Self) -> bool {
+        self.is_in_generator() && self.generator == other.generator
+    }
+}
+
+fn current_task(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
+    // Outside of an event loop, `current_task` raises an exception that we could not tell from a
+    // cancellation. So we first ask whether a loop is running.
+    match call_if_imported(py, "asyncio", "_get_running_loop")? {
+        Some(_) => call_if_imported(py, "asyncio", "current_task"),
+        None => Ok(None),
+    }
+}
+
+/// The number of a task or greenlet, which it gets when we first see it.
+fn number_of(object: Bound<'_, PyAny>) -> PyResult<u64> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+
+    if let Some(number) = object.getattr_opt(NUMBER)? {
+        return number.extract();
+    }
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    object.setattr(NUMBER, number)?;
+    Ok(number)
+}
+
+fn current_generator(py: Python<'_>) -> PyResult<Option<usize>> {
+    static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+    let mut frame = match GET_FRAME.import(py, "sys", "_getframe")?.call0() {
+        Ok(frame) => frame,
+        // Native code has called us, with no Python code below it.
+        Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+
+    let mut generators = CO_GENERATOR | CO_ASYNC_GENERATOR;
+    while !frame.is_none() {
+        let code = frame.getattr(intern!(py, "f_code"))?;
+        let flags: u32 = code.getattr(intern!(py, "co_flags"))?.extract()?;
+        if flags & generators != 0 {
+            return Ok(Some(frame.as_ptr() as usize));
+        }
+        // A plain generator below a coroutine runs the event loop, and so is common to all tasks.
+        if flags & CO_COROUTINE != 0 {
+            generators = CO_ASYNC_GENERATOR;
+        }
+        frame = frame.getattr(intern!(py, "f_back"))?;
+    }
+    Ok(None)
 }

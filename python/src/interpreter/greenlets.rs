@@ -55,9 +55,18 @@ pub(super) fn are_locks_patched(py: Python<'_>) -> PyResult<bool> {
         || ask("gevent.monkey", "is_module_patched", "threading")?)
 }
 
+/// Returns the greenlet that is running, unless it is the main greenlet of its thread.
+///
+/// The main greenlet may have acquired locks before the program imported `greenlet`, when we still
+/// knew it by its thread. It has to keep that identity, or it would not find those locks again.
+pub(super) fn current_unless_main(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
+    let Some(greenlet) = call_if_imported(py, "greenlet", "getcurrent")? else { return Ok(None) };
+    let is_main = greenlet.getattr("parent")?.is_none();
+    Ok(if is_main { None } else { Some(greenlet) })
+}
+
 /// A greenlet that can sleep through the hub of its thread.
 pub(crate) struct Greenlet<'py> {
-    greenlet: Bound<'py, PyAny>,
     /// `gevent.sleep` or `eventlet.sleep`.
     sleep: Bound<'py, PyAny>,
 }
@@ -76,7 +85,7 @@ impl<'py> Greenlet<'py> {
         }
 
         let sleep = get_if_imported(py, hub.package, "sleep")?;
-        Ok(sleep.map(|sleep| Self { greenlet, sleep }))
+        Ok(sleep.map(|sleep| Self { sleep }))
     }
 
     /// Lets the other greenlets of the thread run for `duration`.
@@ -86,15 +95,6 @@ impl<'py> Greenlet<'py> {
     pub(crate) fn sleep(&self, duration: Duration) -> PyResult<()> {
         self.sleep.call1((duration.as_secs_f64(),))?;
         Ok(())
-    }
-
-    /// Python's `id` of the greenlet, or `None` for the main greenlet of a thread.
-    ///
-    /// The main greenlet may have acquired locks before there was a hub, when we still knew it by
-    /// its thread. It has to keep that identity, or it would not find those locks again.
-    pub(super) fn id(&self) -> PyResult<Option<usize>> {
-        let is_main = self.greenlet.getattr("parent")?.is_none();
-        Ok(if is_main { None } else { Some(self.greenlet.as_ptr() as usize) })
     }
 }
 

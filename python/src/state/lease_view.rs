@@ -9,12 +9,25 @@
 //! But the program's `with` block went on without the lock, so we report it as `Lost`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use leaselock::{LeasePhase, LeaseWatch};
 use pyo3::prelude::*;
 
 use crate::convert::errors;
 use crate::interpreter::forks::ForkLocal;
+
+/// What `on_lost` is told about a lease that has ended early.
+const ENDED_EARLY: &str = "the store was shut down, or the session was closed";
+
+/// Whether the interpreter is releasing all locks because it exits.
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
+
+/// From now on, a lease that ends early does not count as lost. A callback of `on_lost` often ends
+/// the process with an error, and would do that to a program that has finished in good order.
+pub(crate) fn begin_exit() {
+    IS_EXITING.store(true, Ordering::SeqCst);
+}
 
 #[derive(Debug)]
 pub(crate) struct LeaseView {
@@ -23,11 +36,21 @@ pub(crate) struct LeaseView {
     /// A forked child must not read this. Its copy would say "held" until the lease expires, even
     /// after the parent has released it.
     watch: ForkLocal<LeaseWatch>,
+    /// Whether the program has asked for the release.
+    is_given_up: Arc<AtomicBool>,
 }
 
 impl LeaseView {
     pub(crate) fn new(description: String, watch: LeaseWatch) -> Arc<Self> {
-        Arc::new(Self { description, watch: ForkLocal::new(watch) })
+        Arc::new(Self { description, watch: ForkLocal::new(watch), is_given_up: Arc::default() })
+    }
+
+    /// Notes that the program is about to end the lease itself, so that this is not taken for an
+    /// early end. Call it before the library's object is released or dropped.
+    pub(crate) fn give_up(&self) {
+        if !self.is_released() {
+            self.is_given_up.store(true, Ordering::SeqCst);
+        }
     }
 
     pub(crate) fn description(&self) -> &str {
@@ -58,6 +81,11 @@ impl LeaseView {
         loss(self.phase()?)
     }
 
+    /// Why the lease has ended without the program's request: it was lost, or has ended early.
+    pub(crate) fn unwanted_end(&self) -> Option<String> {
+        unwanted_end(self.phase()?, &self.is_given_up)
+    }
+
     /// # Errors
     /// [`not_held_error`](Self::not_held_error) unless the lease is held.
     pub(crate) fn check(&self) -> PyResult<()> {
@@ -85,14 +113,15 @@ impl LeaseView {
         errors::named("Lost", &message)
     }
 
-    /// Completes when the lease ends: with the reason if it was lost, and `None` if it was
-    /// released.
+    /// Completes when the lease ends: with the reason if it was lost or has ended early, and `None`
+    /// if the program has released it.
     ///
     /// # Errors
     /// `Forked` in a forked child.
     pub(crate) fn ended(&self) -> PyResult<impl Future<Output = Option<String>> + Send + use<>> {
         let watch = self.watch()?;
-        Ok(async move { loss(wait_while(watch, is_held).await) })
+        let is_given_up = Arc::clone(&self.is_given_up);
+        Ok(async move { unwanted_end(wait_while(watch, is_held).await, &is_given_up) })
     }
 
     /// Completes with `true` when the lease is at risk, or with `false` when it has ended.
@@ -132,6 +161,14 @@ impl LeaseView {
 /// A lease that is at risk has missed renewals, but is still valid.
 pub(super) fn is_held(phase: &LeasePhase) -> bool {
     matches!(phase, LeasePhase::Held | LeasePhase::AtRisk)
+}
+
+fn unwanted_end(phase: LeasePhase, is_given_up: &AtomicBool) -> Option<String> {
+    let is_wanted = is_given_up.load(Ordering::SeqCst) || IS_EXITING.load(Ordering::SeqCst);
+    match phase {
+        LeasePhase::Released if !is_wanted => Some(ENDED_EARLY.to_owned()),
+        _ => loss(phase),
+    }
 }
 
 fn loss(phase: LeasePhase) -> Option<String> {

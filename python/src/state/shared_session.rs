@@ -41,6 +41,13 @@ impl SharedSession {
 
     /// Moves the session out in order to close it. Only the first caller gets it.
     pub(crate) fn take(&self) -> Option<leaselock::Session> {
+        self.lease.give_up();
         self.session.take()
+    }
+}
+
+impl Drop for SharedSession {
+    fn drop(&mut self) {
+        self.lease.give_up();
     }
 }
