@@ -19,8 +19,8 @@ use serde::Serialize;
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
-    self, HolderEntry, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms, rfc3339_or_null,
-    to_pretty_json,
+    self, EndReason, HolderEntry, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms,
+    rfc3339_or_null, to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
 use crate::storage::{ListedRecord, RecordStore, StoreTimeBounds};
@@ -161,6 +161,10 @@ pub struct HolderInfo {
     /// The time of the release, if the entry only stays for the rest of its minimum hold.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub released_at: Option<SystemTime>,
+    /// How such a hold has ended, as the history will say once the entry has left.
+    pub ended: Option<EndReason>,
+    /// The holder's reason, such as `exit 3`, if that hold has failed or was interrupted.
+    pub reason: Option<String>,
     /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends
     /// it at once.
     pub renewing: bool,
@@ -421,6 +425,8 @@ impl From<record::OnceResult> for Completed {
 impl HolderInfo {
     /// Describes `entry`, which is one of the holders of `record`.
     fn from_entry(record: &Record, entry: &HolderEntry, remaining: Option<Duration>) -> Self {
+        let explanation = entry.explanation.as_deref();
+        let ended = explanation.map_or(EndReason::Released, |it| it.ended.clone());
         Self {
             id: entry.id,
             token: entry.token,
@@ -433,6 +439,8 @@ impl HolderInfo {
             renewed_at: entry.renewed_at.into(),
             expires_at: entry.expires_at.into(),
             released_at: entry.released_at.map(Into::into),
+            ended: entry.released_at.is_some().then_some(ended),
+            reason: explanation.map(|it| it.reason.clone()).filter(|reason| !reason.is_empty()),
             renewing: entry.is_renewed(),
             broken: record.break_of(entry.id).is_some(),
             remaining,
@@ -510,6 +518,8 @@ mod tests {
         let holder = info["holders"][0].as_object_mut().expect("is there");
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
         assert_eq!(holder.remove("released_at"), Some(serde_json::Value::Null));
+        assert_eq!(holder.remove("ended"), Some(serde_json::Value::Null));
+        assert_eq!(holder.remove("reason"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("session"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("identity"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("renewing"), Some(true.into()));

@@ -377,7 +377,9 @@ impl Store {
     ///
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
     /// those that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
-    /// where it awaits.
+    /// where it awaits. The history says `interrupted` for every guard that still exists, so release
+    /// or drop those whose work is done first, and let workers of shards
+    /// [leave](crate::ShardWorker::leave).
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.

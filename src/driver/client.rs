@@ -23,7 +23,7 @@ use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LeaseState;
 use crate::machine::{AcquireRequest, Role, Update, Wait};
 use crate::protocol::admission::Access;
-use crate::record::{HolderEntry, Kind, Mode, Record, key};
+use crate::record::{Explanation, HolderEntry, Kind, Mode, Record, key};
 use crate::runtime::clock::{ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
@@ -194,7 +194,7 @@ impl Client {
 
     /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
     pub(crate) async fn release_all(&self, is_chosen: impl Fn(Kind, &LeaseState) -> bool) {
-        self.services.guards.release_all(is_chosen, &mut ShutdownReport::default()).await;
+        self.services.guards.release_all(None, is_chosen, &mut ShutdownReport::default()).await;
     }
 
     /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
@@ -220,9 +220,12 @@ impl Client {
     async fn release_and_flush(&self) -> ShutdownReport {
         let mut report = ShutdownReport::default();
         let flushed = async {
+            // The program has not said that the work under these guards is over.
+            let cause = Some(Explanation::interrupted("the store was shut down"));
+
             // Sessions come last, because the locks under them would be lost instead of released.
             // They are no locks of the program, so the report does not count them.
-            self.services.guards.release_all(|kind, _| kind != Kind::Session, &mut report).await;
+            self.services.guards.release_all(cause, |kind, _| kind != Kind::Session, &mut report).await;
             self.release_all(|kind, _| kind == Kind::Session).await;
 
             // Guards that were dropped earlier and cancelled acquisitions may still be writing.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::{BeginRelease, LeaseState};
-use crate::record::Kind;
+use crate::record::{Explanation, Kind};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 
@@ -101,13 +101,15 @@ impl GuardList {
         leases
     }
 
-    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
+    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes. The
+    /// history gets `cause` for each that has no mark of its own.
     ///
     /// # Cancel safety
     /// The releases go on without the future. `report` is right at any time, because a release
     /// counts as unconfirmed until the store has confirmed it.
     pub(super) async fn release_all(
         &self,
+        cause: Option<Explanation>,
         is_chosen: impl Fn(Kind, &LeaseState) -> bool,
         report: &mut ShutdownReport,
     ) {
@@ -123,16 +125,21 @@ impl GuardList {
                 continue;
             }
             let Some(backend) = guard.backend.upgrade() else { continue };
+            if let Some(cause) = &cause {
+                state.mark_by_default(cause.clone());
+            }
+            // We ask first, because work may return early as soon as its lease has ended.
+            let kind = ReleaseKind::after(state.explanation());
             let beginning = state.begin_release();
-            ended.push((state, backend, beginning));
+            ended.push((state, backend, kind, beginning));
         }
 
         let mut replies = FuturesUnordered::new();
-        for (state, backend, beginning) in ended {
+        for (state, backend, kind, beginning) in ended {
             match beginning {
                 BeginRelease::Started => {
                     let (reply_to, reply) = oneshot::channel();
-                    let release = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
+                    let release = GuardCommand::Release(kind, Some(reply_to));
                     backend.submit(release, Spawn::Background);
                     replies.push(reply);
                 }
@@ -143,7 +150,7 @@ impl GuardList {
                         // record, and waiters would have to wait for it to expire (hazard H47). We
                         // need no outcome for the report. A shutdown still waits for this write, as
                         // for all that a record has left.
-                        let release = GuardCommand::Release(ReleaseKind::Release, None);
+                        let release = GuardCommand::Release(kind, None);
                         backend.submit(release, Spawn::Background);
                     } else {
                         // An overdue guard is only lost now. Unless its record hears of that, the

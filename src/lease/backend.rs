@@ -71,7 +71,7 @@ pub enum ReleaseKind {
     /// An ordinary release.
     #[default]
     Release,
-    /// A release that tells the lock's history why the hold ended.
+    /// A release that tells the lock's history that the work has failed or was interrupted.
     Explained(Box<Explanation>),
     /// The release of a lease that no work has used. The next holder skips this hold when it asks
     /// how the previous one ended.
@@ -81,9 +81,9 @@ pub enum ReleaseKind {
 }
 
 impl ReleaseKind {
-    /// A release whose entry in the history says why the hold ended, such as a job that failed.
-    pub(crate) fn explained(explanation: Explanation) -> Self {
-        Self::Explained(Box::new(explanation))
+    /// The release after work about which there is this to say, if anything.
+    pub(crate) fn after(explanation: Option<Explanation>) -> Self {
+        explanation.map_or(Self::Release, |explanation| Self::Explained(Box::new(explanation)))
     }
 
     /// Whether this release stores the result of work that runs once. A guard reports the outcome

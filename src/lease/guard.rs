@@ -133,13 +133,53 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
-    /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or
-    /// `broken`, the last holder may have left work behind.
+    /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
+    /// [may be half done](crate::EndReason::may_be_half_done) before you build on it.
     ///
     /// `None` for the first holder, and for a lock that was handed off within this process, where
     /// the last holder released it.
     pub fn previous(&self) -> Option<PastHolder> {
         self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
+    }
+
+    /// Notes that the work has failed. This sends nothing, and the lock stays held. But its
+    /// release, also by a drop, then leaves [`Failed`](crate::EndReason::Failed) and `reason` for
+    /// the [history](crate::LockInfo::history) and the next holder's [`previous`](Self::previous).
+    ///
+    /// A panic marks the guard by itself. An `Err` does not, because the guard never sees it:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let import = async || Err::<(), _>(std::io::Error::other("the disk is full"));
+    /// let lock = store.lock("etl/nightly");
+    /// let imported = lock
+    ///     .with(async |guard| import().await.inspect_err(|error| guard.mark_failed(error.to_string())))
+    ///     .await?;
+    ///
+    /// let previous = lock.acquire().await?.previous().expect("was held before");
+    /// assert_eq!(previous.ended, leaselock::EndReason::Failed);
+    /// assert_eq!(previous.reason.as_deref(), Some("the disk is full"));
+    /// # assert!(imported.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The last mark counts. Everyone who can read the store can read the reason, which is cut
+    /// after 1,024 bytes. A lease that is lost says `expired` or `broken` instead, and one that is
+    /// [detached](Self::detach) forgets its mark.
+    pub fn mark_failed(&self, reason: impl Into<String>) {
+        self.state.mark(Explanation::failed(reason));
+    }
+
+    /// As [`mark_failed`](Self::mark_failed), for work that was stopped before its end. The history
+    /// says [`Interrupted`](crate::EndReason::Interrupted).
+    ///
+    /// It says that without this call if work given to [`run`](Self::run) has not returned by the
+    /// time of the release, or if a [shutdown](crate::Store::shutdown) releases the guard.
+    pub fn mark_interrupted(&self, reason: impl Into<String>) {
+        self.state.mark(Explanation::interrupted(reason));
     }
 
     /// Since when another process has waited for the lock, by its wall clock. `None` if none is
@@ -326,9 +366,10 @@ impl LockGuard {
     ///   before that.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work; the guard stays.
+    /// Dropping the future drops the work. The guard stays, and its release says that the work was
+    /// [interrupted](Self::mark_interrupted).
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let mut work = pin!(work);
+        let mut work = pin!(observe(std::slice::from_ref(self), work));
         loop {
             // This yields the work's output, or `None` as soon as the work has to pause. We do not
             // poll the work while the lease is overdue, because another process may hold the lock.
@@ -391,19 +432,6 @@ impl LockGuard {
         self.release_as(ReleaseKind::Release).await
     }
 
-    /// As [`release`](Self::release), and notes in the lock's [history](crate::LockInfo::history)
-    /// why the hold ended, for example that the job was stopped because it took too long. A reason
-    /// of more than 1,024 bytes is cut.
-    ///
-    /// # Errors
-    /// As [`release`](Self::release).
-    ///
-    /// # Cancel safety
-    /// As [`release`](Self::release).
-    pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
-        self.release_as(ReleaseKind::explained(Explanation::released(reason.into()))).await
-    }
-
     /// Releases a lock that no work has used, as when its caller has gone, or when a quorum or
     /// `lock_all` got only some of its locks. The next holder then learns how the hold before this
     /// one ended. An ordinary release would hide from it that the last real holder has crashed. The
@@ -445,6 +473,11 @@ impl LockGuard {
         &self,
         kind: ReleaseKind,
     ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let kind = match kind {
+            ReleaseKind::Release => ReleaseKind::after(self.state.explanation()),
+            other => other,
+        };
+
         // The guard must be invalid before the write is sent, because the next holder may acquire
         // the lock before the store's response reaches us.
         let loss = match self.state.begin_release() {
@@ -498,10 +531,36 @@ impl Drop for LockGuard {
         // have to wait until its entry expires (hazard H47). `acknowledge_break` is false after any
         // other end, and if the broken entry has been released already.
         if has_started_release || self.state.acknowledge_break() {
-            let command = GuardCommand::Release(ReleaseKind::Release, None);
+            self.state.mark_if_panicking();
+            let command = GuardCommand::Release(ReleaseKind::after(self.state.explanation()), None);
             Arc::clone(&self.backend).submit(command, Spawn::Background);
         }
     }
+}
+
+/// Runs `work`, and lets the releases of `guards` know if it panics or never returns.
+pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = T>) -> T {
+    // A guard may outlive a panic of its work, for example if tasks share it.
+    struct MarkIfPanicking<'a>(&'a [LockGuard]);
+    impl Drop for MarkIfPanicking<'_> {
+        fn drop(&mut self) {
+            for guard in self.0 {
+                guard.state.mark_if_panicking();
+            }
+        }
+    }
+
+    let unwinding = MarkIfPanicking(guards);
+    for guard in guards {
+        guard.state.on_work_begun();
+    }
+    let output = work.await;
+    for guard in guards {
+        guard.state.on_work_returned();
+    }
+    // Work that a destructor runs to its end has not failed, even during another panic.
+    std::mem::forget(unwinding);
+    output
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::primitives::detached::entry_lost_error;
 use crate::primitives::methods::common_setters;
 use crate::protocol::expiry::{holder_validity, remaining};
 use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
-use crate::record::{HolderEntry, Record};
+use crate::record::{Explanation, HolderEntry, Record};
 use crate::runtime::clock::ClockReading;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Result;
@@ -70,6 +70,9 @@ struct GrantState {
     /// Set for good once the record has shown that the entry is not ours. Expiry is not stored,
     /// because a late renewal can undo it.
     loss: Option<LossReason>,
+    /// What the release has to say about the work, if that did not end well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    explanation: Option<Explanation>,
 }
 
 impl LeaseGrant {
@@ -82,6 +85,7 @@ impl LeaseGrant {
             attempted: renewals,
             is_released: false,
             loss: None,
+            explanation: None,
         };
         let options = LockOptions {
             owner: Some(entry.owner.label.clone()),
@@ -135,6 +139,21 @@ impl LeaseGrant {
     /// once a later holder has claimed the object.
     pub fn fence(&self, objects: &Objects) -> Fence {
         Fence::new(objects.clone(), self.token, None)
+    }
+
+    /// Makes the [release](crate::LeaseStore::release) say that the work has failed: see
+    /// [`LockGuard::mark_failed`](crate::LockGuard::mark_failed).
+    pub fn mark_failed(&self, reason: impl Into<String>) {
+        self.state.lock().explanation = Some(Explanation::failed(reason));
+    }
+
+    /// As [`mark_failed`](Self::mark_failed), for work that was stopped before its end.
+    pub fn mark_interrupted(&self, reason: impl Into<String>) {
+        self.state.lock().explanation = Some(Explanation::interrupted(reason));
+    }
+
+    pub(super) fn explanation(&self) -> Option<Explanation> {
+        self.state.lock().explanation.clone()
     }
 
     pub(super) fn ttl(&self) -> Duration {

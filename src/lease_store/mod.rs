@@ -385,8 +385,13 @@ impl LeaseStore {
         // The lease must be invalid before the write can let the next holder in.
         lease.begin_release();
 
-        let release =
-            |current: &Record, own| lock::release(current, own, None, self.now().wall).ok();
+        let release = |current: &Record, own: OwnEntry| {
+            let mut current = current.clone();
+            if let Some(explanation) = lease.explanation() {
+                current.explain(own.id, &explanation);
+            }
+            lock::release(&current, own, None, self.now().wall).ok()
+        };
         self.update_entry(lease, release, OnConflict::Retry).await?;
         match lease.loss() {
             Some(reason) => Err(lost(&reason)),

@@ -9,6 +9,7 @@
 //! that the id is not in the record and cannot arrive there, or when its lease or its session is
 //! over anyway.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::expiry::takeover_delay;
 use crate::protocol::lock::remove;
-use crate::record::{EndReason, HolderEntry, Kind, Record};
+use crate::record::{EndReason, Explanation, HolderEntry, Kind, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
@@ -41,6 +42,8 @@ pub(super) struct Cleanup {
     /// When the removal is due. That is at once, unless the entry has a minimum hold to serve.
     due: BootTime,
     origin: Origin,
+    /// What the history has to say about the work under a lease, if that did not end well.
+    explanation: Option<Box<Explanation>>,
 }
 
 /// What has left the id behind.
@@ -153,7 +156,7 @@ impl Cleanup {
         let origin =
             Origin::Acquisition { kind: request.kind, limit: request.access.limit, traces };
         let config = Arc::clone(&request.config);
-        Self { id: request.id, config, session, due: now, origin }
+        Self { id: request.id, config, session, due: now, origin, explanation: None }
     }
 
     /// For the entry `id` of a lease that has ended, while its `session` goes on. The session would
@@ -163,9 +166,10 @@ impl Cleanup {
         config: Arc<LeaseConfig>,
         session: HolderId,
         due: BootTime,
+        explanation: Option<Box<Explanation>>,
     ) -> Self {
         let session = Some(session);
-        Self { id, config, session, due, origin: Origin::Lease }
+        Self { id, config, session, due, origin: Origin::Lease, explanation }
     }
 
     /// The same cleanup, but it leaves the record's sign of a waiter alone.
@@ -233,7 +237,13 @@ impl Cleanup {
     ) -> Option<Record> {
         let mut record = match (current, self.origin) {
             (Some(current), _) => match self.entry_in(current) {
-                Some(entry) => remove(current, entry.id, self.end_reason(), cx.now.wall),
+                Some(entry) => {
+                    let mut record = Cow::Borrowed(current);
+                    if let Some(explanation) = &self.explanation {
+                        record.to_mut().explain(entry.id, explanation);
+                    }
+                    remove(&record, entry.id, self.end_reason(), cx.now.wall)
+                }
                 // The id is not there, but an ambiguous write may still bring it. Writing the same
                 // record again changes its version, so the store will reject that write.
                 None => current.clone(),

@@ -83,6 +83,7 @@ pub(crate) use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
+use crate::protocol::admission::queue::note_crowd;
 use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, Ticket};
 use crate::storage::{Read, RetryPolicy, WriteOutcome};
 use crate::types::error::{Error, Result};
@@ -542,6 +543,7 @@ impl RecordMachine {
         }
         let mut batch = batch.finish()?;
         self.queue.end_release_wait();
+        note_crowd(&mut batch.record);
 
         // On S3, equal bytes have equal ETags. Without a new nonce, a record could return to an
         // earlier version, and a stale compare-and-swap would succeed (hazard H3). The nonce is

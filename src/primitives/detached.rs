@@ -18,7 +18,7 @@ use crate::lease::state::{BeginRelease, LossReason};
 use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
-use crate::record::{HolderEntry, Record};
+use crate::record::{Explanation, HolderEntry, Record};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -173,12 +173,19 @@ pub(super) async fn resume(
 
 /// Removes the detached entry `holder`: see
 /// [`Lock::release_detached`](crate::Lock::release_detached).
-pub(super) async fn release(target: &LockTarget, holder: HolderId) -> Result<()> {
+pub(super) async fn release(
+    target: &LockTarget,
+    holder: HolderId,
+    explanation: Option<Explanation>,
+) -> Result<()> {
     let remove_entry = {
         let target = target.clone();
         move |snapshot: &Snapshot, now| {
-            let current = record_of_detached(&target, snapshot, holder)?;
-            match lock::release(current, OwnEntry::from_record(current, holder), None, now) {
+            let mut current = record_of_detached(&target, snapshot, holder)?.clone();
+            if let Some(explanation) = &explanation {
+                current.explain(holder, explanation);
+            }
+            match lock::release(&current, OwnEntry::from_record(&current, holder), None, now) {
                 Ok(released) => Ok(Some(released)),
                 // Releasing twice is no error, so that a caller can retry after a lost response.
                 Err(EntryLost::Released) => Ok(None),

@@ -13,7 +13,7 @@ use crate::machine::Wait;
 use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
 use crate::primitives::methods::{common_setters, record_methods, setters};
 use crate::primitives::{detached, expire};
-use crate::record::Payload;
+use crate::record::{Explanation, Payload};
 #[cfg(doc)]
 use crate::types::error::ErrorKind;
 use crate::types::error::Result;
@@ -167,6 +167,10 @@ impl Lock {
     /// Write the work as `async |guard| { … }`. The older form `|guard| async move { … }` does not
     /// compile, because its future cannot borrow the guard.
     ///
+    /// The history says `failed` if the work panics, and `interrupted` if it is dropped. Its output
+    /// is not looked at, so after an `Err` the history says `released`, unless the work has called
+    /// [`LockGuard::mark_failed`].
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
     ///
@@ -213,7 +217,39 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
-        detached::release(&self.target, holder).await
+        detached::release(&self.target, holder, None).await
+    }
+
+    /// As [`release_detached`](Self::release_detached), after work that has failed: see
+    /// [`LockGuard::mark_failed`].
+    ///
+    /// # Errors
+    /// As [`release_detached`](Self::release_detached).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn release_detached_as_failed(
+        &self,
+        holder: HolderId,
+        reason: impl Into<String>,
+    ) -> Result<()> {
+        detached::release(&self.target, holder, Some(Explanation::failed(reason))).await
+    }
+
+    /// As [`release_detached`](Self::release_detached), after work that was stopped: see
+    /// [`LockGuard::mark_interrupted`].
+    ///
+    /// # Errors
+    /// As [`release_detached`](Self::release_detached).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn release_detached_as_interrupted(
+        &self,
+        holder: HolderId,
+        reason: impl Into<String>,
+    ) -> Result<()> {
+        detached::release(&self.target, holder, Some(Explanation::interrupted(reason))).await
     }
 
     /// Ends the holder's lease. The next holder acquires the lock once this one has stopped: see

@@ -21,12 +21,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome, observe};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::primitives::methods::common_setters;
-use crate::record::{EndReason, Explanation, Kind, PastHolder, key};
+use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
@@ -258,12 +258,28 @@ impl MultiLockGuard {
         try_join_all(self.guards.iter().map(LockGuard::confirm)).await.map(drop)
     }
 
-    /// The hold before this one, of a lock that its last holder did not release, if there is one:
+    /// The hold before this one, of a lock whose work may be half done, if there is one:
     /// see [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
         // `true` sorts last, so a hold that may have left unfinished work behind wins.
         let all = self.guards.iter().filter_map(LockGuard::previous);
-        all.max_by_key(|past| matches!(past.ended, EndReason::Expired | EndReason::Broken))
+        all.max_by_key(|past| past.ended.may_be_half_done())
+    }
+
+    /// Notes for each lock that the work has failed: see [`LockGuard::mark_failed`].
+    pub fn mark_failed(&self, reason: impl Into<String>) {
+        let reason = reason.into();
+        for guard in &self.guards {
+            guard.mark_failed(&reason);
+        }
+    }
+
+    /// Notes for each lock that the work was stopped: see [`LockGuard::mark_interrupted`].
+    pub fn mark_interrupted(&self, reason: impl Into<String>) {
+        let reason = reason.into();
+        for guard in &self.guards {
+            guard.mark_interrupted(&reason);
+        }
     }
 
     /// Since when another process has waited for one of the locks: see [`LockGuard::wanted_since`].
@@ -293,6 +309,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let work = observe(&self.guards, work);
         let output = tokio::select! {
             biased;
             error = self.watch().ended() => return Err(error),
@@ -317,20 +334,6 @@ impl MultiLockGuard {
     pub async fn release(self) -> Result<ReleaseOutcome> {
         let all = self.guards.len();
         release_all(self.guards, all, ReleaseKind::Release).await
-    }
-
-    /// As [`release`](Self::release), with a reason for the history of each lock: see
-    /// [`LockGuard::release_with_reason`].
-    ///
-    /// # Errors
-    /// As [`release`](Self::release).
-    ///
-    /// # Cancel safety
-    /// As [`release`](Self::release).
-    pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
-        let all = self.guards.len();
-        let kind = ReleaseKind::explained(Explanation::released(reason.into()));
-        release_all(self.guards, all, kind).await
     }
 }
 

@@ -313,7 +313,9 @@ pub(crate) fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
     // The history is short. If it has forgotten the hold, we must not claim that it ended well.
     let Some(hold) = current.history_entry(id) else { return taken_over };
     match hold.ended {
-        EndReason::Released | EndReason::Failed | EndReason::Abandoned => EntryLost::Released,
+        EndReason::Released | EndReason::Failed | EndReason::Interrupted | EndReason::Abandoned => {
+            EntryLost::Released
+        }
         EndReason::Finished => EntryLost::Finished,
         EndReason::Broken => EntryLost::Broken { by: hold.by.clone(), reason: hold.reason.clone() },
         EndReason::Expired | EndReason::Forgotten | EndReason::Other(_) => taken_over,

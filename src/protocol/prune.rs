@@ -26,7 +26,7 @@ pub struct Rules {
     pub older_than: Duration,
     /// Whether a record with a payload may go.
     pub payloads: bool,
-    /// Whether a record may go although its last holder crashed or was broken.
+    /// Whether a record may go although its last holder crashed, failed or was stopped.
     pub crashes: bool,
     /// Whether a latch may go.
     pub latches: bool,
@@ -61,7 +61,7 @@ pub enum KeptReason {
     ResultForever,
     /// It has a payload. See [`PruneOptions::payloads`](crate::PruneOptions::payloads).
     Payload,
-    /// Its last holder crashed or was broken. See
+    /// Its last holder crashed, failed or was stopped. See
     /// [`PruneOptions::crashes`](crate::PruneOptions::crashes).
     Crashed,
     /// It is a latch. See [`PruneOptions::latches`](crate::PruneOptions::latches).
@@ -197,6 +197,13 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
         Some(EndReason::Expired | EndReason::Broken) if !rules.crashes => {
             return Some(KeptReason::Crashed);
         }
+        // The next holder of a lock has to repair after these as after a crash. A key of `once`
+        // says by its missing result that the work is still to be done.
+        Some(EndReason::Failed | EndReason::Interrupted)
+            if !rules.crashes && free.kind != Kind::Once =>
+        {
+            return Some(KeptReason::Crashed);
+        }
         Some(EndReason::Other(_)) => return Some(KeptReason::Unreadable),
         _ => {}
     }
@@ -312,12 +319,16 @@ mod tests {
             ),
             (ended_by(EndReason::Expired), KeptReason::Crashed, crashes),
             (ended_by(EndReason::Broken), KeptReason::Crashed, crashes),
+            (ended_by(EndReason::Failed), KeptReason::Crashed, crashes),
+            (ended_by(EndReason::Interrupted), KeptReason::Crashed, crashes),
             (held(), KeptReason::Crashed, crashes),
         ] {
             assert_eq!(when_old(&record, &all_others), Verdict::Keep(reason));
             assert_eq!(when_old(&record, &only_this), Verdict::Delete, "{reason:?}");
         }
-        assert_eq!(when_old(&ended_by(EndReason::Failed), &USUAL), Verdict::Delete);
+        let mut failed_run = ended_by(EndReason::Failed);
+        failed_run.kind = Kind::Once;
+        assert_eq!(when_old(&failed_run, &USUAL), Verdict::Delete);
     }
 
     #[test]

@@ -12,12 +12,17 @@
 //!   [surplus](Assignment::surplus), and gives it up afterwards.
 //! - Only free shards are assigned, and each write assigns them under a new fencing token. So the
 //!   tokens of a shard rise.
+//!
+//! A shard has no history of its own, and most of its holds leave no trace. But if one did not end
+//! well, a line in the group's history names the shard, and so does the line of the next good hold.
+//! The last line that names a shard therefore tells its next holder whether work may be half done.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::{EndReason, Payload, Record};
+use crate::record::{EndReason, Explanation, Payload, Record, SharedHistoryEntry};
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -75,6 +80,19 @@ pub struct MemberChanges<'a> {
     pub leaves: bool,
     /// Other members that it has just found to have missed a renewal.
     pub silent: &'a [HolderId],
+}
+
+/// A hold of one shard whose work is over.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardHold {
+    /// The id of its guard.
+    pub(crate) id: HolderId,
+    pub(crate) shard: u32,
+    pub(crate) token: FencingToken,
+    /// When it began.
+    pub(crate) from: WallTime,
+    /// `None` if the work has ended well.
+    pub(crate) explanation: Option<Explanation>,
 }
 
 impl Assignment {
@@ -244,6 +262,63 @@ pub fn assign(
     // A large group needs more than a user's payload may have, so it gets the limit of a result.
     record.payload = Some(Payload::result_of(next)?);
     Ok(record)
+}
+
+/// The hold of `shard` that its next holder has to hear of, if the history has one.
+pub(crate) fn previous_hold(record: &Record, shard: u32) -> Option<&SharedHistoryEntry> {
+    record.history.iter().rfind(|hold| hold.shards.contains(&shard))
+}
+
+/// Names in the history the shards that `assignment` still gives to members that have crashed, or
+/// were broken or shut down. Whoever removed those members may have known nothing of shards.
+pub(crate) fn note_orphaned_shards(record: &mut Record, assignment: &Assignment) {
+    for line in &mut record.history {
+        if !line.ended.may_be_half_done() {
+            continue;
+        }
+        let shards: Vec<_> = assignment.shards_of(line.id).into_keys().collect();
+        if !shards.is_empty() {
+            let mut hold = SharedHistoryEntry::deref(line).clone();
+            hold.shards = shards;
+            *line = hold.into();
+        }
+    }
+}
+
+/// Adds to the history those `holds` of `member` that the next holders have to hear of.
+///
+/// Holds that have ended in the same way share a line, because a worker with hundreds of shards
+/// would otherwise push its own lines out of the history.
+pub(crate) fn note_holds(
+    record: &mut Record,
+    member: HolderId,
+    holds: &[ShardHold],
+    now: WallTime,
+) {
+    let Some(entry) = record.entry(member).cloned() else { return };
+    let follows_trouble =
+        |shard| previous_hold(record, shard).is_some_and(|hold| hold.ended.may_be_half_done());
+    let mut left: Vec<_> = holds
+        .iter()
+        .filter(|hold| hold.explanation.is_some() || follows_trouble(hold.shard))
+        .collect();
+
+    while let Some(&first) = left.first() {
+        let alike = left.extract_if(.., |hold| hold.explanation == first.explanation);
+        let mut line = entry.clone().into_history_entry(EndReason::Released, now);
+        line.id = first.id;
+        line.token = first.token;
+        line.from = first.from;
+        line.shards = alike.map(|hold| hold.shard).collect();
+        if let Some(explanation) = &first.explanation {
+            line.explain(explanation.clone());
+        }
+
+        // An earlier attempt of this write may have been applied without our knowing.
+        if record.history_entry(line.id).is_none() {
+            record.add_to_history(line);
+        }
+    }
 }
 
 #[cfg(test)]

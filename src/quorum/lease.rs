@@ -30,6 +30,7 @@ use crate::primitives::lock_all::release_all;
 use crate::protocol::expiry::holder_validity;
 use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
+use crate::record::Explanation;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -254,7 +255,10 @@ impl CompositeTask {
 
     /// Releases the remaining members after a loss or a shutdown.
     async fn release_remaining(mut self) {
-        let result = self.release_members(ReleaseKind::Release).await;
+        // These members are still held, so a plain release would tell the next holder that all had
+        // gone well.
+        self.state.mark_by_default(Explanation::lease_lost());
+        let result = self.release_members(ReleaseKind::after(self.state.explanation())).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
 
         // The guard may have been released at the same time. Without a reply, it would report

@@ -21,7 +21,7 @@ use serde_json::Value;
 use crate::record::arrival::Arrival;
 use crate::record::error::{RecordError, out_of_range, unexpected};
 use crate::record::fields::{Decoded, Fields};
-use crate::record::history::{EndReason, HistoryEntry, SharedHistoryEntry};
+use crate::record::history::{EndReason, Explanation, HistoryEntry, SharedHistoryEntry};
 use crate::record::holder::HolderEntry;
 use crate::record::json::UnknownFields;
 use crate::record::kind::{Kind, Mode};
@@ -286,6 +286,32 @@ impl Record {
         self.move_holders_to_history(|entry| (entry.id == id).then(|| ended.clone()), at);
     }
 
+    /// Notes in the entry of `id` how its work has ended, which the history says once the entry has
+    /// left. Does nothing if `id` is not among the holders.
+    pub(crate) fn explain(&mut self, id: HolderId, explanation: &Explanation) {
+        if let Some(entry) = self.entry_mut(id) {
+            entry.explanation = Some(Box::new(explanation.clone()));
+        }
+    }
+
+    /// Ends the hold of `id`, which was released some time ago by the deletion of its ticket.
+    ///
+    /// We do not know when that was, so the hold goes before all that went wrong while it may have
+    /// lasted. At the end of the history, it would hide a failure from the next holder, and a crowd
+    /// of such holds would push that failure out. The two times may come from different clocks, but
+    /// they only decide this order.
+    pub(crate) fn move_departed_holder_to_history(&mut self, id: HolderId, at: WallTime) {
+        let Some(since) = self.entry(id).map(|entry| entry.acquired_at) else { return };
+        let went_wrong_meanwhile =
+            |hold: &SharedHistoryEntry| hold.ended.may_be_half_done() && hold.to >= since;
+        let first_later = self.history.iter().position(went_wrong_meanwhile);
+
+        let later = self.history.split_off(first_later.unwrap_or(self.history.len()));
+        self.move_holder_to_history(id, EndReason::Released, at);
+        self.history.extend(later);
+        self.trim_history();
+    }
+
     /// Ends each hold for which `end_reason` returns a reason, and keeps the other holders in
     /// order.
     pub(crate) fn move_holders_to_history(
@@ -303,22 +329,13 @@ impl Record {
 
     /// Adds an entry that has left the holders to the history, and removes its pending break.
     ///
-    /// A break, or the holder's own report of a failure, replaces the reason `ended`.
-    fn record_end_of_hold(&mut self, entry: HolderEntry, ended: EndReason, at: WallTime) {
+    /// A break, or what the holder has said about its work, replaces the reason `ended`.
+    fn record_end_of_hold(&mut self, mut entry: HolderEntry, ended: EndReason, at: WallTime) {
         let pending_break = self.break_of(entry.id).cloned();
         self.breaks.retain(|pending| pending.id != entry.id);
 
-        let mut hold = HistoryEntry {
-            id: entry.id,
-            token: entry.token,
-            owner: entry.owner.without_note(),
-            from: entry.acquired_at,
-            to: at,
-            ended,
-            by: None,
-            reason: None,
-            unknown: UnknownFields::new(),
-        };
+        let explanation = entry.explanation.take();
+        let mut hold = entry.into_history_entry(ended, at);
 
         if let Some(pending_break) = pending_break {
             // Whether a broken holder then releases or expires, it was the break that stopped it.
@@ -329,11 +346,8 @@ impl Record {
             }
             hold.by = pending_break.by;
             hold.reason = pending_break.reason;
-        } else if let Some(explanation) = entry.explanation {
-            if explanation.failed {
-                hold.ended = EndReason::Failed;
-            }
-            hold.reason = explanation.reason;
+        } else if let Some(explanation) = explanation {
+            hold.explain(*explanation);
         }
 
         self.add_to_history(hold);
@@ -353,16 +367,22 @@ impl Record {
             ended: EndReason::Forgotten,
             by: request.by,
             reason: request.reason,
+            shards: Vec::new(),
             unknown: UnknownFields::new(),
         });
     }
 
     /// Appends a hold, and drops the oldest one if the history is full.
+    pub(crate) fn add_to_history(&mut self, hold: HistoryEntry) {
+        self.history.push(hold.into());
+        self.trim_history();
+    }
+
+    /// Drops the oldest holds that do not fit.
     ///
     /// Abandoned holds never push out the last hold that did work. Otherwise sixteen cancelled
     /// waiters could hide from the next holder that its predecessor crashed.
-    fn add_to_history(&mut self, hold: HistoryEntry) {
-        self.history.push(hold.into());
+    fn trim_history(&mut self) {
         while self.history.len() > MAX_HISTORY {
             let oldest_recent = self.history.len() - self.recent_history().len();
             self.history.remove(oldest_recent);

@@ -3,7 +3,7 @@
 //! A *hold* is the time from an acquisition to the removal of its entry. The history serves people
 //! who ask what happened, but the protocol uses it too. A former holder learns from it whether its
 //! own release was applied or somebody took over, the next holder learns whether its predecessor
-//! crashed, and waiters estimate from it when the lock will be free.
+//! crashed or failed, and waiters estimate from it when the lock will be free.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::record::fields::{Decoded, Fields, from_word};
@@ -43,6 +42,9 @@ pub struct HistoryEntry {
     /// The reason that the operator gave, or else the holder itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// In a group of shards, the shards whose next holders have to hear of this hold.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<u32>,
     #[serde(flatten)]
     pub(super) unknown: UnknownFields,
 }
@@ -51,6 +53,12 @@ impl HistoryEntry {
     /// Whether work may have run under this hold. An abandoned acquisition never began any.
     pub(super) fn may_have_been_used(&self) -> bool {
         self.ended != EndReason::Abandoned
+    }
+
+    /// Takes over what the holder has said about its work.
+    pub(crate) fn explain(&mut self, explanation: Explanation) {
+        self.ended = explanation.ended;
+        self.reason = Some(explanation.reason).filter(|reason| !reason.is_empty());
     }
 
     /// Reads one element of `history`.
@@ -64,6 +72,9 @@ impl HistoryEntry {
             ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
             by: fields.optional("by", Fields::free_text)?,
             reason: fields.optional("reason", Fields::free_text)?,
+            shards: fields
+                .lenient("shards", |value| Vec::deserialize(value).ok())
+                .unwrap_or_default(),
             unknown: fields.into_unknown(),
         })
     }
@@ -119,13 +130,13 @@ impl PartialEq for SharedHistoryEntry {
 
 /// How a past holder lost or gave up its lock.
 ///
-/// After [`Expired`](Self::Expired) or [`Broken`](Self::Broken), the holder may have stopped in the
-/// middle of its work, so the next one should check what it finds.
+/// If its work [may be half done](Self::may_be_half_done), the next holder should check what it
+/// finds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The holder released the lock.
+    /// The holder released the lock, and reported no trouble.
     Released,
     /// The holder stopped renewing its lease, for example because it crashed, and another process
     /// removed it.
@@ -134,8 +145,12 @@ pub enum EndReason {
     Broken,
     /// Work that runs once was done, and its success was recorded.
     Finished,
-    /// Work that runs once has failed, so it may run again.
+    /// The holder released the lock after its work had [failed](crate::LockGuard::mark_failed).
+    /// Work that runs once may run again.
     Failed,
+    /// The holder released the lock after its work was
+    /// [stopped before its end](crate::LockGuard::mark_interrupted).
+    Interrupted,
     /// An operator erased the result of work that runs once. The run itself has an earlier entry
     /// that says [`Finished`](Self::Finished).
     Forgotten,
@@ -155,10 +170,17 @@ impl EndReason {
             Self::Broken => "broken",
             Self::Finished => "finished",
             Self::Failed => "failed",
+            Self::Interrupted => "interrupted",
             Self::Forgotten => "forgotten",
             Self::Abandoned => "abandoned",
             Self::Other(word) => word,
         }
+    }
+
+    /// Whether the holder may have stopped in the middle of its work: after `Expired`, `Broken`,
+    /// `Failed` and `Interrupted`, and after a reason that this version does not know.
+    pub fn may_be_half_done(&self) -> bool {
+        !matches!(self, Self::Released | Self::Finished | Self::Forgotten | Self::Abandoned)
     }
 }
 
@@ -168,32 +190,39 @@ impl fmt::Display for EndReason {
     }
 }
 
-/// What a holder says about its own release, for the history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// What a holder says, when it releases, about work that did not end well.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// Whether its work has failed.
-    pub failed: bool,
+    /// `Failed` or `Interrupted`.
+    pub ended: EndReason,
     /// Text for people, such as `exit 3`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
+    pub reason: String,
 }
 
 impl Explanation {
-    /// An ordinary release with a remark.
-    pub(crate) fn released(reason: String) -> Self {
-        Self { failed: false, reason: Some(cut_to_fit(reason)) }
+    /// The work has ended with an error.
+    pub(crate) fn failed(reason: impl Into<String>) -> Self {
+        Self { ended: EndReason::Failed, reason: cut_to_fit(reason.into()) }
     }
 
-    /// A release after work that has failed.
-    pub(crate) fn failed(reason: Option<String>) -> Self {
-        Self { failed: true, reason: reason.map(cut_to_fit) }
+    /// The work was stopped before its end.
+    pub(crate) fn interrupted(reason: impl Into<String>) -> Self {
+        Self { ended: EndReason::Interrupted, reason: cut_to_fit(reason.into()) }
     }
 
-    /// Reads the field `explanation` of a holder's entry.
+    /// The lease ended before its holder had released it.
+    pub(crate) fn lease_lost() -> Self {
+        Self::interrupted("the lease was lost")
+    }
+
+    /// Reads the field `explanation` of a holder's entry. Only work that went wrong has one, so a
+    /// word that we do not know counts as a failure.
     pub(super) fn decode(mut fields: Fields) -> Decoded<Self> {
-        Ok(Self {
-            failed: fields.lenient("failed", Value::as_bool).unwrap_or(false),
-            reason: fields.optional("reason", Fields::free_text)?,
+        let ended = fields.lenient("ended", |value| EndReason::deserialize(value).ok());
+        let reason = fields.optional("reason", Fields::free_text)?.unwrap_or_default();
+        Ok(match ended {
+            Some(EndReason::Interrupted) => Self::interrupted(reason),
+            _ => Self::failed(reason),
         })
     }
 }
@@ -235,6 +264,9 @@ pub struct PastHolder {
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,
+    /// In a group of [shards](crate::Shards), the numbers of the shards that this is about.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<u32>,
 }
 
 impl PastHolder {
@@ -248,14 +280,15 @@ impl PastHolder {
             ended: entry.ended.clone(),
             by: entry.by.clone(),
             reason: entry.reason.clone(),
+            shards: entry.shards.clone(),
         }
     }
 }
 
 /// How long past holders needed the lock, sorted from the shortest time to the longest.
 ///
-/// Only holds that their own holder ended after its work count. The length of an expired, broken
-/// or abandoned hold says nothing about how long the work takes.
+/// Only holds that their own holder ended after its work count. The length of an expired, broken,
+/// interrupted or abandoned hold says nothing about how long the work takes.
 pub(crate) fn hold_times(history: &[SharedHistoryEntry]) -> Vec<Duration> {
     let mut times: Vec<_> = history
         .iter()
@@ -283,6 +316,7 @@ mod tests {
             ended,
             by: None,
             reason: None,
+            shards: Vec::new(),
             unknown: UnknownFields::new(),
         })
     }

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::record::error::unexpected;
 use crate::record::fields::{Decoded, Fields};
-use crate::record::history::Explanation;
+use crate::record::history::{EndReason, Explanation, HistoryEntry};
 use crate::record::json::{UnknownFields, ms};
 use crate::record::kind::{Kind, Mode};
 use crate::record::limits::MAX_TICKET_NAME;
@@ -64,6 +64,10 @@ pub struct HolderEntry {
     /// break sets this.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
+    /// Whether this entry has been under a ticket in a crowd. Only then may its holder release it
+    /// by deleting that ticket.
+    #[serde(rename = "crowd", skip_serializing_if = "std::ops::Not::not")]
+    pub was_in_crowd: bool,
     /// The number of renewals. Contenders see from a change of it that the holder is alive.
     pub renewals: u64,
     /// The time of the acquisition by the holder's wall clock.
@@ -131,6 +135,7 @@ impl HolderEntry {
             ticket: None,
             ttl,
             is_final: false,
+            was_in_crowd: false,
             renewals: 0,
             acquired_at: at,
             renewed_at: at,
@@ -226,9 +231,26 @@ impl HolderEntry {
     ///
     /// A holder whose renewal timed out uses this to recognise that renewal in a record which
     /// others have rewritten since (hazard H27). They may have saved a `Last-Modified` time in the
-    /// entry, so that field is ignored.
+    /// entry, or noted a crowd, so those fields are ignored.
     pub fn is_same_write(&self, other: &Self) -> bool {
-        *other == Self { saved_last_modified: other.saved_last_modified, ..self.clone() }
+        let Self { saved_last_modified, was_in_crowd, .. } = *other;
+        *other == Self { saved_last_modified, was_in_crowd, ..self.clone() }
+    }
+
+    /// The line of the history for this entry, if it ends in this way `at` that time.
+    pub(crate) fn into_history_entry(self, ended: EndReason, at: WallTime) -> HistoryEntry {
+        HistoryEntry {
+            id: self.id,
+            token: self.token,
+            owner: self.owner.without_note(),
+            from: self.acquired_at,
+            to: at,
+            ended,
+            by: None,
+            reason: None,
+            shards: Vec::new(),
+            unknown: UnknownFields::new(),
+        }
     }
 
     pub(super) fn has_unknown_fields(&self) -> bool {
@@ -270,6 +292,7 @@ impl HolderEntry {
             ticket,
             ttl: fields.ttl("ttl_ms")?,
             is_final: fields.lenient("final", Value::as_bool).unwrap_or(false),
+            was_in_crowd: fields.lenient("crowd", Value::as_bool).unwrap_or(false),
             renewals,
             acquired_at: fields.time("acquired_at")?,
             renewed_at: fields.time("renewed_at")?,

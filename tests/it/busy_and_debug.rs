@@ -1,11 +1,10 @@
-//! What a program meets at the surface of the library: `?` on a busy lock, `{:?}` in a log, and reasons in the history.
+//! What a program meets at the surface of the library: `?` on a busy lock, and `{:?}` in a log.
 
 use std::fmt::Debug;
 use std::time::Duration;
 
 use leaselock::once::Start;
 use leaselock::{Error, ErrorKind, LeaseRequest, LeaseStore, Quorum, Store};
-use leaselock_test_support::clock::run_ready_tasks;
 use object_store::memory::InMemory;
 
 async fn memory() -> Store {
@@ -107,38 +106,4 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
     let expected =
         format!("LockGuard {{ name: \"held\", token: {}, held: true, .. }}", guard.token());
     assert_eq!(format!("{guard:?}"), expected);
-}
-
-#[tokio::test]
-async fn reason_of_a_release_reaches_the_history_of_every_record() {
-    let stores = [memory().await, memory().await, memory().await];
-    let store = &stores[0];
-
-    // A waiter in this process would otherwise get the lock without a write.
-    let guard = store.lock("one").acquire().await.expect("is free");
-    let lock = store.lock("one");
-    let waiting = tokio::spawn(async move { lock.acquire().await });
-    run_ready_tasks().await;
-    guard.release_with_reason("too slow").await.expect("releases");
-    let _next = waiting.await.expect("no panic").expect("is next");
-
-    let all = store.lock_all(["a", "b"]).acquire().await.expect("are free");
-    all.release_with_reason("too slow").await.expect("releases");
-    let quorum = Quorum::new(stores.clone()).expect("are three");
-    quorum
-        .lock("q")
-        .acquire()
-        .await
-        .expect("is free")
-        .release_with_reason("too slow")
-        .await
-        .expect("releases");
-
-    for name in ["one", "a", "b"] {
-        let line = store.lock(name).inspect().await.expect("reads").history.remove(0);
-        assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("released", Some("too slow")));
-    }
-    let members = quorum.lock("q").inspect().await.expect("reads").members;
-    let lines = members.into_iter().flat_map(|member| member.answer.expect("answers").history);
-    assert!(lines.filter(|line| line.reason.as_deref() == Some("too slow")).count() >= 2);
 }

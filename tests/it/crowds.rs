@@ -317,6 +317,33 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
     assert_eq!((previous.token, previous.ended), (token, EndReason::Released));
 }
 
+/// The others release by deleting their tickets, and enter the history only when the writer comes.
+#[tokio::test]
+async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
+    let world = World::new();
+    let crowd = world.crowd().await;
+    let reads = crowd.iter().map(async |process| process.store.rwlock("x").read().await);
+    let mut readers = world.within(TTL, try_join_all(reads)).await.expect("acquire");
+    let failing = readers.pop().expect("is a crowd");
+    assert!(failing.watch().is_under_session(), "it could release by deleting its ticket");
+
+    failing.mark_failed("exit 3");
+    world.release(failing).await;
+    // The first few readers have leases of their own, and would write their releases.
+    let (ticketed, own): (Vec<_>, Vec<_>) =
+        readers.into_iter().partition(|reader| reader.watch().is_under_session());
+    assert!(ticketed.len() > 16, "they would fill the history");
+    for reader in ticketed.into_iter().chain(own) {
+        world.release(reader).await;
+    }
+
+    let writer = world.process().await.store.rwlock("x");
+    let _guard = world.within(TTL, writer.write()).await.expect("acquires");
+    let history = world.record().history;
+    let count = |ended| history.iter().filter(|hold| hold.ended == ended).count();
+    assert_eq!((count(EndReason::Failed), count(EndReason::Released)), (1, 15), "{history:?}");
+}
+
 /// The next holder may have to repair what the crashed one has left half done.
 #[tokio::test]
 async fn waiter_that_left_does_not_hide_an_earlier_crash() {

@@ -45,6 +45,7 @@ mod listing;
 mod lock_all;
 mod once;
 mod one_process;
+mod outcomes;
 mod pause;
 mod policies;
 mod properties;

@@ -204,12 +204,12 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
         () = begun.notified() => {}
     }
     store.shutdown().await;
-    for key in ["panics", "dropped"] {
+    for (key, ended) in [("panics", "failed"), ("dropped", "interrupted")] {
         let other = once(&test_store, key).await;
         let outcome = other.try_run(async |_| Ok::<_, Infallible>(receipt(1))).await.expect("runs");
         assert!(matches!(outcome, Outcome::Ran(_)), "{key}: {outcome:?}");
         let info = other.inspect().await.expect("reads");
-        assert_eq!(info.history[0].ended.as_str(), "released", "{key} is released");
+        assert_eq!(info.history[0].ended.as_str(), ended, "{key}");
     }
 }
 

@@ -379,7 +379,7 @@ async fn ticket_of_a_dead_worker_is_deleted_with_its_entry() {
     assert_eq!(group.tickets().await, 1);
 }
 
-/// Among so many holders, a shutdown only deletes the ticket of a worker that is at work.
+/// Among so many holders, deleting the ticket would do for a release, but would hide that work was cut short.
 #[tokio::test]
 async fn worker_that_is_shut_down_in_a_crowd_does_not_count_as_crashed() {
     let group = Group::new(6);
@@ -390,10 +390,9 @@ async fn worker_that_is_shut_down_in_a_crowd_does_not_count_as_crashed() {
     let _shard = group.clock.passing(worker.next()).await.expect("is a member");
 
     group.clock.passing(store.shutdown()).await;
-    assert!(group.is_in_record(5).await);
-    group.time_to_remove(5, group.clock.now().boot).await;
 
-    assert_eq!(group.record().await.history[0].ended, EndReason::Released);
+    assert!(!group.is_in_record(5).await);
+    assert_eq!(group.record().await.history[0].ended, EndReason::Interrupted);
 }
 
 /// Other members may take the shards as soon as the store has applied that write.

@@ -401,7 +401,7 @@ impl Store {
     /// - older_than: for how long a name must have been unused, in seconds or
     ///   as a timedelta: at least an hour, and 30 days by default.
     /// - also: a list of what else to delete. "payloads" are locks with a
-    ///   payload. "crashes" are locks whose last holder crashed or was broken,
+    ///   payload. "crashes" are locks whose last holder crashed, failed or was stopped,
     ///   which the next holder then does not learn. "latches" are latches and
     ///   rounds of barriers, which are closed again afterwards.
     /// - dry_run: only count what would be deleted.

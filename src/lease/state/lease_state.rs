@@ -45,7 +45,8 @@ use crate::lease::state::renewals::Renewals;
 use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_limits::WorkLimits;
-use crate::record::{EndReason, PendingBreak, SharedHistoryEntry};
+use crate::lease::state::work_outcome::WorkOutcome;
+use crate::record::{Explanation, PendingBreak, SharedHistoryEntry};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Error;
@@ -89,6 +90,7 @@ struct LeaseInner {
     phase: LeasePhase,
     renewals: Renewals,
     work_limits: WorkLimits,
+    work_outcome: WorkOutcome,
     late_renewals: LateRenewals,
     /// Whether this is the lease of a session, which includes a ticket in a queue.
     is_session: bool,
@@ -135,6 +137,7 @@ impl LeaseState {
             phase: LeasePhase::Held,
             renewals: Renewals::new(now),
             work_limits: WorkLimits::new(now),
+            work_outcome: WorkOutcome::default(),
             late_renewals: LateRenewals::default(),
             is_session: false,
             breaks: Breaks::default(),
@@ -178,6 +181,11 @@ impl LeaseState {
         Self { entry, previous, ..self }
     }
 
+    /// Sets the hold before this one, for a lease that has no entry of its own.
+    pub(crate) fn with_previous(self, previous: Option<SharedHistoryEntry>) -> Self {
+        Self { previous, ..self }
+    }
+
     /// Dates the hold from `start`, and not from when this state was made. The maximum hold is
     /// measured from there.
     pub(crate) fn held_since(self, start: ClockReading) -> Self {
@@ -194,6 +202,40 @@ impl LeaseState {
         // Until this refresh the lease is valid from its creation, which is later than any member.
         self.refresh();
         self
+    }
+}
+
+// How the work has ended. None of this changes the lease, so no watcher is woken.
+impl LeaseState {
+    /// Makes the release say `explanation`, whatever was said before.
+    pub(crate) fn mark(&self, explanation: Explanation) {
+        self.inner.lock().work_outcome.mark(explanation);
+    }
+
+    /// Makes the release say `explanation`, unless the hold has a mark already.
+    pub(crate) fn mark_by_default(&self, explanation: Explanation) {
+        self.inner.lock().work_outcome.mark_by_default(explanation);
+    }
+
+    /// Marks the hold as failed if this thread is unwinding. Destructors call this.
+    pub(crate) fn mark_if_panicking(&self) {
+        if std::thread::panicking() {
+            self.mark_by_default(Explanation::failed("panicked"));
+        }
+    }
+
+    /// From now until [`on_work_returned`](Self::on_work_returned), a release interrupts work.
+    pub(crate) fn on_work_begun(&self) {
+        self.inner.lock().work_outcome.on_work_begun();
+    }
+
+    pub(crate) fn on_work_returned(&self) {
+        self.inner.lock().work_outcome.on_work_returned();
+    }
+
+    /// What a release has to say about the work now. `None` if nothing is known to be wrong.
+    pub(crate) fn explanation(&self) -> Option<Explanation> {
+        self.inner.lock().work_outcome.explanation()
     }
 }
 
@@ -540,7 +582,7 @@ impl LeaseState {
         // We prefer a hold that ended badly, because the caller may have to clean up after it.
         let members = self.members()?.lock();
         let holds = members.live().iter().filter_map(|member| member.previous());
-        holds.max_by_key(|hold| matches!(hold.ended, EndReason::Expired | EndReason::Broken))
+        holds.max_by_key(|hold| hold.ended.may_be_half_done())
     }
 
     /// Since when another process has waited, by its wall clock. We look at the lease's own record

@@ -8,6 +8,7 @@
 //! - [`renewals`]: the last acknowledged write, from which the lease's validity is measured.
 //! - [`work_limits`]: the maximum hold and the heartbeat, which end the lease of a job that hangs.
 //! - [`late_renewals`]: whether the lease may outlast its deadline and wait for a renewal.
+//! - [`work_outcome`]: whether the work has failed or was interrupted, for the release to say.
 //! - [`breaks`]: the leases that an operator has broken.
 //! - [`members`]: the leases of which a quorum's lease consists.
 //!
@@ -28,6 +29,7 @@ pub(super) mod testing;
 mod watch;
 mod watched;
 mod work_limits;
+mod work_outcome;
 
 pub(crate) use errors::{lost, lost_or_ended, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};

@@ -29,7 +29,9 @@ use crate::protocol::admission::handoff::HandoffBatch;
 use crate::protocol::expiry::holder_validity;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal};
 use crate::protocol::once;
-use crate::record::{EndReason, HolderEntry, PendingBreak, Record, SharedHistoryEntry};
+use crate::record::{
+    EndReason, Explanation, HolderEntry, PendingBreak, Record, SharedHistoryEntry,
+};
 use crate::storage::WriteOutcome;
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
@@ -365,10 +367,8 @@ impl HeldLease {
         }
 
         // The release moves the entry to the history, and the holder's reason goes with it.
-        if let ReleaseKind::Explained(explanation) = kind
-            && let Some(entry) = self.entry_in(record.to_mut())
-        {
-            entry.explanation = Some(explanation.clone());
+        if let ReleaseKind::Explained(explanation) = kind {
+            record.to_mut().explain(self.entry.id, explanation);
         }
 
         match kind {
@@ -664,7 +664,14 @@ impl HeldLease {
         // A release keeps the promise of a minimum hold. A lost lease promises nothing any more.
         let rest = if self.is_releasing() { self.rest_of_minimum_hold(cx.now) } else { None };
         let due = cx.after(rest.unwrap_or_default());
-        Some(Cleanup::for_lease(self.entry.id, Arc::clone(&self.config), session, due))
+
+        // The cleanup takes the place of the release, and has to say what that would have said.
+        let explanation = match self.release.as_ref().map(|release| release.kind()) {
+            Some(ReleaseKind::Explained(explanation)) => Some(explanation.clone()),
+            Some(_) => None,
+            None => Some(Box::new(Explanation::lease_lost())),
+        };
+        Some(Cleanup::for_lease(self.entry.id, Arc::clone(&self.config), session, due, explanation))
     }
 
     /// Ends the lease with `outcome`, and answers everything that its guard still waits for.
@@ -736,7 +743,8 @@ impl HeldLease {
 
         let needs_no_write = match self.release.as_ref()?.kind() {
             ReleaseKind::Release => true,
-            // A hand-off writes nothing, so the history would never get the holder's reason.
+            // A hand-off writes nothing, so neither the history nor the next guard would learn
+            // that the work went wrong.
             ReleaseKind::Explained(_) => false,
             // Only the first guard of an entry is told how the hold before it ended, for example in
             // a crash. If that guard was never used, the next waiter has to find out at the store.

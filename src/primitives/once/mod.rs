@@ -458,7 +458,7 @@ impl Once {
             },
             (Some(Err(failure)), Ok(())) => {
                 // The caller needs the work's own error more than that of the release.
-                if let Err(error) = run.release_as_failed(None).await {
+                if let Err(error) = run.release_as_failed(std::any::type_name::<E>()).await {
                     tracing::warn!(key = self.key(), %error, "the lease of a failed run has to expire");
                 }
                 Ok(Outcome::Failed(failure))

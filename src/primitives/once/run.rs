@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::Completed;
-use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 use crate::primitives::expire::expire;
@@ -36,8 +36,8 @@ pub(super) struct RunSettings {
 
 /// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`fail`](Self::fail).
 ///
-/// Dropping it releases the lease in the background, without a result: the next caller runs the
-/// work.
+/// Dropping it releases the lease in the background, without a result: the history says
+/// `interrupted`, and the next caller runs the work.
 #[must_use = "the lease is released when the run is dropped"]
 pub struct Run {
     guard: LockGuard,
@@ -63,6 +63,8 @@ pub struct Recording {
 
 impl Run {
     pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
+        // Until the run is ended in one of the proper ways, its work is unfinished.
+        guard.state.on_work_begun();
         Self { guard, settings: Box::new(settings) }
     }
 
@@ -160,7 +162,8 @@ impl Run {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
-        self.release_as_failed(Some(reason.into())).await
+        self.guard.mark_failed(reason);
+        self.guard.release().await
     }
 
     /// Releases the lease without a result or a failure, for work that has not begun. The next
@@ -172,12 +175,14 @@ impl Run {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn abandon(self) -> Result<ReleaseOutcome> {
+        self.guard.state.on_work_returned();
         self.guard.release().await
     }
 
-    /// Releases the lease with `failed` in the history.
-    pub(super) async fn release_as_failed(&self, reason: Option<String>) -> Result<ReleaseOutcome> {
-        self.guard.release_as(ReleaseKind::explained(Explanation::failed(reason))).await
+    /// As [`fail`](Self::fail), but a mark that the work has left on its guard comes first.
+    pub(super) async fn release_as_failed(self, reason: &str) -> Result<ReleaseOutcome> {
+        self.guard.state.mark_by_default(Explanation::failed(reason));
+        self.guard.release().await
     }
 
     /// What to record for a success. A result that cannot be stored is replaced by the reason:

@@ -50,7 +50,8 @@ impl PruneOptions {
         self
     }
 
-    /// Whether to delete records whose last holder crashed or was broken. The next holder then does
+    /// Whether to delete records whose last holder crashed, failed or was stopped.
+    /// The next holder then does
     /// not learn that work may be half done. Default: no.
     pub fn crashes(mut self, on: bool) -> Self {
         self.rules.crashes = on;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, ReleaseOutcome};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -27,6 +27,7 @@ pub(super) enum WorkerCommand {
     /// The guard has ended, so its shard can be given up.
     Release {
         guard: GuardId,
+        kind: ReleaseKind,
         reply: ReleaseReply,
     },
     Confirm(ConfirmRequest),
@@ -59,7 +60,7 @@ impl LeaseBackend for ShardBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
         let guard = self.guard;
         let forwarded = match command {
-            GuardCommand::Release(_, reply) => WorkerCommand::Release { guard, reply },
+            GuardCommand::Release(kind, reply) => WorkerCommand::Release { guard, kind, reply },
             GuardCommand::Op(LeaseOp::Confirm, reply) => {
                 WorkerCommand::Confirm(ConfirmRequest { guard, reply })
             }

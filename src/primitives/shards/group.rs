@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lease::guard::lost;
 use crate::lease::state::LossReason;
 use crate::protocol::lock::{OwnEntry, confirm};
-use crate::protocol::shards::{Assignment, MemberChanges, assign};
+use crate::protocol::shards::{
+    Assignment, MemberChanges, ShardHold, assign, note_holds, note_orphaned_shards,
+};
 use crate::record::{EndReason, Record};
 use crate::runtime::clock::{BootTime, WallTime};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -87,6 +89,8 @@ pub(super) struct Rebalance {
     pub(super) member: HolderId,
     /// The shards that the worker gives up, because their guards have ended.
     pub(super) finished: BTreeSet<u32>,
+    /// How the work on those shards has ended, as far as any was begun.
+    pub(super) holds: Vec<ShardHold>,
     /// Whether the worker is leaving, and so wants no more shards.
     pub(super) leaves: bool,
     /// The members to remove: others whose sessions have ended, or the worker itself.
@@ -131,7 +135,12 @@ impl Rebalance {
         if next.is_none() && !removes_member {
             return Ok(None);
         }
-        assign(record, &next.unwrap_or(assignment), &self.removed, now).map(Some)
+
+        let mut record = record.clone();
+        note_holds(&mut record, self.member, &self.holds, now);
+        let mut record = assign(&record, next.as_ref().unwrap_or(&assignment), &self.removed, now)?;
+        note_orphaned_shards(&mut record, &assignment);
+        Ok(Some(record))
     }
 }
 
@@ -162,6 +171,7 @@ mod tests {
             count,
             member,
             finished: BTreeSet::new(),
+            holds: Vec::new(),
             leaves: false,
             removed: BTreeMap::new(),
             silent: Vec::new(),

@@ -107,8 +107,10 @@ impl ShardWorker {
         let _ = self.commands.send(WorkerCommand::Leave { reply: Some(reply) });
 
         // The task waits until all guards have ended. That includes those which the user has not
-        // taken yet, so we have to drop them here.
-        while self.shards.recv().await.is_some() {}
+        // taken yet, so we have to end them here.
+        while let Some(shard) = self.shards.recv().await {
+            shard.abandon();
+        }
 
         // There is no reply if the task had ended before, and then there is nothing left to do.
         left.await.unwrap_or(Ok(()))
@@ -118,11 +120,18 @@ impl ShardWorker {
 impl Drop for ShardWorker {
     fn drop(&mut self) {
         let _ = self.commands.send(WorkerCommand::Leave { reply: None });
+        self.shards.close();
+        while let Ok(shard) = self.shards.try_recv() {
+            shard.abandon();
+        }
     }
 }
 
 /// A shard that this worker has, as the guard of a lock. Dropping or releasing it gives the shard
 /// up: then it may go to any worker, also to this one again.
+///
+/// [`previous`](LockGuard::previous) tells whether the last work on this shard may be half done. It
+/// is usually `None` otherwise, and also once that hold has left the group's history of 16 lines.
 #[must_use = "the shard is given up when the guard is dropped"]
 pub struct Shard {
     guard: LockGuard,
@@ -142,6 +151,12 @@ impl fmt::Debug for Shard {
 impl Shard {
     pub(super) fn new(guard: LockGuard, number: u32, revoked: watch::Receiver<bool>) -> Self {
         Self { guard, number, revoked }
+    }
+
+    /// Gives up a shard that the user has never seen. An ordinary release would tell its next
+    /// holder that the last work on it had ended well.
+    pub(super) fn abandon(self) {
+        drop(self.guard.abandon());
     }
 
     /// The number of the shard, from 0.

@@ -13,11 +13,13 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
-use crate::lease::guard::{LockGuard, ReleaseOutcome};
+use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::shards::commands::{GuardId, ReleaseReply};
 use crate::primitives::shards::handles::Shard;
+use crate::protocol::shards::ShardHold;
 use crate::types::holder::HolderId;
+use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
 /// The worker's side of its shards. Shards are keyed by their numbers.
@@ -25,6 +27,8 @@ pub(super) struct LocalShards {
     held: BTreeMap<u32, HeldShard>,
     /// With the callers that wait until the record shows the release.
     finished: BTreeMap<u32, ReleaseReply>,
+    /// How the work on the finished shards has ended, as far as any was begun.
+    finished_holds: Vec<ShardHold>,
     /// Delivers new shards to the user. `None` once there will be no more.
     deliveries: Option<mpsc::UnboundedSender<Shard>>,
     /// Tells the user that a shard is new or revoked.
@@ -33,6 +37,7 @@ pub(super) struct LocalShards {
 
 struct HeldShard {
     state: Arc<LeaseState>,
+    since: WallTime,
     revoked: watch::Sender<bool>,
 }
 
@@ -44,6 +49,7 @@ impl LocalShards {
         Self {
             held: BTreeMap::new(),
             finished: BTreeMap::new(),
+            finished_holds: Vec::new(),
             deliveries: Some(deliveries),
             changes,
         }
@@ -72,16 +78,25 @@ impl LocalShards {
         self.finished.keys().copied().collect()
     }
 
+    pub(super) fn finished_holds(&self) -> Vec<ShardHold> {
+        self.finished_holds.clone()
+    }
+
     /// Hands a newly assigned shard to the user.
-    pub(super) fn deliver(&mut self, number: u32, guard: LockGuard) {
+    pub(super) fn deliver(&mut self, number: u32, guard: LockGuard, now: WallTime) {
         debug_assert!(!self.holds(number), "a shard has one guard at a time");
         let (revoked, receiver) = watch::channel(false);
-        self.held.insert(number, HeldShard { state: Arc::clone(&guard.state), revoked });
+        self.held
+            .insert(number, HeldShard { state: Arc::clone(&guard.state), since: now, revoked });
 
-        // If nobody receives the shard, its guard is dropped, which gives the shard up again.
+        // If nobody receives the shard, we give it up again.
         let shard = Shard::new(guard, number, receiver);
-        if let Some(deliveries) = &self.deliveries {
-            let _ = deliveries.send(shard);
+        let undelivered = match &self.deliveries {
+            Some(deliveries) => deliveries.send(shard).err().map(|refused| refused.0),
+            None => Some(shard),
+        };
+        if let Some(shard) = undelivered {
+            shard.abandon();
         }
         self.changes.send_replace(());
     }
@@ -127,11 +142,29 @@ impl LocalShards {
     }
 
     /// Notes that a guard has ended, so that the next write gives its shard up.
-    pub(super) fn on_guard_ended(&mut self, guard: GuardId, reply: ReleaseReply) {
+    pub(super) fn on_guard_ended(
+        &mut self,
+        guard: GuardId,
+        kind: ReleaseKind,
+        reply: ReleaseReply,
+    ) {
         // A guard that had lost its shard must not give it up: a newer guard may have it by now.
-        if self.is_current(guard) {
-            self.held.remove(&guard.shard);
+        if self.is_current(guard)
+            && let Some(held) = self.held.remove(&guard.shard)
+        {
             self.finished.insert(guard.shard, reply);
+            let explanation = match kind {
+                ReleaseKind::Abandon => return,
+                ReleaseKind::Explained(explanation) => Some(*explanation),
+                ReleaseKind::Release | ReleaseKind::Finish(_) => None,
+            };
+            self.finished_holds.push(ShardHold {
+                id: guard.id,
+                shard: guard.shard,
+                token: held.state.token,
+                from: held.since,
+                explanation,
+            });
         } else if let Some(reply) = reply {
             let reason = LossReason::TakenOver { by: None };
             let _ = reply.send(Err(reason.into()));
@@ -146,6 +179,7 @@ impl LocalShards {
 
     /// Reports `outcome` to all callers that wait for finished shards, and forgets those shards.
     pub(super) fn complete_releases(&mut self, outcome: ReleaseOutcome) {
+        self.finished_holds.clear();
         for reply in std::mem::take(&mut self.finished).into_values().flatten() {
             let _ = reply.send(Ok(outcome.clone()));
         }

@@ -36,11 +36,11 @@ use crate::primitives::shards::group::{GroupView, Rebalance, require_member};
 use crate::primitives::shards::handles::ShardWorker;
 use crate::primitives::shards::liveness::{Findings, MAX_CONCURRENT_REQUESTS, MemberWatcher};
 use crate::primitives::shards::local::LocalShards;
-use crate::protocol::admission::Access;
 use crate::protocol::admission::queue::is_crowded;
+use crate::protocol::admission::{Access, reason_for_closing};
 use crate::protocol::expiry::session;
-use crate::protocol::shards::{MAX_SHARDS, MAX_WORKERS};
-use crate::record::{EndReason, HolderEntry, Kind, Mode, Record, Ticket};
+use crate::protocol::shards::{MAX_SHARDS, MAX_WORKERS, previous_hold};
+use crate::record::{EndReason, Explanation, HolderEntry, Kind, Mode, Record, Ticket};
 use crate::runtime::clock::{BootTime, timeout};
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
@@ -251,8 +251,8 @@ impl WorkerTask {
             let mut confirmations = Vec::new();
             for command in batch.drain(..) {
                 match command {
-                    WorkerCommand::Release { guard, reply } => {
-                        self.shards.on_guard_ended(guard, reply)
+                    WorkerCommand::Release { guard, kind, reply } => {
+                        self.shards.on_guard_ended(guard, kind, reply)
                     }
                     WorkerCommand::Confirm(request) => confirmations.push(request),
                     WorkerCommand::Leave { reply } => {
@@ -325,6 +325,16 @@ impl WorkerTask {
             }
         };
 
+        // Without that write, the release of our entry below gives up all our shards, and is all
+        // that their next holders hear.
+        let mut holds = self.shards.finished_holds().into_iter();
+        if let Some(explanation) = holds.find_map(|hold| hold.explanation) {
+            self.membership.state.mark(explanation);
+        } else if self.shards.holds_any() {
+            let explanation = Explanation::interrupted("the worker left with unfinished shards");
+            self.membership.state.mark_by_default(explanation);
+        }
+
         // A successful write has completed these releases already, so any that remain were not
         // written.
         self.shards.complete_releases(ReleaseOutcome::Unconfirmed);
@@ -366,7 +376,10 @@ impl WorkerTask {
         let Findings { dead, departed, silent } =
             self.watcher.check_due(&self.record, interval).await;
         let dead = dead.into_iter().map(|member| (member, EndReason::Expired));
-        let departed = departed.into_iter().map(|member| (member, EndReason::Released));
+        let holders = self.group.record().into_iter().flat_map(|record| &record.holders);
+        let departed = holders
+            .filter(|entry| departed.contains(&entry.id))
+            .map(|entry| (entry.id, reason_for_closing(entry)));
         let removed: BTreeMap<_, _> = dead.chain(departed).collect();
 
         // We are woken far more often than the record changes, for example by each renewal. Reading
@@ -474,6 +487,7 @@ impl WorkerTask {
             count: self.count,
             member: self.member(),
             finished: self.shards.finished(),
+            holds: self.shards.finished_holds(),
             leaves: self.stage.is_leaving(),
             removed,
             silent,
@@ -572,7 +586,7 @@ impl WorkerTask {
             if !self.shards.holds(number)
                 && let Some(guard) = self.new_guard(number, token)
             {
-                self.shards.deliver(number, guard);
+                self.shards.deliver(number, guard, self.client.store.clock.now().wall);
             }
         }
         for number in self.group.assignment().surplus(self.member(), &self.group.members()) {
@@ -597,6 +611,8 @@ impl WorkerTask {
             &self.config,
             Arc::clone(&store.clock),
         );
+        let previous = self.group.record().and_then(|record| previous_hold(record, shard));
+        let state = state.with_previous(previous.cloned());
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state)));
         state.pause_with_session();
 

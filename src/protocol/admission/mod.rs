@@ -97,7 +97,13 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
         ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
         let mut record = Box::new(current.clone());
         for (id, reason) in ended {
-            record.move_holder_to_history(id, reason, evidence.now.wall);
+            let has_deleted_ticket = reason == EndReason::Released
+                && current.entry(id).is_some_and(|entry| entry.ticket.is_some());
+            if has_deleted_ticket {
+                record.move_departed_holder_to_history(id, evidence.now.wall);
+            } else {
+                record.move_holder_to_history(id, reason, evidence.now.wall);
+            }
         }
         if record.has_room(access.mode, access.permits) {
             return Admission::Admit { record, takeover };
@@ -162,15 +168,15 @@ pub(super) fn reason_for_expiry(entry: &HolderEntry) -> EndReason {
 }
 
 /// What the history says about an entry whose session was closed by its owner.
-pub(super) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
-    match (&entry.ticket, entry.mode) {
+pub(crate) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
+    match &entry.ticket {
         // This is how a holder in a crowd releases.
-        (Some(_), Mode::Shared) => EndReason::Released,
-        // An exclusive holder would have written its release, so this waiter left before it learned
-        // of its turn. Calling that a release would hide a crash of the holder before it.
-        (Some(_), Mode::Exclusive) => EndReason::Abandoned,
+        Some(_) if entry.was_in_crowd => EndReason::Released,
+        // Any other holder would have written its release, so this waiter left before it learned of
+        // its turn. Calling that a release would hide a crash of the holder before it.
+        Some(_) => EndReason::Abandoned,
         // A program's session was closed while it still had this lock.
-        (None, _) => EndReason::Expired,
+        None => EndReason::Expired,
     }
 }
 
@@ -249,12 +255,25 @@ mod tests {
             (writer(1), SessionStatus::Ended, EndReason::Expired),
             (reader(1), SessionStatus::Ended, EndReason::Expired),
             (writer(1), SessionStatus::Closed, EndReason::Abandoned),
-            (reader(1), SessionStatus::Closed, EndReason::Released),
+            (reader(1), SessionStatus::Closed, EndReason::Abandoned),
         ] {
             let sessions = [(ticket.id, status)].into();
             let record = acquired(decide_as_writer(&held_under(&[ticket]), &sessions));
             assert_eq!(record.history[0].ended, reason);
         }
+    }
+
+    #[test]
+    fn deleted_ticket_is_a_release_in_a_crowd_even_after_that_has_shrunk() {
+        let crowd: Vec<_> = (0..5).map(reader).collect();
+        let mut record = held_under(&crowd);
+        queue::note_crowd(&mut record);
+        record.holders.truncate(1);
+
+        let sessions = [(crowd[0].id, SessionStatus::Closed)].into();
+        let record = acquired(decide_as_writer(&record, &sessions));
+
+        assert_eq!(record.history[0].ended, EndReason::Released);
     }
 
     #[test]

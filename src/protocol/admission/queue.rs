@@ -45,6 +45,16 @@ pub fn is_crowded(record: &Record) -> bool {
     record.holders.len() > MAX_OWN_LEASES
 }
 
+/// Notes in each entry under a ticket that it is part of a crowd, if it is. The crowd may have
+/// shrunk by the time somebody finds the ticket deleted, and has to tell what that means.
+pub(crate) fn note_crowd(record: &mut Record) {
+    if is_crowded(record) {
+        for entry in record.holders.iter_mut().filter(|entry| entry.ticket.is_some()) {
+            entry.was_in_crowd = true;
+        }
+    }
+}
+
 /// One ticket in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedTicket {

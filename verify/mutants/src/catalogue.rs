@@ -604,8 +604,18 @@ pub(crate) const ALL: &[Mutant] = &[
         "crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
         &[edit(
             "src/protocol/admission/mod.rs",
-            "(Some(_), Mode::Exclusive) => EndReason::Abandoned,",
-            "(Some(_), Mode::Exclusive) => EndReason::Released,",
+            "Some(_) => EndReason::Abandoned,",
+            "Some(_) => EndReason::Released,",
+        )],
+    ),
+    tested(
+        "failure-handed-off",
+        "a lease whose work has failed is handed off, so that nobody learns of the failure",
+        "outcomes::failure_is_not_lost_in_a_hand_off",
+        &[edit(
+            "src/machine/leases/held.rs",
+            "ReleaseKind::Explained(_) => false,",
+            "ReleaseKind::Explained(_) => true,",
         )],
     ),
     library(

@@ -167,6 +167,8 @@ struct TrackedGuard {
     said_lost: bool,
     /// Whether its holder has begun to release it.
     releasing: bool,
+    /// Whether its holder has marked it as failed.
+    has_failed: bool,
     last_check: usize,
     /// The share of the lock that its holder relies on.
     claim: Claim,

@@ -99,6 +99,10 @@ impl World {
         self.checker.watch_shared_lease(self.now, guard, &mut self.events);
     }
 
+    pub(crate) fn guard_failed(&mut self, guard: usize) {
+        self.checker.guard_failed(guard);
+    }
+
     pub(crate) fn guard_releasing(&mut self, guard: usize) {
         self.checker.guard_releasing(guard);
     }

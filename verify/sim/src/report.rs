@@ -16,6 +16,7 @@ const SOMETIMES: &[&str] = &[
     "calls dropped",
     "renewals dropped",
     "holds ended: released",
+    "holds ended: failed",
     "holds ended: expired",
     "holds ended: broken",
     "losses: Expired",

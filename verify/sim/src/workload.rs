@@ -419,8 +419,17 @@ impl User {
         });
     }
 
+    /// Lets the work of every fourth guard fail. The mark comes too late once the lease has ended.
+    fn sometimes_fail(&self, guard: &LockGuard, number: usize) {
+        if number % 4 == 3 && guard.is_held() {
+            guard.mark_failed("on purpose");
+            self.with_world(|world| world.guard_failed(number));
+        }
+    }
+
     async fn release_held(&mut self, held: Held) {
         let Held { guard, number } = held;
+        self.sometimes_fail(&guard, number);
         let (process, user) = (self.process, self.number);
         self.with_world(|world| {
             world.note(Some(process), Kind::Idle, || format!("u{user} releases it"));

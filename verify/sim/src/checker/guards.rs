@@ -85,6 +85,7 @@ impl Checker {
             over: false,
             said_lost: false,
             releasing: false,
+            has_failed: false,
             last_check,
             claim: Claim::ALONE,
             busy: false,
@@ -180,6 +181,11 @@ impl Checker {
         let guard = &self.guards[number];
         let (lock, user) = (guard.lock, guard.user);
         self.locks[lock].recording.add(user, UserEvent::Ended);
+    }
+
+    /// A holder has marked its guard as failed.
+    pub(crate) fn guard_failed(&mut self, number: usize) {
+        self.guards[number].has_failed = true;
     }
 
     /// A holder begins to release its lock. From now on the guard must not be held.

@@ -109,6 +109,10 @@ impl Checker {
                 Some(EndReason::Released) => {
                     own || lease.released_at.is_some() || (is_deleted && lease.mode == Mode::Shared)
                 }
+                // Only the holder knows this of its work. Others repeat it after a minimum hold.
+                Some(EndReason::Failed | EndReason::Interrupted) => {
+                    own || lease.explanation.is_some()
+                }
                 Some(EndReason::Abandoned) => own || is_deleted,
                 Some(EndReason::Expired) => over,
                 Some(EndReason::Broken) => {

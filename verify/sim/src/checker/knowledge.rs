@@ -97,7 +97,9 @@ impl Checker {
             // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
             // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
             _ if self.sessions.is_marked(lease.id) => None,
-            (false, Some(_)) => Some(EndReason::Released),
+            (false, Some(_)) => {
+                Some(lease.explanation.as_ref().map_or(EndReason::Released, |it| it.ended.clone()))
+            }
             (false, None) => (!is_own).then_some(EndReason::Expired),
         }
     }

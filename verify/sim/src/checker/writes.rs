@@ -219,6 +219,11 @@ impl Checker {
                     id.to_string()
                 });
             }
+            let has_failed =
+                self.guards.iter().any(|it| it.has_failed && it.lock == lock && it.id == id);
+            if has_failed && ended == Some(EndReason::Released) {
+                self.violate(now, "a failed hold never counts as released", || id.to_string());
+            }
             let proven = proven.or(is_abandoned.then_some(EndReason::Abandoned));
             let tracked = &mut self.locks[lock];
             if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {

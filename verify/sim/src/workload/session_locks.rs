@@ -405,6 +405,7 @@ impl User {
     async fn release_each(&mut self, guards: Vec<WatchedGuard>) {
         let (process, user) = (self.process, self.number);
         for WatchedGuard { guard, number, watch } in guards {
+            self.sometimes_fail(guard.get(), number);
             self.with_world(|world| {
                 world.note(Some(process), Kind::Idle, || format!("u{user} releases it"));
             });

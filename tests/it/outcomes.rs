@@ -1,0 +1,332 @@
+//! Work that fails or is interrupted: what the history says, and what the next holder learns.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use leaselock::once::Start;
+use leaselock::{EndReason, LeaseRequest, LeaseStore, LockGuard, PastHolder, Quorum, Store};
+use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
+use leaselock_test_support::counting::CountingStore;
+use object_store::memory::InMemory;
+
+async fn memory() -> Store {
+    leaselock::open("memory:///").await.expect("opens")
+}
+
+/// How a hold has ended, as in `failed: exit 3`.
+fn told(past: Option<PastHolder>) -> String {
+    let Some(past) = past else { return "nothing".to_owned() };
+    match past.reason {
+        Some(reason) => format!("{}: {reason}", past.ended),
+        None => past.ended.to_string(),
+    }
+}
+
+/// What the next holder of the plain lock `name` is told.
+async fn next_is_told(store: &Store, name: &str) -> String {
+    told(store.lock(name).acquire().await.expect("acquires").previous())
+}
+
+#[tokio::test]
+async fn mark_reaches_the_next_holder_of_every_kind_of_lock() {
+    let stores = [memory().await, memory().await, memory().await];
+    let store = &stores[0];
+    let session = store.session().open().await.expect("opens");
+    let quorum = Quorum::new(stores.clone()).expect("are three");
+    let acquire = async |kind: &str| -> LockGuard {
+        let guard = match kind {
+            "plain" => store.lock(kind).acquire().await,
+            "fair" => store.lock(kind).fair().acquire().await,
+            "session" => session.lock(kind).acquire().await,
+            "reader" => store.rwlock(kind).read().await,
+            "writer" => store.rwlock(kind).write().await.map(|guard| guard.into_guard()),
+            "permit" => store.semaphore(kind, 1).acquire().await,
+            _ => quorum.lock(kind).acquire().await,
+        };
+        guard.expect("acquires")
+    };
+
+    for kind in ["plain", "fair", "session", "reader", "writer", "permit", "quorum"] {
+        let first = acquire(kind).await;
+        first.mark_interrupted("replaced by the next mark");
+        first.mark_failed("exit 3");
+        assert!(first.is_held(), "{kind}");
+        first.release().await.expect("releases");
+
+        let second = acquire(kind).await;
+        assert_eq!(told(second.previous()), "failed: exit 3", "{kind}");
+        second.mark_interrupted("a deployment");
+        second.release().await.expect("releases");
+
+        // A store that was left out of the second hold may still tell of the first.
+        if kind != "quorum" {
+            let third = acquire(kind).await;
+            assert_eq!(told(third.previous()), "interrupted: a deployment", "{kind}");
+            third.release().await.expect("releases");
+            assert_eq!(told(acquire(kind).await.previous()), "released", "{kind}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn failure_is_not_lost_in_a_hand_off() {
+    let store = memory().await;
+    let guard = store.lock("x").acquire().await.expect("is free");
+    let lock = store.lock("x");
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    run_ready_tasks().await;
+
+    guard.mark_failed("too slow");
+    drop(guard);
+
+    let next = waiting.await.expect("no panic").expect("is next");
+    assert_eq!(told(next.previous()), "failed: too slow");
+}
+
+#[tokio::test]
+async fn several_locks_all_say_how_their_work_has_ended() {
+    let store = memory().await;
+    let all = store.lock_all(["a", "b"]);
+
+    let guard = all.acquire().await.expect("are free");
+    guard.mark_failed("exit 3");
+    guard.release().await.expect("releases");
+    assert_eq!(next_is_told(&store, "b").await, "failed: exit 3");
+
+    // The last hold of `b` went well, but that of `a` matters more.
+    let guard = all.acquire().await.expect("are free");
+    assert_eq!(told(guard.previous()), "failed: exit 3");
+    assert!(guard.run(pending::<()>()).now_or_never().is_none());
+    drop(guard);
+    for name in ["a", "b"] {
+        assert_eq!(next_is_told(&store, name).await, "interrupted: the work did not finish");
+    }
+}
+
+#[tokio::test]
+async fn panic_is_a_failure() {
+    fn fail() {
+        panic!("on purpose");
+    }
+    let store = memory().await;
+    let acquire = async |name: &str| store.lock(name).acquire().await.expect("is free");
+
+    let guard = acquire("thread").await;
+    let thread = std::thread::spawn(move || {
+        let _guard = guard;
+        fail();
+    });
+    assert!(thread.join().is_err());
+
+    let guard = acquire("task").await;
+    let task = tokio::spawn(async move {
+        let _guard = guard;
+        tokio::task::yield_now().await;
+        fail();
+    });
+    assert!(task.await.is_err());
+
+    // Here the guard is part of the future, and no local variable of the function that panics.
+    let guard = acquire("future").await;
+    let task = tokio::spawn(std::future::poll_fn(move |_| {
+        let _ = guard.is_held();
+        fail();
+        std::task::Poll::Ready(())
+    }));
+    assert!(task.await.is_err());
+
+    let lock = store.lock("with");
+    assert!(tokio::spawn(async move { lock.with(async |_| fail()).await }).await.is_err());
+
+    let guard = Arc::new(acquire("shared").await);
+    let shared = Arc::clone(&guard);
+    assert!(tokio::spawn(async move { shared.run(async { fail() }).await }).await.is_err());
+    drop(guard);
+
+    for name in ["thread", "task", "future", "with", "shared"] {
+        assert_eq!(next_is_told(&store, name).await, "failed: panicked", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn work_that_is_dropped_half_way_is_interrupted() {
+    let store = memory().await;
+    let begun = tokio::sync::Notify::new();
+    let work = async || {
+        begun.notify_one();
+        pending::<()>().await;
+    };
+
+    let (lock, election) = (store.lock("with"), store.election("lead"));
+    tokio::select! {
+        _ = lock.with(async |_| work().await) => panic!("never ends"),
+        () = begun.notified() => {}
+    }
+    tokio::select! {
+        _ = election.lead(async |_| work().await) => panic!("never ends"),
+        () = begun.notified() => {}
+    }
+
+    let interrupted = "interrupted: the work did not finish";
+    assert_eq!(next_is_told(&store, "with").await, interrupted);
+    assert_eq!(told(election.campaign().await.expect("is elected").previous()), interrupted);
+}
+
+#[tokio::test]
+async fn work_that_returns_is_released_whatever_it_returns() {
+    let store = memory().await;
+    let lock = store.lock("x");
+
+    let output = lock.with(async |_| Err::<(), _>("no such order")).await.expect("is held");
+
+    assert!(output.is_err());
+    assert_eq!(next_is_told(&store, "x").await, "released");
+}
+
+#[tokio::test]
+async fn shutdown_interrupts_every_hold_and_closing_a_session_only_running_work() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let open = async || clock.process(objects.as_store()).open().await.expect("opens");
+    let (store, other) = (open().await, open().await);
+
+    let session = store.session().open().await.expect("opens");
+    let _idle = session.lock("idle").acquire().await.expect("is free");
+    let working = session.lock("working").acquire().await.expect("is free");
+    let mut work = Box::pin(working.run(pending::<()>()));
+    assert!(work.as_mut().now_or_never().is_none());
+    session.close().await.expect("closes");
+
+    let _held = store.lock("held").acquire().await.expect("is free");
+    let marked = store.lock("marked").acquire().await.expect("is free");
+    marked.mark_failed("exit 3");
+    store.shutdown().await;
+
+    assert_eq!(next_is_told(&other, "idle").await, "released");
+    assert_eq!(next_is_told(&other, "working").await, "interrupted: the work did not finish");
+    assert_eq!(next_is_told(&other, "held").await, "interrupted: the store was shut down");
+    assert_eq!(next_is_told(&other, "marked").await, "failed: exit 3");
+}
+
+/// These entries do not expire, but are removed by their own process.
+#[tokio::test]
+async fn lost_lease_under_a_session_or_in_a_quorum_does_not_count_as_released() {
+    let clock = ManualClock::new();
+    let open = async || clock.process(Arc::new(InMemory::new())).open().await.expect("opens");
+    let stores = [open().await, open().await, open().await];
+    let max_hold = Duration::from_secs(5);
+    let session = stores[0].session().open().await.expect("opens");
+    let quorum = Quorum::new(stores.clone()).expect("are three");
+    let guards = [
+        clock.passing(session.lock("x").max_hold(max_hold).acquire()).await.expect("is free"),
+        clock.passing(quorum.lock("q").max_hold(max_hold).acquire()).await.expect("is free"),
+    ];
+
+    clock.pass(max_hold * 2).await;
+    assert!(!guards.iter().any(LockGuard::is_held));
+    drop(guards);
+
+    let lost = "interrupted: the lease was lost";
+    assert_eq!(clock.passing(next_is_told(&stores[0], "x")).await, lost);
+    let next = clock.passing(quorum.lock("q").acquire()).await.expect("acquires");
+    assert!(next.previous().expect("was held").ended.may_be_half_done());
+}
+
+#[tokio::test]
+async fn failure_shows_during_and_after_a_minimum_hold() {
+    let clock = ManualClock::new();
+    let store = clock.process(Arc::new(InMemory::new())).open().await.expect("opens");
+    let lock = store.lock("x").min_hold(Duration::from_secs(60));
+    let guard = lock.acquire().await.expect("is free");
+
+    guard.mark_failed("exit 3");
+    guard.release().await.expect("releases");
+
+    let holder = lock.inspect().await.expect("reads").holders.remove(0);
+    assert_eq!((holder.ended, holder.reason.as_deref()), (Some(EndReason::Failed), Some("exit 3")));
+    clock.pass(Duration::from_secs(60)).await;
+    assert_eq!(clock.passing(next_is_told(&store, "x")).await, "failed: exit 3");
+}
+
+#[tokio::test]
+async fn detached_lease_and_lease_store_can_fail_too() {
+    let store = memory().await;
+    let lock = store.lock("x").auto_renew(false);
+    let lease = lock.acquire().await.expect("is free").detach().await.expect("detaches");
+    for _ in 0..2 {
+        lock.release_detached_as_failed(lease.holder, "step 2").await.expect("may be repeated");
+    }
+    assert_eq!(next_is_told(&store, "x").await, "failed: step 2");
+
+    let leases = LeaseStore::new(Arc::new(InMemory::new()), "");
+    let lease = leases.acquire(&LeaseRequest::lock("x")).await.expect("is free");
+    lease.mark_interrupted("compaction was cancelled");
+    leases.release(&lease).await.expect("releases");
+    let past = leases.current("x").await.expect("reads").history.pop();
+    assert_eq!(told(past), "interrupted: compaction was cancelled");
+}
+
+#[tokio::test]
+async fn run_of_once_names_the_type_of_its_error_and_is_interrupted_by_a_drop() {
+    let store = memory().await;
+    let once = store.once("k");
+    let start = async || match once.start().await.expect("begins") {
+        Start::Run(run) => run,
+        Start::Done(_) => panic!("has never succeeded"),
+    };
+
+    let _ = once.run(async |_| Err::<(), _>(std::fmt::Error)).await.expect("runs");
+    let run = start().await;
+    let previous = told(run.guard().previous());
+    assert!(previous.starts_with("failed: ") && previous.ends_with("fmt::Error"), "{previous}");
+
+    drop(run);
+    assert_eq!(told(start().await.guard().previous()), "interrupted: the work did not finish");
+}
+
+#[tokio::test]
+async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
+    let store = memory().await;
+    let group = store.shards("x", 2);
+    let mut worker = group.join().await.expect("joins");
+    let unaffected = worker.next().await.expect("is a member");
+    let shard = worker.next().await.expect("is a member");
+    let number = shard.number();
+    assert_eq!(told(shard.previous()), "nothing");
+
+    // The shard comes back to this worker, which leaves without having looked at it.
+    shard.mark_failed("bad row");
+    shard.release().await.expect("is given up");
+    drop(unaffected);
+    worker.leave().await.expect("leaves");
+
+    let mut worker = group.join().await.expect("joins");
+    let mut shards = Vec::new();
+    for _ in 0..2 {
+        let shard = worker.next().await.expect("is a member");
+        let expected = if shard.number() == number { "failed: bad row" } else { "nothing" };
+        assert_eq!(told(shard.previous()), expected);
+        shards.push(shard);
+    }
+    let repaired = shards.remove(shards.iter().position(|it| it.number() == number).unwrap());
+    repaired.release().await.expect("is given up");
+    assert_eq!(told(worker.next().await.expect("is a member").previous()), "released");
+}
+
+#[tokio::test]
+async fn next_worker_learns_that_a_shutdown_took_its_shard_away() {
+    let objects = Arc::new(InMemory::new());
+    let open = async || Store::from_object_store(objects.clone()).open().await.expect("opens");
+    let (store, other) = (open().await, open().await);
+    let mut worker = store.shards("x", 1).join().await.expect("joins");
+    let _shard = worker.next().await.expect("is a member");
+
+    store.shutdown().await;
+    let group = other.shards("x", 1);
+    eventually_async("has left", async || group.members().await.expect("reads").is_empty()).await;
+
+    let mut next = group.join().await.expect("joins");
+    let previous = next.next().await.expect("is a member").previous().expect("was held");
+    assert_eq!((previous.ended, previous.shards), (EndReason::Interrupted, vec![0]));
+}
