@@ -80,7 +80,7 @@ class Site(TwoHosts):
 
     def test_timeout(self):
         # ALRM is the timer of `timeout`.
-        code = self.change_hosts(lambda job: job.send_signal(signal.SIGALRM), "released", wrapper=("timeout", "1h"))
+        code = self.change_hosts(lambda job: job.send_signal(signal.SIGALRM), "interrupted", wrapper=("timeout", "1h"))
         expect(code, 124, "the exit code of timeout")
 
 

@@ -2,9 +2,11 @@
 """Tests the recipes for schedulers and shells: docs/recipes/check.py [LEASELOCK]
 
 Runs the commands from the files unchanged, as cron, a CI system or a scheduler would run them. A directory replaces the
-bucket, and small scripts replace the work. Needs PyYAML. verify/recipes.py tests the recipes that wrap other programs.
+bucket, and small scripts replace the work. Each recipe also gets a job that fails, and one that is stopped. Needs PyYAML.
+verify/recipes.py tests the recipes that wrap other programs with those programs.
 """
 
+import json
 import os
 import pathlib
 import re
@@ -49,10 +51,18 @@ class Sandbox:
 
     def stub(self, name, code=0):
         """Creates an executable on PATH and in the working directory. It logs its arguments and exits with `code`."""
+        self.script(name, f'echo "{name} $* held=${{LEASELOCK_NAME-}}" >>"{self.ledger}"\nexit {code}')
+
+    def script(self, name, body):
+        """Creates an executable on PATH and in the working directory."""
         for folder in (self.bin, self.folder):
-            path = folder / name
-            path.write_text(f'#!/bin/sh\necho "{name} $* held=${{LEASELOCK_NAME-}}" >>"{self.ledger}"\nexit {code}\n')
-            path.chmod(0o755)
+            (folder / name).write_text(f"#!/bin/sh\n{body}\n")
+            (folder / name).chmod(0o755)
+
+    def start(self, command):
+        """Starts a command in a process group of its own. Its output goes to the file `log`."""
+        with open(self.folder / "log", "a") as log:
+            return subprocess.Popen(command, env=self.env, cwd=self.folder, stdout=log, stderr=log, start_new_session=True)
 
     def run(self, command, **more):
         """Runs a command, and returns its exit code."""
@@ -69,11 +79,20 @@ class Sandbox:
     def clear(self):
         self.ledger.unlink(missing_ok=True)
 
-    def state(self, lock):
+    def show(self, lock):
         shown = subprocess.run(
             [LEASELOCK, "show", lock, "--json"], env=self.env, capture_output=True, text=True, check=True
         )
-        return yaml.safe_load(shown.stdout)["state"]
+        return json.loads(shown.stdout)
+
+    def state(self, lock):
+        return self.show(lock)["state"]
+
+    def last_end(self, lock):
+        """How the last hold has ended, even if it stays for its minimum hold. None while the lock is in use."""
+        shown = self.show(lock)
+        holds = shown["history"] + shown["holders"]
+        return holds[-1]["ended"] if holds else None
 
     def held(self, lock):
         """A context in which another process holds the lock."""
@@ -116,6 +135,42 @@ def expect(found, expected, what):
 def recipe(check):
     check()
     passed.append(check.__name__.replace("_", " "))
+
+
+# Like many programs, this job answers a request to stop with exit code 0. It gives up by itself after a minute.
+POLITE = """trap 'exit 0' TERM INT; touch started; for _ in $(seq 600); do sleep 0.1; done; exit 1"""
+
+
+def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops_group=False, prelude=""):
+    """Runs `command` with a program `job` that fails, and then with one that is stopped.
+
+    A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
+    a minimum hold forbids that. The stop goes to the process of `command`, or to its whole group. `prelude` is the
+    beginning of each job's script.
+    """
+
+    def check_what_follows(sandbox, ended):
+        # If the stop has ended a shell around leaselock, the release comes a moment later.
+        wait_for(lambda: sandbox.last_end(lock) is not None, f"the end of the hold of {lock}")
+        expect(sandbox.last_end(lock), ended, f"the history of {lock}")
+        sandbox.script(job, f"{prelude}\ntouch repeated")
+        expect(sandbox.run(command), 0, f"the call of {job} after one that {ended}")
+        expect((sandbox.folder / "repeated").exists(), is_retried, f"whether {job} runs again after it {ended}")
+
+    sandbox = Sandbox()
+    sandbox.script(job, f"{prelude}\nexit 3")
+    expect(sandbox.run(command) != 0, True, f"whether the failure of {job} reaches the caller")
+    check_what_follows(sandbox, "failed")
+
+    sandbox = Sandbox()
+    sandbox.script(job, f"{prelude}\n{POLITE}")
+    running = sandbox.start(command)
+    wait_for((sandbox.folder / "started").exists, f"{job} to start")
+    (os.killpg if stops_group else os.kill)(running.pid, signal.SIGTERM)
+    code = running.wait(60)
+    # The caller of work that runs once takes 0 for a promise that it is done.
+    expect(is_once and code == 0, False, f"whether {job} counts as done after it was stopped")
+    check_what_follows(sandbox, "interrupted")
 
 
 @recipe
@@ -163,6 +218,18 @@ def cron():
     run(sync)
     expect(sandbox.lines()[-1], "complain sync/orders 3 held=", "a complaint about a failure")
 
+    # The date must not change in the middle of a check.
+    close = close.replace(r"$(date +\%F)", "today")
+    fails_and_stops(["bash", "-c", close], "close-the-day", "close/today", is_once=True)
+    fails_and_stops(["bash", "-c", nightly], "nightly", "etl/nightly", is_retried=False)
+    fails_and_stops(["bash", "-c", sync.split("||")[0]], "sync-orders", "sync/orders")
+
+
+def command_of_unit(unit):
+    """The command of a service, with its programs taken from PATH."""
+    command = re.search(r"^ExecStart=(.*)$", text(unit), re.M).group(1)
+    return re.sub(r"/usr(/local)?/bin/", "", command).split()
+
 
 def verify_units(sandbox, *units):
     if not shutil.which("systemd-analyze"):
@@ -184,9 +251,11 @@ def systemd_timer():
     (sandbox.folder / "nightly.timer").write_text(text("nightly.timer"))
     command = re.search(r"^ExecStart=(.*)$", service, re.M).group(1)
     expect(sandbox.run(command.split()), 0, "ExecStart")
-    expect(sandbox.run(command.split()), 75, "ExecStart on a second host")
+    expect(sandbox.run(command.split()), 0, "ExecStart on a second host")
+    expect("SuccessExitStatus" in service, False, "whether systemd takes an exit code of the job for a success")
     expect(sandbox.lines(), ["nightly  held=etl/nightly"], "nightly runs on one host")
     verify_units(sandbox, "nightly.service", "nightly.timer")
+    fails_and_stops(command_of_unit("nightly.service"), "nightly", "etl/nightly", is_retried=False)
 
 
 # A service that reports its readiness to systemd.
@@ -224,6 +293,7 @@ def systemd_service():
     final = settings.get("RestartPreventExitStatus", "").split()
     expect(str(refusal) in final, True, f"whether the restarts end after a refused store ({refusal})")
     verify_units(sandbox, "scheduler.service")
+    fails_and_stops(command_of_unit("scheduler.service"), "scheduler", "scheduler")
 
 
 @recipe
@@ -232,6 +302,15 @@ def elect_loop():
     server = "echo $LEASELOCK_TERM >>ledger; [ -e crashed ] && exit 78; touch crashed; kill -9 $$"
     expect(sandbox.run([RECIPES / "elect-loop", "web", "sh", "-c", server]), 78, "the end of the loop")
     expect(len(set(sandbox.lines())), 2, "terms of a server that crashes once")
+    expect(sandbox.show("web")["history"][0]["reason"], "killed by SIGKILL", "the history of the crash")
+
+    for sent in (signal.SIGTERM, signal.SIGINT):
+        (sandbox.folder / "started").unlink(missing_ok=True)
+        loop = sandbox.start(["bash", RECIPES / "elect-loop", "web", "sh", "-c", POLITE])
+        wait_for((sandbox.folder / "started").exists, "the server to start")
+        os.killpg(loop.pid, sent)
+        expect(loop.wait(60), 128 + sent, "the exit code of a loop that was stopped")
+        expect(sandbox.last_end("web"), "interrupted", "the lock once the loop has exited")
 
 
 def steps(workflow, job):
@@ -285,6 +364,9 @@ def github(sandbox, all_steps):
             continue
         expect("${{" in step["run"], False, "an expression in a script")
         variables = {"GITHUB_RUN_ID": "17", "GITHUB_REPOSITORY": "us/shop"}
+        for name, value in step.get("env", {}).items():
+            expect(value, "${{ job.status }}", "an expression that this check does not support")
+            variables[name] = "failure" if failed else "success"
         code = sandbox.run(step_command(sandbox, step), env=variables)
         ended[step["name"]] = code
         failed = failed or code != 0
@@ -302,6 +384,7 @@ def github_actions():
     [step] = steps(workflow, "deploy")
     cancel(sandbox, step, "deploy")
     expect(sandbox.state("deploy/production"), "free", "the lock after a cancelled run")
+    fails_and_stops(step_command(sandbox, step), "deploy", "deploy/production")
 
 
 @recipe
@@ -314,11 +397,12 @@ def github_actions_with_several_steps():
     expect(set(ended.values()), {0}, f"a successful release: {ended}")
     expect(len(ended), 5, "steps")
     expect(sandbox.state("deploy/production"), "free", "the lock at the end")
+    expect(sandbox.last_end("deploy/production"), "released", "the history of a success")
 
     sandbox.stub("migrate", code=1)
     ended = github(sandbox, all_steps)
     expect(list(ended.values()), [0, 1, 0], f"a failed release: {ended}")
-    expect(sandbox.state("deploy/production"), "free", "the lock after a failure")
+    expect(sandbox.last_end("deploy/production"), "failed", "the lock after a failure")
 
     # The lease is broken during the first step.
     migrate = sandbox.folder / "migrate"
@@ -329,8 +413,11 @@ def github_actions_with_several_steps():
     expect(ended["Release the lock"], 121, f"a release of a lost lock: {ended}")
     expect(sandbox.lines(), [], "deployments without the lock")
     by_name = {step["name"]: step for step in all_steps}
+    expect(sandbox.run(step_command(sandbox, by_name["Acquire the lock"])), 0, "the first step")
     cancel(sandbox, by_name["Migrate"], "migrate")
     cancel(sandbox, by_name["Deploy"], "deploy")
+    code = sandbox.run(step_command(sandbox, by_name["Release the lock"]), env={"STATUS": "cancelled"})
+    expect((code, sandbox.last_end("deploy/production")), (0, "interrupted"), "the lock after a cancelled run")
 
 
 @recipe
@@ -339,13 +426,17 @@ def gitlab_ci():
     jobs = yaml.safe_load(text("gitlab-ci.yml"))
     expect(jobs["variables"]["LEASELOCK_STORE"], BUCKET, "the store of the pipeline")
 
+    sandbox.env["CI_JOB_ID"] = "17"
+
+    def shell(name, part):
+        return ["bash", "-eo", "pipefail", "-c", "\n".join(jobs[name].get(part, []))]
+
+    def after_script(name, status):
+        expect(sandbox.run(shell(name, "after_script"), env={"CI_JOB_STATUS": status}), 0, "after_script")
+
     def run(name):
-        (sandbox.folder / "lease.json").unlink(missing_ok=True)
-        variables = {"CI_JOB_ID": "17"}
-        shell = ["bash", "-eo", "pipefail", "-c"]
-        code = sandbox.run([*shell, "\n".join(jobs[name]["script"])], env=variables)
-        for line in jobs[name].get("after_script", []):
-            expect(sandbox.run([*shell, line], env=variables), 0, "after_script")
+        code = sandbox.run(shell(name, "script"))
+        after_script(name, "failed" if code else "success")
         return code
 
     for name in ("deploy", "migrate"):
@@ -355,7 +446,17 @@ def gitlab_ci():
     expect(run("release"), 0, "a successful release")
     sandbox.stub("migrate", code=1)
     expect(run("release"), 1, "a failed release")
-    expect(sandbox.state("deploy/production"), "free", "the lock after a failure")
+    expect(sandbox.last_end("deploy/production"), "failed", "the lock after a failure")
+
+    # The runner cancels a job by a signal to its process group.
+    sandbox.script("migrate", POLITE)
+    running = sandbox.start(shell("release", "script"))
+    wait_for((sandbox.folder / "started").exists, "migrate to start")
+    os.killpg(running.pid, signal.SIGTERM)
+    running.wait(60)
+    after_script("release", "canceled")
+    expect(sandbox.last_end("deploy/production"), "interrupted", "the lock after a cancelled job")
+    fails_and_stops(shell("deploy", "script"), "deploy", "deploy/production", stops_group=True)
 
 
 @recipe
@@ -386,13 +487,16 @@ def airflow():
 
     sandbox = Sandbox()
 
-    def run(task):
+    def shell(task):
         command = task["bash_command"].replace("{{ run_id }}", "manual__1")
         command = command.replace("{{ dag_run.run_after | ds }}", "2026-11-22")
         expect("{{" in command, False, "a template that this check does not support")
         expect(task["env"], {"LEASELOCK_STORE": BUCKET}, "the environment of a task")
         expect(task["append_env"], True, "append_env, without which there is no PATH")
-        return sandbox.run(["bash", "-c", command])
+        return ["bash", "-c", command]
+
+    def run(task):
+        return sandbox.run(shell(task))
 
     for name in ("load-orders", "close-the-day"):
         sandbox.stub(name)
@@ -402,9 +506,13 @@ def airflow():
     expect([run(tasks["close"]), run(tasks["close"])], [0, 0], "the task close, twice")
     expect(
         sandbox.lines(),
-        ["load-orders  held=etl/load", "close-the-day 2026-11-22 held=close/2026-11-22"],
+        ["load-orders  held=etl/load", "close-the-day 2026-11-22 held=close"],
         "the commands of both tasks",
     )
+    sandbox.stub("load-orders", code=75)
+    expect(run(tasks["load"]) == tasks["load"]["skip_on_exit_code"], False, "whether a failure counts as skipped")
+    fails_and_stops(shell(tasks["load"]), "load-orders", "etl/load")
+    fails_and_stops(shell(tasks["close"]), "close-the-day", "close/2026-11-22", is_once=True)
 
 
 @recipe
@@ -416,11 +524,16 @@ def kubernetes():
     [container] = job["template"]["spec"]["containers"]
     [variable] = container["env"]
     expect(variable, {"name": "LEASELOCK_STORE", "value": BUCKET}, "the container's environment")
-    for rule in job["podFailurePolicy"]["rules"]:
-        expect(rule["onExitCodes"]["containerName"], container["name"], "the container of a rule")
     expect(sandbox.run(container["command"]), 0, "the container's command")
     expect(sandbox.run(container["command"]), 0, "the same command in another cluster, a little later")
     expect(sandbox.lines(), ["nightly  held=etl/nightly"], "nightly runs")
+
+    # As Kubernetes does: it starts pods until one succeeds, and then calls the Job complete.
+    sandbox = Sandbox()
+    sandbox.stub("nightly", code=3)
+    is_complete = any(sandbox.run(container["command"]) == 0 for _ in range(1 + job["backoffLimit"]))
+    expect(is_complete, False, "whether a Job whose work has failed is complete")
+    fails_and_stops(container["command"], "nightly", "etl/nightly", is_retried=False)
 
 
 @recipe
@@ -430,6 +543,21 @@ def migrations():
     script = str(RECIPES / "migrate")
     codes = [sandbox.run([script, version, "migrate-schema", "--all"]) for version in ("7", "7", "8")]
     expect((codes, len(sandbox.lines())), ([0, 0, 0], 2), "migrations of three replicas")
+
+    # The next release is deployed during a slow migration.
+    sandbox.clear()
+    sandbox.script("slow", "echo begins >>ledger; for _ in $(seq 600); do [ -e go ] && break; sleep 0.1; done; echo ends >>ledger")
+    slow = sandbox.start([script, "9", "slow"])
+    wait_for(sandbox.lines, "the slow migration to start")
+    next_one = sandbox.start([script, "10", "sh", "-c", "echo next >>ledger"])
+    log = sandbox.folder / "log"
+    wait_for(lambda: "waiting" in log.read_text() or "next" in sandbox.lines(), "the next migration to wait or run")
+    (sandbox.folder / "go").touch()
+    expect([slow.wait(60), next_one.wait(60)], [0, 0], "two migrations")
+    expect(sandbox.lines(), ["begins", "ends", "next"], "the order of two migrations")
+
+    for lock in ("schema/7", "schema"):
+        fails_and_stops([script, "7", "migrate-schema"], "migrate-schema", lock, is_once=True)
 
 
 @recipe
@@ -444,6 +572,13 @@ def make_and_xargs():
     expect(sandbox.run(["make", "export"]), 0, "make export")
     expected = [f"export {name} held=exports" for name in ("ada", "barbara", "edsger", "grace")]
     expect(sorted(sandbox.lines()), expected, "exports")
+
+    make = ["make", "-f", RECIPES / "Makefile"]
+    fails_and_stops([*make, "deploy"], "deploy", "deploy/staging")
+    # Only one export goes wrong, and it is the last to end.
+    others_succeed = """[ "$1" = ada ] || exit 0
+        for _ in $(seq 600); do [ "$(leaselock history exports | grep -c released)" -lt 3 ] || break; sleep 0.1; done"""
+    fails_and_stops([*make, "export"], "export", "exports", stops_group=True, prelude=others_succeed)
 
 
 @recipe
@@ -462,6 +597,21 @@ def payments():
     paid = sorted(line.split(" held=")[0] for line in sandbox.lines())
     expected = [f"send-payment --idempotency-key 2026-{number} {number}0.00" for number in range(3)]
     expect(paid, expected, "payments")
+
+    expect(sandbox.run([script, "missing"]) != 0, True, "whether a missing list is an error")
+    unfinished_line = sandbox.folder / "unfinished-line"
+    unfinished_line.write_text("7 70.00")
+    fails_and_stops([script, unfinished_line], "send-payment", "payments/7", is_once=True, stops_group=True)
+
+
+@recipe
+def wrappers_of_other_programs():
+    workspace = '[ "$1" != workspace ] || exec echo default'
+    fails_and_stops([RECIPES / "terraform-apply"], "terraform", "terraform/default", prelude=workspace)
+    fails_and_stops([RECIPES / "restic-backup", "data"], "restic", "restic/repository")
+    fails_and_stops([RECIPES / "rclone-bisync", "data", "remote:"], "rclone", "rclone/bisync")
+    serve = [RECIPES / "litestream-serve", "shop.db", "replica", "server"]
+    fails_and_stops(serve, "litestream", "sqlite/shop.db", prelude='[ "$1" != restore ] || exit 0')
 
 
 @recipe

@@ -28,4 +28,12 @@ jobs:
       # Also runs after a failure and in a cancelled run. Fails with 121 if the lock was lost before.
       - name: Release the lock
         if: ${{ always() && steps.lock.outcome == 'success' }}
-        run: leaselock release --handle lease.json
+        env:
+          STATUS: ${{ job.status }}
+        # The next holder learns whether the deployment may be half done.
+        run: |
+          case $STATUS in
+            success) leaselock release --handle lease.json ;;
+            cancelled) leaselock release --handle lease.json --interrupted "run $GITHUB_RUN_ID was cancelled" ;;
+            *) leaselock release --handle lease.json --failed "run $GITHUB_RUN_ID has failed" ;;
+          esac

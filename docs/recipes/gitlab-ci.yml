@@ -21,4 +21,6 @@ release:
     - leaselock release --handle lease.json
   # Also runs after a failure. GitLab ignores its exit code, so `script` needs its own release.
   after_script:
-    - if [ -e lease.json ]; then leaselock release --handle lease.json; fi
+    # The next holder learns that the deployment may be half done.
+    - if [ "$CI_JOB_STATUS" = canceled ]; then end=--interrupted; else end=--failed; fi
+    - if [ -e lease.json ]; then leaselock release --handle lease.json "$end" "job $CI_JOB_ID"; fi

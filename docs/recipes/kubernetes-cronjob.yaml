@@ -10,15 +10,9 @@ spec:
   startingDeadlineSeconds: 600
   jobTemplate:
     spec:
-      backoffLimit: 3
-      podFailurePolicy:
-        rules:
-          # Wrong usage (64), denied access (77) or an unsuitable store (78): a retry does not help.
-          - action: FailJob
-            onExitCodes:
-              containerName: nightly
-              operator: In
-              values: [64, 77, 78]
+      # No retries. After a failure, a second pod would skip the work because of --min-hold, and exit with 0.
+      # Kubernetes would then call the Job complete.
+      backoffLimit: 0
       template:
         spec:
           restartPolicy: Never

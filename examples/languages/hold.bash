@@ -15,7 +15,7 @@ await() {
             "$1") return 0 ;;
             lost | unconfirmed)
                 # No step is running, so the next holder need not wait for the end of a broken lease.
-                echo release >&"$requests"
+                echo "interrupt the lock was not confirmed" >&"$requests"
                 return 1
                 ;;
         esac

@@ -37,7 +37,12 @@ func withLock(name string, work func(ctx context.Context, token uint64) error) e
 		}
 	}()
 	err := work(ctx, token)
-	fmt.Fprintln(input, "release")
+	if err != nil {
+		// Everyone who can read the store sees the reason, so it is only the error's type.
+		fmt.Fprintf(input, "fail %T\n", err)
+	} else {
+		fmt.Fprintln(input, "release")
+	}
 	return errors.Join(err, hold.Wait())
 }
 
