@@ -225,7 +225,10 @@ impl Client {
 
             // Sessions come last, because the locks under them would be lost instead of released.
             // They are no locks of the program, so the report does not count them.
-            self.services.guards.release_all(cause, |kind, _| kind != Kind::Session, &mut report).await;
+            self.services
+                .guards
+                .release_all(cause, |kind, _| kind != Kind::Session, &mut report)
+                .await;
             self.release_all(|kind, _| kind == Kind::Session).await;
 
             // Guards that were dropped earlier and cancelled acquisitions may still be writing.

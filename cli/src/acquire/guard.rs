@@ -14,6 +14,7 @@ use leaselock::{
 };
 
 use crate::acquire::shards::ShardSet;
+use crate::acquire::work_end::WorkEnd;
 
 /// What an acquisition has returned. Dropping it releases the lock, except for shards.
 #[derive(Debug)]
@@ -87,16 +88,15 @@ impl AnyGuard {
         Tokens { by_name, holder: Some(guard.id().to_string()) }
     }
 
-    /// The history entry of the previous holder, which tells whether it released or crashed, and so
-    /// whether the work may have to clean up after it. Of several locks, one that expired or was
-    /// broken wins. `None` for the first holder of a lock, and for shards, which have
-    /// no such entry of their own.
+    /// The history entry of the previous holder, which tells whether the work may have to clean up
+    /// after it. Of several locks or shards, one whose work may be half done wins. `None` for the
+    /// first holder of a lock.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
             Self::Locks(guard) => guard.previous(),
             Self::Run(run) => run.guard().previous(),
-            Self::Shards(_) => None,
+            Self::Shards(set) => set.previous(),
         }
     }
 
@@ -160,25 +160,38 @@ impl AnyGuard {
         Some(numbers.join("\n"))
     }
 
-    /// Releases the lock, and notes `reason` in its history. A run of `--once` counts as failed, so
-    /// the next caller does the work again.
-    pub(crate) async fn release(self, reason: Option<String>) -> leaselock::Result<ReleaseOutcome> {
-        match (self, reason) {
-            (Self::Lock(guard), None) => guard.release().await,
-            (Self::Lock(guard), Some(reason)) => guard.release_with_reason(reason).await,
-            (Self::Locks(guard), None) => guard.release().await,
-            (Self::Locks(guard), Some(reason)) => guard.release_with_reason(reason).await,
-            // A failed run needs a reason for its record, so we supply one if the caller has none.
-            (Self::Run(run), reason) => {
-                run.fail(reason.unwrap_or_else(|| "no reason was given".to_owned())).await
+    /// Releases the lock, and notes in its history how the work has ended. A run of `--once` never
+    /// counts as a success here, so the next caller does the work again.
+    pub(crate) async fn release(self, end: WorkEnd) -> leaselock::Result<ReleaseOutcome> {
+        end.count();
+        match (self, end) {
+            (Self::Lock(guard), end) => {
+                end.mark(&guard);
+                guard.release().await
+            }
+            (Self::Locks(guard), end) => {
+                match end {
+                    WorkEnd::Succeeded => {}
+                    WorkEnd::Failed(reason) => guard.mark_failed(reason),
+                    WorkEnd::Interrupted(reason) => guard.mark_interrupted(reason),
+                }
+                guard.release().await
+            }
+            (Self::Run(run), WorkEnd::Succeeded) => run.fail("no reason was given").await,
+            (Self::Run(run), end) => {
+                end.mark(run.guard());
+                run.abandon().await
             }
             // We release nothing, because the next child may get the same shards. The worker leaves
             // its group when this program ends. The caller still needs to know of a loss, because
             // another worker may then have had these shards while the child ran.
-            (Self::Shards(set), _) => match set.watch().status().phase {
-                LeasePhase::Lost(reason) => Err(reason.into()),
-                _ => Ok(ReleaseOutcome::Released),
-            },
+            (Self::Shards(set), end) => {
+                set.on_child_ended(end);
+                match set.watch().status().phase {
+                    LeasePhase::Lost(reason) => Err(reason.into()),
+                    _ => Ok(ReleaseOutcome::Released),
+                }
+            }
         }
     }
 }

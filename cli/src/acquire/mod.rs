@@ -16,3 +16,4 @@ pub(crate) mod nested;
 pub(crate) mod request;
 pub(crate) mod shards;
 pub(crate) mod wait;
+pub(crate) mod work_end;

@@ -13,9 +13,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use leaselock::{FencingToken, LeaseWatch, LockInfo, Semaphore, Shard, ShardWorker, Shards};
-use tokio::sync::Mutex;
+use leaselock::{
+    FencingToken, LeaseWatch, LockInfo, PastHolder, Semaphore, Shard, ShardWorker, Shards,
+};
+use tokio::sync::{Mutex, watch};
 
+use crate::acquire::work_end::WorkEnd;
 use crate::clock::{self, Timestamp};
 
 /// This process as a worker in a group. It joins when it first asks for shards.
@@ -25,6 +28,9 @@ pub(crate) struct ShardGroup {
     /// The group's record seen as a semaphore, which is only used to inspect it.
     members: Semaphore,
     membership: Mutex<Option<Membership>>,
+    /// How the last child has ended. A shard is marked with that only when it is given up, because
+    /// a later child may still finish the work on it.
+    last_end: watch::Sender<WorkEnd>,
 }
 
 #[derive(Debug)]
@@ -41,12 +47,29 @@ pub(crate) struct ShardSet {
     /// The shard with the lowest number.
     first: Arc<Shard>,
     changed: Shared<BoxFuture<'static, ()>>,
+    previous: Option<Box<PastHolder>>,
+    last_end: watch::Sender<WorkEnd>,
 }
 
 impl ShardSet {
     /// The number and the fencing token of each shard, sorted by number.
     pub(crate) fn tokens(&self) -> &[(u32, FencingToken)] {
         &self.tokens
+    }
+
+    /// The hold before ours of one of the shards, if possible of one whose work may be half done.
+    pub(crate) fn previous(&self) -> Option<PastHolder> {
+        self.previous.as_deref().cloned()
+    }
+
+    /// How the last child of this worker has ended. It is a success if there was none.
+    pub(crate) fn last_end(&self) -> WorkEnd {
+        self.last_end.borrow().clone()
+    }
+
+    /// Notes how the child of these shards has ended.
+    pub(crate) fn on_child_ended(&self, end: WorkEnd) {
+        self.last_end.send_replace(end);
     }
 
     /// Follows the worker's lease, under which it has all its shards.
@@ -77,7 +100,7 @@ impl std::fmt::Debug for ShardSet {
 
 impl ShardGroup {
     pub(crate) fn new(shards: Shards, members: Semaphore) -> Self {
-        Self { shards, members, membership: Mutex::default() }
+        Self { shards, members, membership: Mutex::default(), last_end: watch::Sender::default() }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -88,6 +111,17 @@ impl ShardGroup {
     /// has no shard yet. It does not join the group.
     pub(crate) async fn inspect(&self) -> leaselock::Result<LockInfo> {
         self.members.inspect().await
+    }
+
+    /// Gives up all shards, and leaves the group. Call it only while no child runs. A shutdown of the
+    /// store would do that too, but would tell the next workers that the work was interrupted.
+    pub(crate) async fn leave(&self) {
+        let Some(Membership { worker, held }) = self.membership.lock().await.take() else { return };
+        for shard in held {
+            self.last_end.borrow().mark(&shard);
+        }
+        // After a failure, the worker's lease expires by itself.
+        let _ = worker.leave().await;
     }
 
     /// Gives up the shards that other workers should get, and waits until this one has any. Returns
@@ -117,7 +151,9 @@ impl ShardGroup {
             let changed = worker.changed();
             // Dropping a revoked shard releases it, which its next worker is waiting for. One that
             // is no longer held may be another worker's already.
-            held.retain(|shard| shard.is_held() && !shard.is_revoked());
+            for shard in held.extract_if(.., |shard| !shard.is_held() || shard.is_revoked()) {
+                self.last_end.borrow().mark(&shard);
+            }
             while let Some(shard) = worker.try_next() {
                 held.push(Arc::new(shard));
             }
@@ -125,7 +161,12 @@ impl ShardGroup {
             // A child without shards would have nothing to do, so we wait for one below.
             if !held.is_empty() {
                 held.sort_by_key(|shard| shard.number());
+                let previous = held.iter().filter_map(|shard| shard.previous());
                 return Ok(Some(ShardSet {
+                    previous: previous
+                        .max_by_key(|past| past.ended.may_be_half_done())
+                        .map(Box::new),
+                    last_end: self.last_end.clone(),
                     tokens: held.iter().map(|shard| (shard.number(), shard.token())).collect(),
                     watch: worker.watch(),
                     first: Arc::clone(&held[0]),

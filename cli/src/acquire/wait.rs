@@ -148,7 +148,7 @@ pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: 
 }
 
 /// Waits for `cleanup`, but only until `timeout` is over or a termination signal asks us to skip it.
-async fn clean_up(cleanup: impl Future, signals: &mut Signals, timeout: Duration) {
+pub(crate) async fn clean_up(cleanup: impl Future, signals: &mut Signals, timeout: Duration) {
     tokio::select! {
         biased;
         _ = signals.repeated_termination_signal() => {}

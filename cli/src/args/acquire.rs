@@ -379,6 +379,22 @@ pub(crate) struct HandleArgs {
     pub(crate) json: bool,
 }
 
+/// A lock from `acquire`, and how the work under it has ended.
+#[derive(Args, Debug)]
+pub(crate) struct ReleaseArgs {
+    #[command(flatten)]
+    pub(crate) lease: HandleArgs,
+
+    /// Tell the lock's history and its next holder that the work has failed, and why, as in
+    /// --failed "exit 3"
+    #[arg(long, value_name = "REASON", conflicts_with = "interrupted")]
+    pub(crate) failed: Option<String>,
+
+    /// Like --failed, for work that was stopped before its end
+    #[arg(long, value_name = "REASON")]
+    pub(crate) interrupted: Option<String>,
+}
+
 /// A lock from `acquire`, and the job that has it now.
 #[derive(Args, Debug)]
 pub(crate) struct RenewArgs {

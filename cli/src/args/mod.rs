@@ -20,7 +20,7 @@ pub(crate) mod store;
 mod values;
 
 pub(crate) use acquire::{
-    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RenewArgs, RunArgs,
+    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, ReleaseArgs, RenewArgs, RunArgs,
 };
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
@@ -217,7 +217,7 @@ pub(crate) enum Command {
     /// and exits with 78. If a release fails because the store does not answer, the file is kept,
     /// so that you can try again.
     #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
-    Release(HandleArgs),
+    Release(ReleaseArgs),
     /// List the locks that are in use, and their holders
     ///
     /// A lock is listed if it is held, if its lease has expired, or if its data in the store is

@@ -33,7 +33,7 @@ pub(crate) struct PruneArgs {
 pub(crate) enum Also {
     /// Locks with a payload, which is data that a holder has attached. The payload is lost
     Payloads,
-    /// Locks whose last holder crashed or was broken. The next holder is not told that work may be
+    /// Locks whose last holder crashed, failed or was stopped. The next holder is not told that work may be
     /// half done
     Crashes,
     /// Latches and the rounds of barriers. A deleted latch is closed again, and has no arrivals

@@ -50,7 +50,8 @@ fn table(info: &LockInfo) -> String {
         // start.
         let held = past.to.duration_since(past.from).unwrap_or_default();
         let by = past.by.iter().map(|by| format!("by {by}"));
-        let details = by.chain(past.reason.clone()).collect::<Vec<_>>().join(": ");
+        let details = format::shards(past).into_iter().chain(by).chain(past.reason.clone());
+        let details = details.collect::<Vec<_>>().join(": ");
         lines.push(row(
             past.from,
             held,
@@ -64,8 +65,15 @@ fn table(info: &LockInfo) -> String {
     let state = info.state.to_string();
     for current in &info.holders {
         let from = current.acquired_at;
-        let holder = holder(&current.owner, current.owner.note.as_deref().unwrap_or_default());
-        lines.push(row(from, clock::age(from), &state, current.token, &holder));
+        // A hold that has ended may stay among the holders for its minimum hold.
+        let (held, ended, details) = match (current.released_at, &current.ended) {
+            (Some(to), Some(ended)) => {
+                (to.duration_since(from).unwrap_or_default(), ended.as_str(), &current.reason)
+            }
+            _ => (clock::age(from), state.as_str(), &current.owner.note),
+        };
+        let holder = holder(&current.owner, details.as_deref().unwrap_or_default());
+        lines.push(row(from, held, ended, current.token, &holder));
     }
     lines.join("\n")
 }
@@ -85,7 +93,7 @@ fn row(from: SystemTime, held: Duration, ended: &str, token: FencingToken, holde
 /// One line of the table. Any client of the store can write notes and reasons, so `printable`
 /// replaces their control characters, which could otherwise take over the reader's terminal.
 fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
-    format::printable(&format!("{from:<20}  {held:<8}  {ended:<9}  {token:<16}  {holder}"))
+    format::printable(&format!("{from:<20}  {held:<8}  {ended:<11}  {token:<16}  {holder}"))
 }
 
 /// The fields of `show --json` that concern the history. We take them from that object, so that

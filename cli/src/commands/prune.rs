@@ -147,7 +147,7 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::ResultRetained => "done, and the retention is not over",
         KeptReason::ResultForever => "done, without a retention (see `leaselock forget`)",
         KeptReason::Payload => "with a payload (see --also payloads)",
-        KeptReason::Crashed => "last holder crashed or was broken (see --also crashes)",
+        KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
         KeptReason::Latch => "latches (see --also latches)",
         KeptReason::TokenAhead => "fencing token too close to the store's time (try again later)",
         KeptReason::NoTime => "age unknown, because the store's times are missing or inconsistent",

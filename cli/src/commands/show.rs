@@ -100,6 +100,9 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     // Only `--min-hold` keeps this entry, so its renewals and its TTL no longer matter.
     if let Some(at) = holder.released_at {
         lines.push(field("  released", &time_and_age(at)));
+        if let (Some(ended), Some(reason)) = (&holder.ended, &holder.reason) {
+            lines.push(field("  work", &format::printable(&format!("{ended}: {reason}"))));
+        }
         lines.push(field("  kept", &format::min_hold(holder)));
         return lines;
     }
@@ -166,6 +169,9 @@ fn past_holder_line(past: &PastHolder) -> String {
         format::duration(past.to.duration_since(past.from).unwrap_or_default()),
         format::printable(past.ended.as_str()),
     );
+    if let Some(shards) = format::shards(past) {
+        text.push_str(&format!(" on {shards}"));
+    }
     if let Some(by) = &past.by {
         text.push_str(&format!(" by {}", format::printable(by)));
     }

@@ -27,6 +27,8 @@ mod file;
 pub(crate) const ACQUIRED: &str = "leaselock_command_acquired_total";
 pub(crate) const BUSY: &str = "leaselock_command_busy_total";
 pub(crate) const LOST: &str = "leaselock_command_lost_total";
+pub(crate) const FAILED: &str = "leaselock_command_failed_total";
+pub(crate) const INTERRUPTED: &str = "leaselock_command_interrupted_total";
 pub(crate) const WAIT_SECONDS: &str = "leaselock_command_wait_seconds_total";
 pub(crate) const HOLD_SECONDS: &str = "leaselock_command_hold_seconds_total";
 const ERRORS: &str = "leaselock_command_errors_total";
@@ -76,7 +78,7 @@ pub(crate) fn start(global: &GlobalArgs, lock: &str) {
 
     // Prometheus sees no increase in a counter that first appears with 1, so an alert would miss
     // the first loss. We therefore create all of them with 0.
-    for name in [ACQUIRED, BUSY, LOST, WAIT_SECONDS, HOLD_SECONDS, ERRORS] {
+    for name in [ACQUIRED, BUSY, LOST, FAILED, INTERRUPTED, WAIT_SECONDS, HOLD_SECONDS, ERRORS] {
         counters.add(name, "", 0.0);
     }
     *COUNTERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(counters);

@@ -5,7 +5,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::{HolderInfo, Kind, LockInfo, LockState, Mode, Owner, QuorumInfo, WaiterInfo};
+use leaselock::{
+    HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, QuorumInfo, WaiterInfo,
+};
 #[cfg(unix)]
 use nix::unistd::{User, gethostname, getuid};
 use unicode_width::UnicodeWidthStr;
@@ -127,7 +129,13 @@ fn holders_summary(info: &LockInfo) -> String {
     match (info.state, info.holders.as_slice()) {
         // The state is still "held", but the user would look for a job that has ended.
         (_, [holder]) if holder.released_at.is_some() => {
-            format!("{name} is kept {}: {} has finished", min_hold(holder), owner(&holder.owner))
+            let end = match (&holder.ended, &holder.reason) {
+                (Some(ended), Some(reason)) => {
+                    printable(&format!("has ended as {ended}: {reason}"))
+                }
+                _ => "has finished".to_owned(),
+            };
+            format!("{name} is kept {}: {} {end}", min_hold(holder), owner(&holder.owner))
         }
         // An expired holder is named too, because it is in the way until someone has taken over.
         (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
@@ -333,6 +341,18 @@ pub(crate) fn user_at_host() -> String {
     match host() {
         Some(host) => format!("{}@{host}", user()),
         None => user(),
+    }
+}
+
+/// The shards that a line of a group's history is about, as in `shards 0, 3`. `None` for a lock.
+pub(crate) fn shards(past: &PastHolder) -> Option<String> {
+    const MAX_LISTED: usize = 8;
+    let numbers: Vec<_> = past.shards.iter().map(u32::to_string).collect();
+    match numbers.len() {
+        0 => None,
+        1 => Some(format!("shard {}", numbers[0])),
+        2..=MAX_LISTED => Some(format!("shards {}", numbers.join(", "))),
+        count => Some(format!("{count} shards")),
     }
 }
 

@@ -81,12 +81,26 @@ impl ChildEnvironment {
     }
 
     /// Says how the previous hold ended, so that the child can tell whether it has to recover from
-    /// work that was cut short. It is `none` if the lock's history has no such hold, and always for
-    /// a shard worker.
+    /// work that failed or was cut short. It is `none` if the lock's history has no such hold.
     pub(super) fn set_previous_holder(&mut self, guard: &AnyGuard) {
         let previous = guard.previous();
-        let previous = previous.as_ref();
-        self.set("LEASELOCK_PREVIOUS", previous.map_or("none", |past| past.ended.as_str()));
+        let mut previous = previous.as_ref();
+        let mut ended = previous.map_or("none", |past| past.ended.as_str()).to_owned();
+        let mut reason = previous.and_then(|past| past.reason.clone());
+
+        // A worker keeps most shards when it restarts its child, so no record tells of that child.
+        if let AnyGuard::Shards(set) = guard
+            && let Some((last_ended, last_reason)) = set.last_end().trouble()
+        {
+            previous = None;
+            ended = last_ended.to_string();
+            reason = Some(last_reason.to_owned());
+        }
+
+        self.set("LEASELOCK_PREVIOUS", ended);
+        // Any client of the store can write a reason, and a variable cannot hold a NUL.
+        let reason = reason.map(|reason| format::printable(&reason));
+        self.set_or_remove("LEASELOCK_PREVIOUS_REASON", reason);
         self.set_or_remove("LEASELOCK_PREVIOUS_TOKEN", previous.map(|past| past.token.to_string()));
         let owner = previous.map(|past| format::owner(&past.owner));
         self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);

@@ -25,7 +25,7 @@ use crate::supervisor::status_file::StatusFile;
 use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
 use crate::sys::process::{ChildStatus, Environment};
 use crate::sys::procfs;
-use crate::sys::signals::{JOB_CONTROL, SignalEvent, Signals};
+use crate::sys::signals::{self, JOB_CONTROL, SignalEvent, Signals};
 use crate::sys::terminal::{self, Terminal};
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::enforcer::{Enforcer, MAX_SLEEP};
@@ -85,6 +85,10 @@ struct Supervisor<'a> {
     child: Option<Pid>,
     /// Why the child was told to end, if that was our decision.
     stop_reason: Option<StopReason>,
+    /// The last signal from outside that has asked the child to stop.
+    stop_signal: Option<i32>,
+    /// Whether the watchdog is stopping processes that the child has left running.
+    left_work_behind: bool,
     /// What the user was first told about the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,
     /// The children that this process had while the watchdog was alive, which therefore are not
@@ -117,6 +121,8 @@ impl<'a> Supervisor<'a> {
             status_file,
             child: None,
             stop_reason: None,
+            stop_signal: None,
+            left_work_behind: false,
             lease_end_cause: None,
             unrelated_children: Vec::new(),
         }
@@ -161,6 +167,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Paused) => self.on_paused(),
                     Some(FromWatchdog::Resumed) => self.on_resumed(),
                     Some(FromWatchdog::Stopping) => self.on_stopping(),
+                    Some(FromWatchdog::StoppingLeftovers) => self.left_work_behind = true,
                     Some(FromWatchdog::Warning(text)) => self.inform(&text),
                     Some(FromWatchdog::NotStarted { code, message }) => {
                         break Err(CliError::new(code, message));
@@ -228,8 +235,16 @@ impl<'a> Supervisor<'a> {
                 if JOB_CONTROL.contains(&signal) {
                     self.terminal.on_job_control_forwarded();
                 }
+                self.note_signal(signal);
                 self.forward(signal);
             }
+        }
+    }
+
+    /// Remembers a signal from outside, if the child's end may be its answer to it.
+    fn note_signal(&mut self, signal: i32) {
+        if signals::may_ask_to_stop(signal) {
+            self.stop_signal = Some(signal);
         }
     }
 
@@ -410,7 +425,11 @@ impl<'a> Supervisor<'a> {
 
         // Signals that are still queued were meant for the child. If we took them for a request to
         // us, they would cut short the wait below, or the release.
-        self.signals.discard_pending();
+        // A service manager signals all processes at once, so the child may have answered a request
+        // to stop before we had read our copy of it.
+        for signal in self.signals.take_pending() {
+            self.note_signal(signal);
+        }
 
         // The child may have ended just after the host woke from a sleep, before the watchdog could
         // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
@@ -437,6 +456,8 @@ impl<'a> Supervisor<'a> {
         ChildEnd {
             status,
             stop_reason: self.stop_reason,
+            stop_signal: self.stop_signal,
+            left_work_behind: self.left_work_behind,
             lease_end_cause: self.lease_end_cause.take(),
             had_terminal,
         }

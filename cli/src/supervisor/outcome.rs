@@ -5,9 +5,12 @@ use std::fmt;
 use std::time::Duration;
 
 use leaselock::HolderId;
+use nix::libc::{SIGHUP, SIGINT, SIGQUIT};
 
+use crate::acquire::work_end::WorkEnd;
 use crate::output::{exit, format};
 use crate::sys::process::ChildStatus;
+use crate::sys::signals;
 
 #[derive(Debug)]
 pub(crate) enum Outcome {
@@ -28,6 +31,10 @@ pub(crate) struct ChildEnd {
     /// request to end, such as INT, TERM or QUIT, during a pause for a late renewal. The watchdog
     /// then gives up waiting for that renewal, so the reason is [`StopReason::Lease`].
     pub(crate) stop_reason: Option<StopReason>,
+    /// The last signal from outside that we have passed on as a request to stop.
+    pub(crate) stop_signal: Option<i32>,
+    /// Whether the watchdog had to stop processes that the child left running.
+    pub(crate) left_work_behind: bool,
     /// Set if the user has been told that the lease ends. The child need not have been stopped for
     /// it: it may have finished first, or run with `--on-lost warn`.
     pub(crate) lease_end_cause: Option<LeaseEndCause>,
@@ -40,6 +47,45 @@ impl ChildEnd {
     /// if it answered TERM by exiting with 0.
     pub(crate) fn was_stopped_for_lease(&self) -> bool {
         self.stop_reason == Some(StopReason::Lease)
+    }
+
+    /// Whether the child, or work that it left in the background, was asked to stop: by a signal
+    /// that we passed on, or by us for any reason. Many programs answer that with exit code 0, so
+    /// that code then does not prove that the work was done.
+    pub(crate) fn was_asked_to_stop(&self) -> bool {
+        self.stop_reason.is_some() || self.stop_signal.is_some() || self.left_work_behind
+    }
+
+    /// What the lock's history should say about the work.
+    pub(crate) fn work_end(&self) -> WorkEnd {
+        let status = match self.fatal_signal() {
+            Some(signal) => format!("killed by {}", signals::name(signal)),
+            None => format!("exit {}", self.exit_code()),
+        };
+
+        if !self.was_asked_to_stop() {
+            return match self.fatal_signal() {
+                // The terminal sends these to the child alone, so we only see their effect.
+                Some(SIGINT | SIGQUIT | SIGHUP) if self.had_terminal => {
+                    WorkEnd::Interrupted(status)
+                }
+                _ if self.exit_code() == 0 => WorkEnd::Succeeded,
+                _ => WorkEnd::Failed(status),
+            };
+        }
+
+        let cause = match (self.stop_reason, &self.lease_end_cause, self.stop_signal) {
+            (Some(StopReason::Lease), Some(LeaseEndCause::MaxHold(max_hold)), _) => {
+                format!("stopped by --max-hold {}", format::exact_duration(*max_hold))
+            }
+            (Some(StopReason::Lease), ..) => "stopped at the end of its lease".to_owned(),
+            (_, _, Some(signal)) => format!("stopped by {}", signals::name(signal)),
+            (Some(StopReason::Yield), ..) => "stopped to make way for another process".to_owned(),
+            // Only its leftovers were stopped. The child's own failure came first.
+            (None, _, None) if self.exit_code() != 0 => return WorkEnd::Failed(status),
+            (None, _, None) => "its processes in the background were stopped".to_owned(),
+        };
+        WorkEnd::Interrupted(format!("{cause}, {status}"))
     }
 
     /// The child's exit code, as a shell would report it. After a signal, that is 128 plus its

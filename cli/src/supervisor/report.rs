@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::acquire::guard::Tokens;
+use crate::acquire::work_end::WorkEnd;
 use crate::output::stderr;
 
 /// How a job ended. An exit code cannot always tell, since the child may exit with any code.
@@ -46,6 +47,7 @@ pub(crate) enum RunOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     outcome: RunOutcome,
+    work_end: WorkEnd,
     /// The fencing token, if one lock was acquired.
     token: Option<u64>,
     /// The tokens by name, if several were.
@@ -61,6 +63,10 @@ impl Report {
 
     pub(crate) fn set_outcome(&mut self, outcome: RunOutcome) {
         self.outcome = outcome;
+    }
+
+    pub(crate) fn set_work_end(&mut self, end: WorkEnd) {
+        self.work_end = end;
     }
 
     /// Notes the fencing tokens of the latest acquisition. A single lock or shard fills `token`,
@@ -95,6 +101,10 @@ impl Report {
         // Only a run with several locks or shards has this key. Its `token` is null.
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
+        }
+        if let Some((ended, reason)) = self.work_end.trouble() {
+            object["ended"] = ended.as_str().into();
+            object["reason"] = reason.into();
         }
         object
     }

@@ -58,6 +58,14 @@ pub(crate) fn asks_to_end(signal: i32) -> bool {
     [SIGINT, SIGTERM, SIGQUIT].contains(&signal)
 }
 
+/// Whether a child that has got this signal may have ended because of it, before its work was done.
+///
+/// HUP may only be an order to reload, but it is also how a closed terminal ends a job. We cannot
+/// tell, and would rather doubt a success than claim one. The other three come from time limits.
+pub(crate) fn may_ask_to_stop(signal: i32) -> bool {
+    asks_to_end(signal) || [SIGHUP, SIGALRM, SIGXCPU, SIGABRT].contains(&signal)
+}
+
 /// A name such as `SIGTERM`, for messages. Real-time signals have only a number.
 pub(crate) fn name(signal: i32) -> String {
     match Signal::try_from(signal) {
@@ -184,9 +192,9 @@ impl Signals {
     /// Consumes the termination signals that have arrived, so that they end no later wait. They
     /// still count for [`asked_to_end`](Self::asked_to_end). The supervisor calls this when the
     /// child has ended, since a signal that was meant for the child would otherwise abort the
-    /// release.
-    pub(crate) fn discard_pending(&mut self) {
-        while self.termination_signal().now_or_never().is_some() {}
+    /// release. Returns those signals.
+    pub(crate) fn take_pending(&mut self) -> Vec<i32> {
+        std::iter::from_fn(|| self.termination_signal().now_or_never()).collect()
     }
 
     /// Waits for the next signal of any kind, while a child runs.

@@ -535,6 +535,7 @@ impl Enforcer {
                 return;
             }
             self.warn_with_names("stopping processes that the command left in the background");
+            self.events.push(FromWatchdog::StoppingLeftovers);
         }
         // Leftovers get TERM and the grace period even with `--on-lost kill`, which only concerns
         // the end of the lease.

@@ -142,10 +142,7 @@ fn loss_is_reported_and_a_later_exit_code_returned() {
     let status = |term| PathBuf::from(line_of(&sandbox.file(&format!("status.{term}"))));
     assert!(status(second).is_absolute() && !status(second).exists(), "each term had one");
     let history = sandbox.show("a")["history"].clone();
-    assert_eq!(
-        (&history[0]["ended"], &history[1]["ended"]),
-        (&"broken".into(), &"released".into())
-    );
+    assert_eq!((&history[0]["ended"], &history[1]["ended"]), (&"broken".into(), &"failed".into()));
 }
 
 #[test]

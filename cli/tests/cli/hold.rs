@@ -484,10 +484,24 @@ fn late_success_does_not_replace_that_of_another_run() {
 fn lock_has_no_result() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &[]);
-    hold.write("finish 1\nfail\nconfirm\n");
-    hold.expect("error");
+    hold.write("finish 1\nconfirm\n");
     hold.expect("error");
     hold.expect("confirmed");
+}
+
+#[test]
+fn lock_tells_its_next_holder_of_a_failure_or_an_interruption() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    for (line, ended) in [("fail no disk\n", "failed"), ("interrupt no disk\n", "interrupted")] {
+        hold.write(line);
+        hold.expect("released");
+
+        hold = Hold::start(&sandbox, &[]);
+        let held = hold.expect("held");
+        assert_eq!(held["previous"], ended);
+        assert_eq!(held["previous_reason"], "no disk");
+    }
 }
 
 #[test]

@@ -53,6 +53,7 @@ mod neighbours;
 mod nested;
 mod once;
 mod one_host;
+mod outcomes;
 mod pause;
 mod process_limit;
 mod prompt;

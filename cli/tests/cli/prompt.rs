@@ -210,6 +210,8 @@ fn closed_terminal_ends_cmd_and_releases_the_lock() {
         let child = pid_in(&sandbox.file("pid"));
         wait_until("the child's end", || !lives(child));
         wait_until("the release", || sandbox.state("a") == "free");
-        assert_eq!(sandbox.show("a")["history"][0]["ended"], "released", "stopped: {stopped}");
+        // The child may see the end of its input, and exit with 3, before the HUP reaches it.
+        let ended = &sandbox.show("a")["history"][0]["ended"];
+        assert!(ended == "interrupted" || ended == "failed", "{ended}, stopped: {stopped}");
     }
 }

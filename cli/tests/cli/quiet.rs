@@ -42,8 +42,12 @@ fn max_hold_is_named_in_the_line_and_in_the_history() {
         assert_one_line(&output, &format!("--max-hold {limit}"));
 
         let past = &sandbox.show("a")["history"][0];
-        assert_eq!(past["reason"], format!("stopped by --max-hold {limit}"), "{kind:?}");
-        assert_eq!(past["ended"], if kind == ["--once"] { "failed" } else { "released" });
+        assert_eq!(
+            past["reason"],
+            format!("stopped by --max-hold {limit}, killed by SIGTERM"),
+            "{kind:?}"
+        );
+        assert_eq!(past["ended"], "interrupted");
     };
     let others = [Sandbox::new(), Sandbox::new()];
     thread::scope(|scope| {

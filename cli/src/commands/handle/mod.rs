@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
+use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, PastHolder, Store};
 use serde_json::json;
 
 #[cfg(unix)]
@@ -17,7 +17,7 @@ use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
-use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, RenewArgs};
+use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::handle::file::{Handle, TempHandleFile};
 use crate::config::open;
 use crate::metrics;
@@ -90,8 +90,9 @@ async fn detach(
     handle_file: Option<TempHandleFile<'_>>,
 ) -> Result<u8, CliError> {
     let handle = handle_from_guard(store, &guard, args.ttl);
-    if let Err(failure) = deliver_handle(&handle, args, handle_file) {
+    if let Err(failure) = deliver_handle(&handle, guard.previous(), args, handle_file) {
         // The first failure matters more than one of the release.
+        guard.mark_failed("not started: the handle could not be passed on");
         let _ = guard.release().await;
         return Err(failure.hint("the lock was released"));
     }
@@ -106,6 +107,7 @@ async fn detach(
 /// Writes the handle to the file, to stdout, or to both. After a failure no file of ours remains.
 fn deliver_handle(
     handle: &Handle,
+    previous: Option<PastHolder>,
     args: &AcquireArgs,
     handle_file: Option<TempHandleFile<'_>>,
 ) -> Result<(), CliError> {
@@ -117,7 +119,14 @@ fn deliver_handle(
         }
     }
 
-    let text = if args.json { handle.to_json().to_string() } else { handle.holder.to_string() };
+    let mut object = handle.to_json();
+    if let Some(previous) = previous {
+        object["previous"] = previous.ended.as_str().into();
+        if let Some(reason) = previous.reason {
+            object["previous_reason"] = reason.into();
+        }
+    }
+    let text = if args.json { object.to_string() } else { handle.holder.to_string() };
     let failure = match stdout::print(&text) {
         Ok(Delivery::Written) => return Ok(()),
         // Other commands ignore a closed pipe. Here the caller would go without the handle that it
@@ -171,11 +180,22 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
 /// # Errors
 /// If the lease had been lost, the exit code is [`exit::OVERRUN`], because the script's steps may
 /// have overlapped with another holder.
-pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, CliError> {
+pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u8, CliError> {
+    let ReleaseArgs { lease: args, failed, interrupted } = args;
     let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
     metrics::start(global, &name);
 
-    let lost = match store.lock(&name).release_detached(holder).await {
+    let lock = store.lock(&name);
+    let released = if let Some(reason) = failed {
+        metrics::count(metrics::FAILED);
+        lock.release_detached_as_failed(holder, reason).await
+    } else if let Some(reason) = interrupted {
+        metrics::count(metrics::INTERRUPTED);
+        lock.release_detached_as_interrupted(holder, reason).await
+    } else {
+        lock.release_detached(holder).await
+    };
+    let lost = match released {
         Ok(()) => None,
         // The lease was taken over or broken, or its record was deleted. One that has only expired,
         // or was released before, is no error. We still delete the file, which would make the next

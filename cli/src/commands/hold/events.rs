@@ -21,6 +21,9 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
         "token": tokens.one().map(FencingToken::get),
         "previous": guard.previous().map(|past| past.ended),
     });
+    if let Some(reason) = guard.previous().and_then(|past| past.reason) {
+        event["previous_reason"] = reason.into();
+    }
     // Several locks have a token each. `token` is then `null`, and this object has them by name.
     if let Some(tokens) = tokens.to_json() {
         event["tokens"] = tokens;

@@ -1,6 +1,6 @@
 //! The lines that a program writes to `hold`.
 //!
-//! A line is a word, which for `finish` and `fail` may be followed by an argument. The word
+//! A line is a word, which for `finish`, `fail` and `interrupt` may be followed by an argument. The word
 //! `finish` says that the work is done. Nothing after it may make the line invalid, or no success
 //! would be recorded, and the next caller would do the work again. A result that we cannot store is
 //! therefore recorded as missing.
@@ -18,8 +18,10 @@ pub(super) enum Line {
     Release,
     /// The work of `--once` has succeeded.
     Finish(WorkResult),
-    /// The work of `--once` has failed, for this reason.
+    /// The work has failed, for this reason.
     Fail(Option<String>),
+    /// The work was stopped before its end, for this reason.
+    Interrupt(Option<String>),
     Unknown,
 }
 
@@ -38,6 +40,10 @@ impl Line {
             (b"finish", json) => Self::Finish(parse_result(json)),
             (b"fail", b"") => Self::Fail(None),
             (b"fail", reason) => Self::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
+            (b"interrupt", b"") => Self::Interrupt(None),
+            (b"interrupt", reason) => {
+                Self::Interrupt(Some(String::from_utf8_lossy(reason).into_owned()))
+            }
             // These take no argument. A line such as `release later` may not mean that the work has
             // stopped, so it must not free the lock.
             (b"confirm", b"") => Self::Confirm,
@@ -52,7 +58,7 @@ impl Line {
             // Even if the beginning is valid JSON, it may not be the whole result. A reason is only
             // for the history, so its beginning will do.
             Self::Finish(_) => Self::Finish(Err("the result is too large".to_owned())),
-            Self::Fail(reason) => Self::Fail(reason),
+            line @ (Self::Fail(_) | Self::Interrupt(_)) => line,
             // These take no argument, and we have not seen whether the rest of the line has one.
             Self::Confirm | Self::Release | Self::Unknown => Self::Unknown,
         }

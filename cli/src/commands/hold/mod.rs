@@ -4,9 +4,9 @@
 //! `release`. Meanwhile we renew the lease, and send it [`events`] such as `at_risk` and `lost`.
 //! Unlike `run`, we cannot stop the work, so the program has to do that itself after a loss.
 //!
-//! **Invariant.** After `held`, only the program's *last line* frees the lock: `release`, or with
-//! `--once` also `finish` or `fail`. If we end in any other way, we *abandon* the lease and let it
-//! expire, because the program or its children may still be working.
+//! **Invariant.** After `held`, only the program's *last line* frees the lock: `release`, `fail`,
+//! `interrupt`, or with `--once` also `finish`. If we end in any other way, we *abandon* the lease and
+//! let it expire, because the program or its children may still be working.
 
 use std::mem::ManuallyDrop;
 use std::pin::pin;
@@ -21,6 +21,7 @@ use serde_json::json;
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
+use crate::acquire::work_end::WorkEnd;
 use crate::args::{GlobalArgs, HoldArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::commands::hold::line::{Line, WorkResult};
@@ -93,8 +94,8 @@ struct Holder<'a> {
 
 /// How a program has ended its hold.
 enum LastLine {
-    /// `release` or `fail`, with the reason for the history.
-    Release(Option<String>),
+    /// `release`, `fail` or `interrupt`.
+    Release(WorkEnd),
     /// `finish`, which only a run of `--once` accepts.
     Finish(WorkResult),
 }
@@ -242,20 +243,29 @@ impl Holder<'_> {
                 result = &mut confirmation => confirmation_result = Some(result),
                 // We take no line while a `confirm` is unanswered, so the answers stay in order.
                 line = self.pipes.next_line(), if confirmation.is_terminated() => match line {
-                    Some(Line::Release) => return Some(LastLine::Release(None)),
-                    // Only a run of `--once` has a success or a failure to record. For any other
-                    // lock these lines are errors, and the lock stays held.
-                    Some(Line::Fail(reason)) if is_once => return Some(LastLine::Release(reason)),
+                    Some(Line::Release) => return Some(LastLine::Release(WorkEnd::Succeeded)),
+                    Some(Line::Fail(reason)) => {
+                        return Some(LastLine::Release(WorkEnd::Failed(or_no_reason(reason))));
+                    }
+                    Some(Line::Interrupt(reason)) => {
+                        return Some(LastLine::Release(WorkEnd::Interrupted(or_no_reason(reason))));
+                    }
+                    // Only a run of `--once` has a success to record. For any other lock this line
+                    // is an error, and the lock stays held.
                     Some(Line::Finish(result)) if is_once => return Some(LastLine::Finish(result)),
                     // A loss is final, so no read could change the answer.
                     Some(Line::Confirm) if self.has_reported_loss => self.refuse_confirm(),
                     Some(Line::Confirm) => confirmation.set(guard.confirm().fuse()),
                     // What is left is a line that we do not know, and in the second arm also
-                    // `finish` and `fail`. The program may still be working, so we keep the lock.
+                    // `finish`. The program may still be working, so we keep the lock.
                     Some(_) if is_once => {
-                        self.send_with_message("error", "expected `confirm`, `finish` or `fail`");
+                        let expected = "expected `confirm`, `finish`, `fail` or `interrupt`";
+                        self.send_with_message("error", expected);
                     }
-                    Some(_) => self.send_with_message("error", "expected `confirm` or `release`"),
+                    Some(_) => {
+                        let expected = "expected `confirm`, `release`, `fail` or `interrupt`";
+                        self.send_with_message("error", expected);
+                    }
                     None => {
                         // The program has gone without its last line, but its children may still be
                         // working.
@@ -272,7 +282,7 @@ impl Holder<'_> {
     /// Does what the program's last line asks for, and returns the exit code.
     async fn end_hold(&mut self, guard: AnyGuard, line: LastLine) -> Result<u8, CliError> {
         match (guard, line) {
-            (guard, LastLine::Release(reason)) => Ok(self.release(guard, reason).await),
+            (guard, LastLine::Release(end)) => Ok(self.release(guard, end).await),
             (AnyGuard::Run(run), LastLine::Finish(result)) => self.finish(run, &result).await,
             // For any other guard, `serve` answers `finish` with an error and goes on.
             (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
@@ -332,15 +342,15 @@ impl Holder<'_> {
         }
     }
 
-    /// Answers `release` and `fail`, and returns the exit code.
+    /// Answers `release`, `fail` and `interrupt`, and returns the exit code.
     ///
     /// The answer is `released` even if the store did not confirm it: the work was done under the
     /// lock, and the lease expires by itself. After a loss the code is [`exit::LOST`], because
     /// another holder may have worked at the same time.
-    async fn release(&mut self, guard: AnyGuard, reason: Option<String>) -> u8 {
+    async fn release(&mut self, guard: AnyGuard, end: WorkEnd) -> u8 {
         let released = tokio::select! {
             biased;
-            released = guard.release(reason) => released,
+            released = guard.release(end) => released,
             // The work has stopped, so it is safe to let an impatient user skip a slow store. Even
             // the first signal does that. Only a quick duplicate of an earlier one is ignored.
             _ = self.signals.repeated_termination_signal() => Ok(ReleaseOutcome::Unconfirmed),
@@ -450,6 +460,11 @@ impl Holder<'_> {
             format::print_status(&format!("{}: {text}", self.name));
         }
     }
+}
+
+/// The reason for the history, if the program has given none.
+fn or_no_reason(reason: Option<String>) -> String {
+    reason.unwrap_or_else(|| "no reason was given".to_owned())
 }
 
 /// Until when we wait for the program's last line. After a loss, we wait only for as long as that

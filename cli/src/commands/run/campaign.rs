@@ -23,13 +23,14 @@ use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
+use crate::acquire::work_end::WorkEnd;
 use crate::clock::{self, Timestamp};
 use crate::config::open;
 use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::{Job, JobKind};
-use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome, StopReason};
+use crate::supervisor::outcome::{ChildEnd, Outcome, StopReason};
 use crate::supervisor::report::{Report, RunOutcome};
 use crate::sys::signals::{self, Signals};
 use crate::sys::terminal::{CtrlC, Terminal};
@@ -163,6 +164,9 @@ impl Campaign<'_> {
             if last_term.is_ok() && self.summary.ctrl_c.is_none() {
                 wait::finish_checks(&self.stores, &mut self.signals, self.job.global.quiet).await;
             }
+            if let AcquireRequest::Shards(group) = &self.request {
+                wait::clean_up(group.leave(), &mut self.signals, wait::CLEANUP).await;
+            }
             // A ticket, a session, or an entry at a slow store of a quorum would otherwise stay
             // behind until it expires.
             wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP).await;
@@ -284,7 +288,7 @@ impl Campaign<'_> {
                 // has been done under it, so we try again, with the same timeout, instead of
                 // failing.
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
-                    self.release(guard, None).await;
+                    self.release(guard, WorkEnd::Succeeded).await;
                 }
                 // We hold the lock, or the wait has ended without it.
                 outcome => return Ok(outcome),
@@ -331,11 +335,10 @@ impl Campaign<'_> {
             }
             Err(error) => {
                 self.summary.report.set_outcome(RunOutcome::NotStarted);
-                // The child never ran, so it is safe to release. The history of a key of `--once`
-                // says how each of its runs failed, whereas an ordinary release has no reason.
-                let reason =
-                    self.job.args.once.then(|| format!("not started: exit {}", error.code));
-                self.release(guard, reason).await;
+                // The child never ran, so it is safe to release. An ordinary release would hide from
+                // the next holder that the work is still to be done, and so may a repair be.
+                self.release(guard, WorkEnd::Failed(format!("not started: exit {}", error.code)))
+                    .await;
                 Err(error)
             }
         }
@@ -381,7 +384,7 @@ impl Campaign<'_> {
             },
             // Every other lock, and a run of `--once` that has failed. The release of such a run
             // lets the next caller do the work again.
-            guard => self.release(guard, self.reason_for_history(child)).await,
+            guard => self.release(guard, child.work_end()).await,
         };
         if let Some(loss) = &loss {
             self.report_loss_found_at_release(loss, child);
@@ -448,28 +451,6 @@ impl Campaign<'_> {
         }
     }
 
-    /// What the lock's history says about a child that `--max-hold` has cut short, or about a run
-    /// of `--once` that has failed. An ordinary release has no reason. A child that finished by
-    /// itself just as `--max-hold` ran out was not cut short, and the history must not say so.
-    fn reason_for_history(&self, child: &ChildEnd) -> Option<String> {
-        if let Some(LeaseEndCause::MaxHold(max_hold)) = &child.lease_end_cause
-            && child.was_stopped_for_lease()
-        {
-            return Some(format!("stopped by --max-hold {}", format::exact_duration(*max_hold)));
-        }
-        if !self.job.args.once {
-            return None;
-        }
-
-        Some(if child.was_stopped_for_lease() {
-            "stopped at the end of its lease".to_owned()
-        } else if let Some(signal) = child.fatal_signal() {
-            format!("killed by {}", signals::name(signal))
-        } else {
-            format!("exit {}", child.exit_code())
-        })
-    }
-
     /// Records the success of `--once`. If the lease had been lost, returns a description of that.
     ///
     /// # Errors
@@ -498,17 +479,18 @@ impl Campaign<'_> {
         Ok(loss.map(|loss| redact::redact(&format!("{loss}; {fate}"))))
     }
 
-    /// Releases the lock, with `reason` for its history. If the lease had been lost, returns a
+    /// Releases the lock, and tells its history how the work has ended. If the lease had been lost, returns a
     /// description of that.
     ///
     /// A release that fails is only a warning. The work was done under the lock, and the lease
     /// expires by itself, so the caller should still get the child's exit code. For a shard worker
     /// this only looks whether the lease is lost, since the next child may get the same shards.
-    async fn release(&mut self, guard: AnyGuard, reason: Option<String>) -> Option<String> {
+    async fn release(&mut self, guard: AnyGuard, end: WorkEnd) -> Option<String> {
+        self.summary.report.set_work_end(end.clone());
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         tokio::select! {
             biased;
-            released = guard.release(reason) => match released {
+            released = guard.release(end) => match released {
                 Ok(ReleaseOutcome::Released) => {}
                 Ok(ReleaseOutcome::Unconfirmed) => self.job.inform(unconfirmed),
                 Err(error) => match error.loss_reason() {

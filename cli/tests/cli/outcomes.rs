@@ -1,0 +1,124 @@
+//! A job that fails or is stopped: what the history says, and what the next job is told.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::schema::Schema;
+use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout};
+
+/// A job that answers a request to stop with exit code 0.
+const POLITE: &str = "trap 'exit 0' TERM HUP; echo $$ > pid; while :; do sleep 0.05; done";
+
+/// What the next job under the lock `a` finds in its environment.
+fn next_is_told(sandbox: &Sandbox, options: &[&str]) -> String {
+    let script = r#"echo "$LEASELOCK_PREVIOUS: ${LEASELOCK_PREVIOUS_REASON-}""#;
+    let output = sandbox.output(&[&["run"], options, &["a", "--", "sh", "-c", script]].concat());
+    assert_code(&output, 0);
+    stdout(&output).trim().to_owned()
+}
+
+fn start_polite(sandbox: &Sandbox, words: &[&str]) -> Running {
+    let words = [words, &["a", "--", "sh", "-c", POLITE]].concat();
+    let running = Running::start(&mut sandbox.leaselock(&words));
+    line_of(&sandbox.file("pid"));
+    running
+}
+
+#[test]
+fn next_job_of_every_kind_learns_of_an_exit_code_or_a_signal() {
+    for kind in KINDS {
+        for (script, told) in
+            [("exit 3", "failed: exit 3"), ("kill -9 $$", "failed: killed by SIGKILL")]
+        {
+            let sandbox = Sandbox::new();
+            sandbox.output(&[&["run"], kind, &["a", "--", "sh", "-c", script]].concat());
+
+            assert_eq!(next_is_told(&sandbox, kind), told, "{kind:?}");
+            if kind != ["--once"] {
+                assert_eq!(next_is_told(&sandbox, kind), "released:", "{kind:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn job_that_answers_a_signal_with_0_was_interrupted() {
+    for (subcommand, signal) in [("run", Signal::SIGHUP), ("elect", Signal::SIGTERM)] {
+        let sandbox = Sandbox::new();
+        let running = start_polite(&sandbox, &[subcommand, "--json"]);
+
+        running.signal(signal);
+        let output = running.output();
+
+        assert_code(&output, 0);
+        assert_eq!(report(&output)["ended"], "interrupted");
+        assert_eq!(
+            next_is_told(&sandbox, &[]),
+            format!("interrupted: stopped by {signal}, exit 0")
+        );
+    }
+}
+
+#[test]
+fn job_that_yields_was_interrupted() {
+    let sandbox = Sandbox::new();
+    let running = start_polite(&sandbox, &["run", "--ttl=12s", "--yield-after=1ms"]);
+
+    let told = next_is_told(&sandbox, &["--fair"]);
+
+    assert_eq!(told, "interrupted: stopped to make way for another process, exit 0");
+    running.output();
+}
+
+#[test]
+fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
+    let sandbox = Sandbox::new();
+    sandbox.output(&["run", "--kill-grace=100ms", "a", "--", "sh", "-c", "sleep 1000 &"]);
+
+    let told = next_is_told(&sandbox, &[]);
+
+    assert_eq!(told, "interrupted: its processes in the background were stopped, exit 0");
+}
+
+#[test]
+fn job_that_cannot_start_has_failed() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "a", "--", "./missing"]), 127);
+    assert_eq!(next_is_told(&sandbox, &[]), "failed: not started: exit 127");
+}
+
+#[test]
+fn failure_shows_during_a_minimum_hold_and_in_the_metrics() {
+    let sandbox = Sandbox::new();
+    let job = ["run", "--metrics=m.prom", "--min-hold=1h", "a", "--", "sh", "-c", "exit 3"];
+    assert_code(&sandbox.output(&job), 3);
+
+    let history = stdout(&sandbox.output(&["history", "a"]));
+    assert!(history.contains(" failed ") && history.contains("(exit 3)"), "{history}");
+    let shown = stdout(&sandbox.output(&["show", "a"]));
+    assert!(shown.contains("failed: exit 3"), "{shown}");
+    let holder = &sandbox.show("a")["holders"][0];
+    Schema::read().check("holder", holder);
+    assert_eq!((&holder["ended"], &holder["reason"]), (&"failed".into(), &"exit 3".into()));
+    let metrics = fs::read_to_string(sandbox.file("m.prom")).unwrap();
+    assert!(metrics.contains("leaselock_command_failed_total{lock=\"a\"} 1"), "{metrics}");
+}
+
+#[test]
+fn release_of_a_handle_can_report_a_failure_to_the_next_acquire() {
+    let sandbox = Sandbox::new();
+    let acquire = || {
+        let output = sandbox.output(&["acquire", "--json", "--ttl=1h", "--handle=h", "a"]);
+        assert_code(&output, 0);
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
+    };
+    acquire();
+
+    for (option, ended) in [("--failed", "failed"), ("--interrupted", "interrupted")] {
+        assert_code(&sandbox.output(&["release", "--handle=h", option, "in step 2"]), 0);
+        let next = acquire();
+        assert_eq!(next["previous"], ended);
+        assert_eq!(next["previous_reason"], "in step 2");
+    }
+}
