@@ -3,7 +3,8 @@
 //! `--hold MILLISECONDS`.
 //!
 //! Measures three cases: hand-offs inside this process, then through the store, then between store handles
-//! that queue as separate processes do.
+//! that queue as separate processes do. Those wake each other, as the processes of one host do. For separate
+//! hosts, see `benches/run.sh --only handoff`.
 //!
 //! Hold times are random, with a mean of `--hold`. The default is 0.
 

@@ -5,7 +5,8 @@
 #   benches/run.sh                    all scenarios, about 40 minutes
 #   benches/run.sh --quick            a trial of about 5 minutes, reported in target/benches/trial
 #   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
-#                                     handoff takeover held growth latency contention throttled shared in_memory
+#                                     handoff takeover held growth growth_processes latency contention throttled
+#                                     shared in_memory
 #   benches/run.sh --update handoff   one scenario, whose results replace those in docs/PERFORMANCE.md
 #   benches/run.sh --only contention --before 542bc21
 #                                     the same with leaselock of that commit as another competitor
@@ -114,7 +115,7 @@ else
   localstack/up.sh ministack
 fi
 eval "$(localstack/env.sh)"
-export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker
+export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker PEERS_HOSTS=$work/hosts
 for delay in 0 10 50; do start_latency_proxy "$peers" $delay $delay; done
 start_latency_proxy "$peers" s3 60 15 503
 start_latency_proxy "$peers" strict 60 15 503 count-refused

@@ -18,11 +18,11 @@ pub const BEFORE: &str = "PEERS_BEFORE";
 /// An implementation of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// leaselock without options.
+    /// leaselock without options. Each process acts as if it had a host of its own.
     Leaselock,
     /// leaselock with its queue.
     Fair,
-    /// leaselock whose processes hand the lock on inside their host.
+    /// leaselock without options, whose processes share a host and so wake each other.
     OneMachine,
     /// leaselock with `try_acquire` in a loop.
     Newcomer,
@@ -99,6 +99,15 @@ impl Competitor {
     /// Whether several processes can contend for its locks.
     pub fn is_shared(&self) -> bool {
         self.store.as_ref().is_none_or(TestStore::is_shared)
+    }
+
+    /// Whether it is measured with several processes. The variants are there for comparison, so a
+    /// directory and one store over HTTP are enough for them.
+    pub fn is_measured_between_processes(&self) -> bool {
+        let is_variant = matches!(self.kind, Kind::Fair | Kind::OneMachine | Kind::Naive);
+        let typical = [TestStore::File, TestStore::Emulator("ministack".to_owned())];
+        let is_typical = self.store.as_ref().is_some_and(|store| typical.contains(store));
+        self.is_shared() && (!is_variant || is_typical)
     }
 
     /// Connects. Leases last for `ttl`, if the competitor has leases.

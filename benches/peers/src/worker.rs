@@ -1,6 +1,9 @@
 //! A contender in its own process. `measure` starts this program as `peers worker …`, and exchanges lines
 //! of JSON with it.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -112,12 +115,9 @@ impl Worker {
         rank: usize,
         count: usize,
     ) -> Result<Self> {
-        // On a high-latency store, each process stands for a host of its own.
-        let has_high_latency = matches!(competitor.store, Some(TestStore::Delayed(_)));
-        let between_processes = !has_high_latency || competitor.kind == Kind::OneMachine;
         let mut child = program(competitor)?
             .arg(ttl.as_millis().to_string())
-            .env("LEASELOCK_HOST_HANDOFF", between_processes.to_string())
+            .env("XDG_RUNTIME_DIR", runtime_directory(competitor)?)
             .env("PEERS_RANK", format!("{rank}/{count}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -178,6 +178,20 @@ impl Worker {
         let _ = tokio::time::timeout(Duration::from_secs(5), child.wait()).await;
         Ok(())
     }
+}
+
+/// The directory through which leaselock's processes wake each other. A worker with one of its own
+/// has to poll, as if it had a host of its own.
+fn runtime_directory(competitor: &Competitor) -> Result<PathBuf> {
+    let host = match competitor.kind {
+        Kind::OneMachine => "shared".to_owned(),
+        _ => format!("{:016x}", fastrand::u64(..)),
+    };
+    let hosts = std::env::var_os("PEERS_HOSTS").context("PEERS_HOSTS")?;
+    let directory = std::path::absolute(hosts)?.join(host);
+    // If others could write to it, leaselock would use the temporary directory, which all share.
+    DirBuilder::new().mode(0o700).recursive(true).create(&directory)?;
+    Ok(directory)
 }
 
 /// The command `peers worker NAME[:STORE]`.

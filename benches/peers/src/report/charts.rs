@@ -6,7 +6,13 @@ use anyhow::Result;
 
 use super::plot::{self, Line};
 use super::summary::{Summary, label};
-use crate::competitor::Competitor;
+use crate::competitor::{Competitor, Kind};
+
+/// The notes of each chart in which it matters whether processes wake each other.
+const HOSTS: [&str; 2] = [
+    "The processes of leaselock poll the store, as they do on separate hosts. Only in the rows marked",
+    "\"one host\" does a release wake the waiters, through a local pipe. All use the default settings.",
+];
 
 /// A chart that was drawn.
 pub struct Chart {
@@ -78,7 +84,7 @@ pub fn draw(summary: &Summary<'_>, directory: &Path) -> Result<Vec<Chart>> {
     ] {
         let title =
             format!("Acquisitions per second by 8 processes of one lock, {case} (more is better)");
-        dots(name, file, &title, &[], Best::Highest, figures("processes", case, "rate_per_s"))?;
+        dots(name, file, &title, &HOSTS, Best::Highest, figures("processes", case, "rate_per_s"))?;
     }
     dots(
         "Time from a release until the next process has the lock",
@@ -87,6 +93,8 @@ pub fn draw(summary: &Summary<'_>, directory: &Path) -> Result<Vec<Chart>> {
         &[
             "The lock was held for only about 200 ms. A waiter of leaselock polls often at first, but after a",
             "long wait it needs up to 5 s. The Redis client of this test polls every 100 ms.",
+            HOSTS[0],
+            HOSTS[1],
         ],
         Best::Lowest,
         medians("handoff", "about 200 ms"),
@@ -130,14 +138,15 @@ fn draw_growth(summary: &Summary<'_>, directory: &Path) -> Result<Vec<Chart>> {
             "Acquisitions per second as more and more processes share one lock",
             "growth-processes.svg",
             "One lock for all processes",
-            "processes",
+            "processes; those of leaselock poll, as on separate hosts",
             "processes",
             Some("1 lock"),
         ),
     ] {
+        let scenario = if unit == "processes" { "growth_processes" } else { "growth" };
         // Cases such as `8 tasks, 8 locks`.
         let sizes: Vec<(f64, String)> = summary
-            .cases("growth")
+            .cases(scenario)
             .into_iter()
             .filter_map(|case| {
                 let size = case.split(' ').next()?;
@@ -147,11 +156,11 @@ fn draw_growth(summary: &Summary<'_>, directory: &Path) -> Result<Vec<Chart>> {
             .collect();
         let Some((_, first)) = sizes.first() else { continue };
         let line = |competitor: Competitor| {
-            let rate = |case| summary.figure("growth", case, &competitor, "rate_per_s");
+            let rate = |case| summary.figure(scenario, case, &competitor, "rate_per_s");
             let points = sizes.iter().filter_map(|(size, case)| Some((*size, rate(case)?)));
             Line { label: label(&competitor), points: points.collect() }
         };
-        let lines: Vec<Line> = summary.competitors("growth", first).into_iter().map(line).collect();
+        let lines: Vec<Line> = summary.competitors(scenario, first).into_iter().map(line).collect();
         let title = format!("{title}: acquisitions per second (logarithmic axes)");
         plot::lines(&directory.join(file), &title, below, &lines)?;
         charts.push(Chart { name, file: file.to_owned() });
@@ -170,10 +179,13 @@ fn with_values(
     competitors.filter_map(|one| value(&one).map(|value| (one, value))).collect()
 }
 
+/// The best come first. Processes that wake each other come last, outside the ranking, because
+/// a lock between hosts cannot have their figures.
 fn ranked(mut values: Vec<(Competitor, f64)>, best: Best) -> Vec<(Competitor, f64)> {
     values.sort_by(|(_, one), (_, other)| match best {
         Best::Lowest => one.total_cmp(other),
         Best::Highest => other.total_cmp(one),
     });
+    values.sort_by_key(|(competitor, _)| competitor.kind == Kind::OneMachine);
     values
 }

@@ -135,9 +135,8 @@ pub fn lines(path: &Path, title: &str, below: &str, lines: &[Line]) -> Result<()
 
 fn colour(kind: Kind) -> RGBColor {
     match kind {
-        Kind::Leaselock | Kind::Fair | Kind::OneMachine | Kind::Newcomer | Kind::Before => {
-            SERIES[0]
-        }
+        Kind::Leaselock | Kind::Fair | Kind::Newcomer | Kind::Before => SERIES[0],
+        Kind::OneMachine => SERIES[2],
         Kind::Naive | Kind::Baton | Kind::Baseline => SERIES[7],
         _ => SERIES[1],
     }

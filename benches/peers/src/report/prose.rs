@@ -17,10 +17,8 @@ const VERSIONS: [(&str, &str); 5] = [
     ("rust", "Rust"),
 ];
 
-const UPDATES: &str = "Some of the script's scenarios were measured again later. The list below \
-     names them, and the same names appear in parentheses in the headings of their tables. Where \
-     a table says *leaselock before*, it shows an older commit, which was measured in the same \
-     run for comparison.";
+const UPDATES: &str = "Some of the script's scenarios were measured again later, each with all of \
+     its competitors. The list below names them.";
 
 pub fn introduction(about: &About) -> String {
     let versions: Vec<String> = VERSIONS

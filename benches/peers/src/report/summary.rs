@@ -127,7 +127,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Leaselock => "leaselock",
         Kind::Fair => "leaselock (fair)",
-        Kind::OneMachine => "leaselock, one host",
+        Kind::OneMachine => "leaselock (one host)",
         Kind::Newcomer => "leaselock (newcomer)",
         Kind::Before => "leaselock before",
         Kind::Naive => "create/delete",

@@ -41,13 +41,15 @@ const COMPETITORS: &[&str] = &[
      lock, leaselock passes it from one task to the next without any request to the store. In \
      the column about *processes*, 8 separate processes each hold the lock for 5 ms at a time. \
      The *fairness* in brackets (Jain's index) is 1 if all 8 get the lock equally often, and \
-     falls to 1/8 if one gets it every time. leaselock's processes ran with \
-     `LEASELOCK_HOST_HANDOFF=true`, which lets processes of one host pass a lock directly to \
-     each other. That setting is [off by default](GUIDE.md#many-processes-on-one-host).",
+     falls to 1/8 if one gets it every time.",
+    "leaselock has its default settings, and each of its processes acts as if it had a host of \
+     its own, so a waiter learns of a release by asking the store. Only in the last rows, marked \
+     *one host*, does a release [wake the waiters](GUIDE.md#many-processes-on-one-host).",
     "*Hand-off* is the time from a release until a waiting process has the lock. In this \
      measurement, the holder keeps the lock for about 200 ms before it releases it. The table \
-     gives the median, and the longest time in brackets. For Redis and for Redlock (a lock over \
-     several Redis servers), this time depends on how often the waiter asks for the lock. Here \
+     gives the median, and the longest time in brackets. For leaselock, Redis and Redlock (a \
+     lock over several Redis servers), this time depends on how often the waiter asks for the \
+     lock. leaselock asks often at first, but after a long wait only every 4 to 5 s. Here \
      the Redis client asks every 100 ms, and the Redlock client pauses for up to 300 ms between \
      attempts.",
     "*Takeover* is the time from killing the holder with SIGKILL until the next process has the \
@@ -68,7 +70,8 @@ fn competitors(summary: &Summary<'_>) -> Table {
     let stores = TestStore::reported().into_iter().filter(TestStore::is_shared);
     let leaselock = stores.map(|store| Competitor::on(Kind::Leaselock, &store));
     let naive = Competitor::on(Kind::Naive, &TestStore::Emulator("ministack".to_owned()));
-    let all = leaselock.chain([naive]).chain(Kind::PEERS.map(Competitor::peer));
+    let one_host = TestStore::all().into_iter().map(|it| Competitor::on(Kind::OneMachine, &it));
+    let all = leaselock.chain([naive]).chain(Kind::PEERS.map(Competitor::peer)).chain(one_host);
     for competitor in all {
         let figure = |scenario, case, name| summary.figure(scenario, case, &competitor, name);
         let sample = |scenario, case, part| summary.percentile(scenario, case, &competitor, part);
@@ -150,18 +153,16 @@ fn latency(summary: &Summary<'_>) -> Table {
     let naive =
         |one: &Competitor| millis("first")(&Competitor { kind: Kind::Naive, ..one.clone() });
     row("open the store, then create and delete an object, ms", &naive);
-    row("hand-off to a waiting process, ms", &|one| {
+    row("hand-off to a process on another host, ms", &|one| {
         summary.percentile("latency", "hand-off", one, 0.5)
     });
     table
 }
 
 const CONTENTION: &[&str] = &[
-    "Here 8 processes want one lock all the time, and release it as soon as they have it. In \
-     most rows, each process acts as if it had a host of its own. In the rows marked *one \
-     host*, the processes pass the lock directly to each other, without going through the \
-     store. The rows marked *fair* use a fair lock, which serves waiters in their order of \
-     arrival.",
+    "Here 8 processes want one lock all the time, and release it as soon as they have it. Each \
+     process acts as if it had a host of its own. The rows marked *fair* use a fair lock, which \
+     serves waiters in their order of arrival.",
     "The store is ministack, an emulator of S3, behind a proxy that imitates a cloud in one of \
      four ways. In the rows marked *50 ms*, the proxy delays each request by 50 ms, and does \
      not limit writes. For *S3*, it delays each request by 60 ms, and accepts 15 writes a \
@@ -175,7 +176,6 @@ const CONTENTION: &[&str] = &[
      1 if all processes get equally many turns.",
 ];
 
-/// Only the cases without a hold: they show the lock's own time.
 fn contention(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
         "store: lock",

@@ -8,8 +8,7 @@ use crate::run::Run;
 use crate::test_store::TestStore;
 
 const PROCESSES: usize = 8;
-const KINDS: [Kind; 6] =
-    [Kind::Leaselock, Kind::Fair, Kind::OneMachine, Kind::Before, Kind::Naive, Kind::Baton];
+const KINDS: [Kind; 5] = [Kind::Leaselock, Kind::Fair, Kind::Before, Kind::Naive, Kind::Baton];
 
 /// A high-latency store.
 struct Cloud {
@@ -18,28 +17,24 @@ struct Cloud {
     proxy: &'static str,
     /// How many times the usual window it needs.
     windows: u32,
-    /// For how many milliseconds the lock is held.
-    holds: &'static [u64],
 }
 
 const CLOUDS: [Cloud; 3] = [
-    Cloud { name: "50 ms", proxy: "50", windows: 1, holds: &[0, 20] },
-    Cloud { name: "S3", proxy: "s3", windows: 1, holds: &[0, 20] },
-    // 20 ms make no difference beside a round trip of 500 ms.
-    Cloud { name: "GCS", proxy: "gcs", windows: 3, holds: &[0] },
+    Cloud { name: "50 ms", proxy: "50", windows: 1 },
+    Cloud { name: "S3", proxy: "s3", windows: 1 },
+    Cloud { name: "GCS", proxy: "gcs", windows: 3 },
 ];
 
 pub async fn run(run: &mut Run) {
-    for Cloud { name, proxy, windows, holds } in CLOUDS {
+    for Cloud { name, proxy, windows } in CLOUDS {
         let store = TestStore::Delayed(proxy.to_owned());
-        let cases: Vec<_> = holds.iter().map(|hold| format!("{name}, held {hold} ms")).collect();
+        let cases = [format!("{name}, held 0 ms")];
         for kind in KINDS {
             let competitor = Competitor::on(kind, &store);
             if !run.includes(&competitor) {
                 continue;
             }
-            let hold = |hold: &u64| (Duration::from_millis(*hold), run.name("contention"));
-            let holds: Vec<_> = holds.iter().map(hold).collect();
+            let holds = [(Duration::ZERO, run.name("contention"))];
             let length = run.plan.cloud_window * windows;
             let outcomes = processes::measure(&competitor, PROCESSES, &holds, length).await;
             run.record_all("contention", &cases, &competitor, 0, outcomes);

@@ -21,11 +21,20 @@ pub async fn run(run: &mut Run) {
             let name = run.name("growth");
             let outcome = shared_lock(&competitor, size, &name, length).await;
             run.record("growth", &format!("{size} tasks, 1 lock"), &competitor, 0, outcome);
-            if competitor.is_shared() {
-                let name = run.name("growth");
-                let outcome = among_processes(&competitor, size, name, length).await;
-                run.record("growth", &format!("{size} processes, 1 lock"), &competitor, 0, outcome);
-            }
+        }
+    }
+}
+
+pub async fn run_processes(run: &mut Run) {
+    let stores = [TestStore::File, TestStore::Emulator("ministack".to_owned())];
+    let competitors = run.competitors(&[Kind::Leaselock], &stores);
+    let length = run.plan.growth_window;
+    for (round, size) in run.plan.sizes.clone().into_iter().enumerate() {
+        let case = format!("{size} processes, 1 lock");
+        for competitor in rotated(&competitors, round) {
+            let name = run.name("growth_processes");
+            let outcome = among_processes(&competitor, size, name, length).await;
+            run.record("growth_processes", &case, &competitor, 0, outcome);
         }
     }
 }

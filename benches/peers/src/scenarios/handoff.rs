@@ -11,8 +11,9 @@ use crate::test_store::TestStore;
 use crate::worker::{Command, Worker};
 
 pub async fn run(run: &mut Run) {
-    let mut competitors = run.competitors(&[Kind::Leaselock, Kind::Naive], &TestStore::all());
-    competitors.retain(Competitor::is_shared);
+    let kinds = [Kind::Leaselock, Kind::OneMachine, Kind::Naive];
+    let mut competitors = run.competitors(&kinds, &TestStore::all());
+    competitors.retain(Competitor::is_measured_between_processes);
     let handoffs = run.plan.handoffs.clone();
     let cases: Vec<_> = handoffs.iter().map(|(hold_time, _)| hold_time.to_string()).collect();
     for round in 0..run.plan.long_rounds {

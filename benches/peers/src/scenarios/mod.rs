@@ -18,7 +18,7 @@ use anyhow::{Result, bail};
 
 use crate::run::Run;
 
-pub const ALL: [&str; 13] = [
+pub const ALL: [&str; 14] = [
     "cycle",
     "many_locks",
     "one_lock",
@@ -27,6 +27,7 @@ pub const ALL: [&str; 13] = [
     "takeover",
     "held",
     "growth",
+    "growth_processes",
     "latency",
     "contention",
     "throttled",
@@ -44,6 +45,7 @@ pub async fn run(scenario: &str, run: &mut Run) -> Result<()> {
         "takeover" => takeover::run(run).await,
         "held" => held::run(run).await,
         "growth" => growth::run(run).await,
+        "growth_processes" => growth::run_processes(run).await,
         "latency" => latency::run(run).await,
         "contention" => contention::run(run).await,
         "throttled" => throttled::run(run).await,

@@ -19,9 +19,9 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const HOLDS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(5)];
 
 pub async fn run(run: &mut Run) {
-    let kinds = [Kind::Leaselock, Kind::Fair, Kind::Naive];
+    let kinds = [Kind::Leaselock, Kind::Fair, Kind::OneMachine, Kind::Naive];
     let mut competitors = run.competitors(&kinds, &TestStore::all());
-    competitors.retain(|one| one.is_shared() && (one.kind != Kind::Fair || is_typical(one)));
+    competitors.retain(Competitor::is_measured_between_processes);
     let cases = HOLDS.map(|hold| format!("held {} ms", hold.as_millis()));
     for round in 0..run.plan.long_rounds {
         for competitor in rotated(&competitors, round) {
@@ -32,12 +32,6 @@ pub async fn run(run: &mut Run) {
             run.record_all("processes", &cases, &competitor, round, outcomes);
         }
     }
-}
-
-/// The queue is the same on all stores, so a directory and one store over HTTP are enough for it.
-fn is_typical(competitor: &Competitor) -> bool {
-    let typical = [TestStore::File, TestStore::Emulator("ministack".to_owned())];
-    competitor.store.as_ref().is_some_and(|store| typical.contains(store))
 }
 
 /// Measures the same processes once for each hold time.
