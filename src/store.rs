@@ -209,6 +209,15 @@ impl Store {
         &self.client.url
     }
 
+    /// Whether a name certainly means the same lock in both stores. That is so for clones, and for
+    /// stores with the same location, prefix, settings and provider of credentials.
+    ///
+    /// `false` proves nothing: a bucket has many addresses, and other credentials may or may not
+    /// lead to another tenant's bucket.
+    pub fn has_same_records(&self, other: &Self) -> bool {
+        self.client.has_same_records(&other.client)
+    }
+
     /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It
     /// sends no request.
     pub fn is_being_checked(&self) -> bool {

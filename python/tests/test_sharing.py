@@ -128,6 +128,23 @@ def test_stores_share_only_with_the_same_provider(server):
     assert account.calls == 1
 
 
+def test_only_a_store_with_the_same_provider_counts_as_waiting_for_itself(server):
+    """Some servers choose the tenant by the access key, and give each tenant buckets of its own."""
+
+    def once_of(account):
+        return leaselock.open("s3://locks", credential_provider=account.credentials).once("x")
+
+    one, other = Account("one"), Account("other")
+    assert once_of(one)._is_same_work(once_of(one))
+    assert not once_of(one)._is_same_work(once_of(other))
+
+
+def test_variable_that_names_another_server_makes_another_store(server, monkeypatch):
+    first = leaselock.open("s3://locks").once("x")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    assert not first._is_same_work(leaselock.open("s3://locks").once("x"))
+
+
 FORK = """
 import os, leaselock
 leaselock.open("s3://locks").lock("x").inspect()

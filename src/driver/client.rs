@@ -70,6 +70,16 @@ impl Client {
         Self { store, url, detached_tasks: tasks, services, driver }
     }
 
+    /// Whether a name certainly means the same record for both. A store without an identity, such
+    /// as one in memory, is only the same as its own clones.
+    pub(crate) fn has_same_records(&self, other: &Self) -> bool {
+        let (one, other) = (&self.store, &other.store);
+        Arc::ptr_eq(one, other)
+            || (one.identity.is_some()
+                && one.identity == other.identity
+                && one.prefix == other.prefix)
+    }
+
     /// A target for an exclusive lease that has its own renewals, and is not fair.
     pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> LockTarget {
         LockTarget {

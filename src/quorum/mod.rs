@@ -93,7 +93,7 @@ impl Quorum {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more
     /// failures than one store less. Or a store is listed twice, as far as its URL and its endpoint
-    /// show.
+    /// show. Different credentials do not make it two stores.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
         let members: Vec<_> = stores.into_iter().map(|store| store.client).collect();
         let count = members.len();
@@ -116,7 +116,9 @@ impl Quorum {
             };
             if is_same_client || is_same_address {
                 let message = format!("the store {:?} is listed twice in the quorum", member.url);
-                return Err(Error::new(ErrorKind::InvalidOptions, message));
+                let hint =
+                    "use another bucket: other prefixes or credentials do not tell two apart";
+                return Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint));
             }
         }
         Ok(Self { members: members.into() })

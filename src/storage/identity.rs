@@ -1,16 +1,22 @@
 //! Tells whether two opened stores are the same one.
 //!
-//! A quorum needs this to refuse members that would fail together, processes of one host need it to
-//! find others that wait for the same lock, and `once` needs it to notice work that calls the same
-//! `once` again.
+//! That cannot always be known: some servers choose the tenant by the credentials, and give each
+//! tenant a bucket of the same name. So each user of an identity errs on its own harmless side:
+//!
+//! - A quorum compares only addresses. It would rather refuse two tenants of one server, which the
+//!   user notices at once, than give one bucket two votes.
+//! - Wake-up pipes are named by the address too. A wake-up for another tenant costs one read.
+//! - The detection of work that waits for itself compares the whole identity, or it would refuse
+//!   valid work for another tenant.
+//!
+//! Nothing that decides who holds a lock may rely on an identity.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Tells a store from the others that this host uses.
 ///
 /// It is made from the settings that are in effect, whether they come from the URL, an option, a
-/// variable or a profile, but not from a program's own provider of credentials. Both parts are
-/// digests, because settings may be secret.
+/// variable or a profile. Both parts are digests, because settings may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreIdentity {
     /// The server and the bucket, or the directory. It is equal for the spellings of a store that
@@ -19,6 +25,7 @@ pub(crate) struct StoreIdentity {
     /// fail together. Those who compare locks and not stores add the prefix or the key themselves.
     pub(crate) address: u64,
     /// Everything else that could make one address lead to different objects, such as the account.
+    /// It can only be compared within one process.
     access: u64,
 }
 
@@ -27,6 +34,12 @@ impl StoreIdentity {
     /// settings and the profile for a bucket.
     pub(super) fn new(address: impl Hash, access: impl Hash) -> Self {
         Self { address: digest(address), access: digest(access) }
+    }
+
+    /// The identity of the same bucket, when it is used with these providers of credentials.
+    #[cfg(feature = "__http")]
+    pub(super) fn with_providers(self, providers: impl Hash) -> Self {
+        Self { access: digest((self.access, providers)), ..self }
     }
 }
 

@@ -147,6 +147,12 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
         Capabilities::trusted()
     };
     let identity = opened.identity;
+    // The program's own provider of credentials may choose the account. A directory ignores it.
+    #[cfg(feature = "__http")]
+    let identity = match backend {
+        Backend::Directory(_) => identity,
+        _ => identity.map(|it| it.with_providers(options.credentials.identity())),
+    };
     let transport = Transport::new(opened, options.clock, options.rng, Timers::Fire);
     RecordStore::new(transport, capabilities, identity)
 }

@@ -13,6 +13,7 @@ use leaselock::{Break, ErrorKind, Forget, LockState, LossReason, Once, ReleaseOu
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
@@ -507,6 +508,36 @@ async fn work_that_calls_its_own_key_is_told_so() {
     let outer = async |_: &_| store.once("inner").run(inner).await.map(drop);
     assert!(matches!(store.once("outer").run(outer).await, Ok(Outcome::Ran(()))));
     assert!(matches!(store.once("outer").start().await, Ok(Start::Done(_))));
+}
+
+/// Some servers choose the tenant by the access key, and give each tenant buckets of its own. This
+/// one does not, so a call that is not refused finds the key busy.
+#[tokio::test]
+async fn work_may_call_its_key_on_a_store_with_other_credentials() {
+    use object_store::StaticCredentialProvider;
+    use object_store::aws::{AwsCredential, AwsCredentialProvider};
+
+    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let provider = |key_id: &str| -> AwsCredentialProvider {
+        let keys = AwsCredential { key_id: key_id.into(), secret_key: "b".into(), token: None };
+        Arc::new(StaticCredentialProvider::new(keys))
+    };
+    let open = async |provider| {
+        let builder = Store::builder(test_store.url().expect("has one").as_str());
+        builder.check_preconditions(false).aws_credentials(provider).open().await.expect("opens")
+    };
+    let own = provider("one");
+    let (store, reopened) = (open(Arc::clone(&own)).await, open(own).await);
+    let of_another_tenant = open(provider("other")).await;
+
+    let work = async |_: &_| {
+        let same = reopened.once("k").try_start().await.expect_err("is running");
+        assert_eq!(same.kind(), ErrorKind::Deadlock);
+        let other = of_another_tenant.once("k").try_start().await.expect_err("is running");
+        assert_eq!(other.kind(), ErrorKind::Busy);
+        Ok::<_, Infallible>(())
+    };
+    assert!(matches!(store.once("k").run(work).await, Ok(Outcome::Ran(()))));
 }
 
 // ------------------------------------------------------------------------------ with manual clocks

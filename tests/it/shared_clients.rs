@@ -132,3 +132,18 @@ async fn each_store_in_memory_is_a_new_one() {
 
     let _other = second.lock("x").try_acquire().await.expect("is another lock");
 }
+
+/// Credentials do not show whether they lead to one bucket or to two. A refusal is noticed at once,
+/// but a bucket with two votes only when it fails.
+#[tokio::test]
+async fn other_credentials_do_not_give_a_bucket_a_second_vote() {
+    let mut stores = Vec::new();
+    for key_id in ["one", "two", "three"] {
+        let builder = Store::builder("s3://locks?aws_endpoint=https://127.0.0.1:9");
+        stores.push(builder.aws_credentials(provider(key_id)).open().await.expect("opens"));
+    }
+
+    let error = leaselock::Quorum::new(stores).expect_err("is one bucket");
+
+    assert!(error.hint().is_some_and(|hint| hint.contains("credentials")), "{error:?}");
+}

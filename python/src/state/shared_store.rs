@@ -113,19 +113,13 @@ impl SharedStore {
         Ok(opened)
     }
 
-    /// Whether both were opened with the same URL, prefix and options. This does not recognise two
-    /// spellings of one location.
-    fn has_same_location(&self, other: &Self) -> bool {
-        self.config.url == other.config.url
-            && self.config.prefix == other.config.prefix
-            && self.config.options == other.config.options
-    }
-
     /// Whether a name certainly means the same record on both.
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {
-        // Each store in memory is a new one, whatever its URL.
-        let is_in_memory = self.config.url.starts_with("memory:");
-        std::ptr::eq(self, other) || (self.has_same_location(other) && !is_in_memory)
+        // In a forked child, a store that has not been used yet is only known to be itself.
+        match (self.get(), other.get()) {
+            (Some(one), Some(other)) => one.has_same_records(&other),
+            _ => std::ptr::eq(self, other),
+        }
     }
 }
 

@@ -4,8 +4,6 @@
 //! renewed in the background, so not even a TTL would end that deadlock. We therefore keep a list
 //! of the runs whose work is being polled. A task that the work spawns does not inherit the list.
 
-use std::sync::Arc;
-
 use crate::driver::LockTarget;
 
 tokio::task_local! {
@@ -32,19 +30,6 @@ pub(super) fn is_inside_run(target: &LockTarget) -> bool {
 }
 
 fn is_same_record(one: &LockTarget, other: &LockTarget) -> bool {
-    if one.name != other.name {
-        return false;
-    }
-    if Arc::ptr_eq(&one.client, &other.client) {
-        return true;
-    }
-
-    // The work may have opened the same store again, which gives it another client. A store without
-    // an identity, such as one in memory, is never taken for the same.
-    match (one.client.store.identity, other.client.store.identity) {
-        (Some(first), Some(second)) => {
-            first.address == second.address && one.client.store.prefix == other.client.store.prefix
-        }
-        _ => false,
-    }
+    // The work may have opened the same store again, which gives it another client.
+    one.name == other.name && one.client.has_same_records(&other.client)
 }
