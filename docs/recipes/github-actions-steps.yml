@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v4
       - name: Acquire the lock
         id: lock
-        run: exec leaselock acquire --wait 15m --ttl 20m --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
+        run: exec leaselock acquire --require-store --wait 15m --ttl 20m --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
       - name: Migrate
         run: exec ./migrate production
       # 20 more minutes. If the lock was lost, this fails with 120, and the deployment does not run.

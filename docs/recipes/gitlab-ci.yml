@@ -5,7 +5,7 @@ variables:
 deploy:
   image: IMAGE-WITH-LEASELOCK
   script:
-    - leaselock run --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production -- ./deploy production
+    - leaselock run --require-store --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production -- ./deploy production
   retry:
     max: 2
     # 69: the store was unreachable. 75: the lock was busy for 30 minutes.
@@ -14,7 +14,7 @@ deploy:
 release:
   image: IMAGE-WITH-LEASELOCK
   script:
-    - leaselock acquire --wait 15m --ttl 20m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
+    - leaselock acquire --require-store --wait 15m --ttl 20m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
     - ./migrate production
     - leaselock renew --handle lease.json --owner "job $CI_JOB_ID"
     - ./deploy production

@@ -22,7 +22,7 @@ spec:
           containers:
             - name: nightly
               image: IMAGE-WITH-LEASELOCK
-              command: [leaselock, run, --skip-if-busy, --min-hold, 5m, etl/nightly, --, nightly]
+              command: [leaselock, run, --require-store, --skip-if-busy, --min-hold, 5m, etl/nightly, --, nightly]
               env:
                 - name: LEASELOCK_STORE
                   value: s3://BUCKET/PREFIX

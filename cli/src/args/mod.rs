@@ -176,8 +176,8 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 
-    /// Print no status messages. leaselock still prints errors. It also prints one line if your
-    /// command is stopped or loses its lock
+    /// Print no status messages. leaselock still prints errors, and warnings about safety, such as
+    /// that no store is set. It also prints one line if your command is stopped or loses its lock
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
 }

@@ -56,7 +56,7 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
         contents = file.parse()?;
         // A file without secrets may well be public, so it gets no warning. We only warn, because
         // the settings are valid all the same.
-        if file.is_readable_by_others && !global.quiet && contents.has_secrets() {
+        if file.is_readable_by_others && contents.has_secrets() {
             let name = &file.name;
             format::print_status(&format!("warning: other users can read the secrets in {name}"));
             format::print_status(&format!("hint: chmod 600 {name}"));

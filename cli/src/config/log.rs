@@ -26,7 +26,7 @@ pub(crate) fn start(global: &GlobalArgs) {
         (Ok(filter), _) if !filter.is_empty() => filter,
         // Without the variable, each `-v` adds a level, and three or more also show the store's
         // client. With none, there is no log.
-        (_, 0) => return start_alerts(global.quiet),
+        (_, 0) => return start_alerts(),
         (_, 1) => "leaselock=info".to_owned(),
         (_, 2) => "leaselock=debug".to_owned(),
         (_, _) => "leaselock=trace,object_store=debug".to_owned(),
@@ -45,10 +45,9 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints the events of [`STORE_CHECK_TARGET`] like the command's own messages.
-fn start_alerts(is_quiet: bool) {
-    let level = if is_quiet { LevelFilter::ERROR } else { LevelFilter::WARN };
-    let filter = Targets::new().with_target(STORE_CHECK_TARGET, level);
+/// Prints the events of [`STORE_CHECK_TARGET`] like the command's own messages, even with `-q`.
+fn start_alerts() {
+    let filter = Targets::new().with_target(STORE_CHECK_TARGET, LevelFilter::WARN);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

@@ -28,12 +28,12 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
             let (url, directory) = default_store()?;
 
             // Someone who has forgotten to set the store must learn of it, because two hosts, or a
-            // user and `sudo`, would not exclude each other.
-            if !global.quiet {
-                let path = format::printable(&directory.display().to_string());
-                let scope = "locks are local to this user on this machine";
-                format::print_status(&format!("no store is set: {scope} ({path})"));
-            }
+            // user and `sudo`, would not exclude each other. That is so even with `-q`, which is
+            // usual under cron, where variables get lost.
+            let path = format::printable(&directory.display().to_string());
+            let scope = "locks are local to this user on this machine";
+            format::print_status(&format!("no store is set: {scope} ({path})"));
+
             let mut builder = DirBuilder::new();
             // Other users must not see names of locks.
             #[cfg(unix)]

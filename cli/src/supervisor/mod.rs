@@ -168,7 +168,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Resumed) => self.on_resumed(),
                     Some(FromWatchdog::Stopping) => self.on_stopping(),
                     Some(FromWatchdog::StoppingLeftovers) => self.left_work_behind = true,
-                    Some(FromWatchdog::Warning(text)) => self.inform(&text),
+                    Some(FromWatchdog::Warning(text)) => self.alert(&text),
                     Some(FromWatchdog::NotStarted { code, message }) => {
                         break Err(CliError::new(code, message));
                     }

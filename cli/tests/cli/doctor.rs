@@ -159,7 +159,7 @@ fn only_the_first_run_says_that_it_checks_the_store() {
 
 /// The job goes on in both cases, so without these lines its user would never know.
 #[tokio::test]
-async fn overdue_check_and_its_failure_are_printed_without_a_log() {
+async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
     const CACHE: &str = ".leaselock/checked-1";
     let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
     let (proxy, url) = test_store.url().unwrap().proxied();
@@ -176,7 +176,8 @@ async fn overdue_check_and_its_failure_are_printed_without_a_log() {
 
     let log = sandbox.file("log");
     let job = r#"until grep -q "no longer passes" "$0"; do sleep 0.1; done"#;
-    let arguments = ["--store", &url, "run", "x", "--", "sh", "-c", job, log.to_str().unwrap()];
+    let arguments =
+        ["-q", "--store", &url, "run", "x", "--", "sh", "-c", job, log.to_str().unwrap()];
     let output = Running::logging_to(&mut sandbox.leaselock(&arguments), &log).output();
 
     assert_code(&output, 0);

@@ -190,7 +190,7 @@ fn secrets_in_a_readable_file_cause_a_warning() {
             let warned =
                 printed.contains("can read the secrets in") && printed.contains("chmod 600 ");
             assert_eq!(warned, has_secrets && is_open, "{text}, {mode:o}: {printed}");
-            assert_eq!(stderr(&home.output(&["--quiet", "config"])), "");
+            assert_eq!(stderr(&home.output(&["--quiet", "config"])), printed);
         }
     }
 }

@@ -48,7 +48,8 @@ fn missing_store_causes_one_message() {
     assert_eq!(stderr(&output).matches(LOCAL).count(), 1, "{}", stderr(&output));
     // The report remains the last line.
     assert_eq!(report(&output)["outcome"], "completed");
-    assert!(!stderr(&finish(&mut without(&["-q", "run", "a", "--", "true"]))).contains(LOCAL));
+    // cron is where the variable gets lost, and where `-q` is usual.
+    assert!(stderr(&finish(&mut without(&["-q", "run", "a", "--", "true"]))).contains(LOCAL));
     assert!(!stderr(&sandbox.output(&["run", "a", "--", "true"])).contains(LOCAL));
 
     let printed = stdout(&finish(&mut without(&["config"])));
