@@ -45,6 +45,9 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return usage_error(&error),
     };
+    if let Err(error) = args::check_dependencies(&matches) {
+        return ExitCode::from(error.print());
+    }
     let settings = match config::configure(&mut cli, &matches) {
         Ok(settings) => settings,
         Err(error) => return ExitCode::from(error.print()),

@@ -147,10 +147,7 @@ pub(crate) struct RunArgs {
 
     /// With --limit: how many of the semaphore's permits CMD needs. leaselock waits until it can
     /// take that many at once [default: 1]
-    // clap waives `requires` if the required option conflicts with one that is given. Without the
-    // conflicts below, it would accept `--permits 2 --shared`.
-    #[arg(long, value_name = "N", requires = "limit")]
-    #[arg(conflicts_with_all = ["shared", "exclusive", "once"])]
+    #[arg(long, value_name = "N")]
     pub(crate) permits: Option<u32>,
 
     /// Join the lock's queue as soon as the lock is busy, so that waiters get it in order of
@@ -166,8 +163,7 @@ pub(crate) struct RunArgs {
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
     /// After that time, a call with the same key runs CMD again, and `leaselock prune` may delete
     /// the key [default: forever]
-    #[arg(long, value_name = "DUR", value_parser = duration, requires = "once")]
-    #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
+    #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
 
     /// With --once: a text that describes the work, such as the amount of a payment. It lets
@@ -176,15 +172,14 @@ pub(crate) struct RunArgs {
     /// If the work of this key has already succeeded with a different text, leaselock exits with 65
     /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
     /// JSON object or array, its spacing and the order of its members do not matter.
-    #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
-    #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "shards", "fair", "identity"])]
+    #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     pub(crate) fingerprint: Option<String>,
 
     /// With --once: accept a key with a word such as null, undefined or None
     ///
     /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
     /// All calls that lack the value would share the key, and only the first would do its work.
-    #[arg(long, requires = "once")]
+    #[arg(long)]
     pub(crate) trust_key: bool,
 
     /// Keep the lock busy until this long after it was acquired, even if CMD ends sooner
@@ -292,8 +287,7 @@ pub(crate) struct HoldArgs {
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
     /// After that time, a call with the same key runs the work again, and `leaselock prune` may
     /// delete the key [default: forever]
-    #[arg(long, value_name = "DUR", value_parser = duration, requires = "once")]
-    #[arg(conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
+    #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
 
     /// With --once: a text that describes the work, such as the amount of a payment. It lets
@@ -302,15 +296,14 @@ pub(crate) struct HoldArgs {
     /// If the work of this key has already succeeded with a different text, leaselock exits with 65
     /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
     /// JSON object or array, its spacing and the order of its members do not matter.
-    #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
-    #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
+    #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     pub(crate) fingerprint: Option<String>,
 
     /// With --once: accept a key with a word such as null, undefined or None
     ///
     /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
     /// All calls that lack the value would share the key, and only the first would do its work.
-    #[arg(long, requires = "once")]
+    #[arg(long)]
     pub(crate) trust_key: bool,
 
     /// After each renewal, print the event `renewed` with the time at which the lease now ends.

@@ -52,7 +52,6 @@ pub(crate) struct LsArgs {
     pub(crate) watch: bool,
     /// With --watch: the pause between two refreshes; at least 500ms
     #[arg(long, value_name = "DUR", default_value = "2s", value_parser = interval)]
-    #[arg(requires = "watch")]
     pub(crate) every: Duration,
 }
 

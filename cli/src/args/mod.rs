@@ -8,9 +8,11 @@
 
 use std::ffi::OsString;
 
+use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::args::store::StoreSettings;
+use crate::output::exit::{self, CliError};
 
 mod acquire;
 mod inspect;
@@ -65,6 +67,38 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
         Err(_) => Cli::command().try_get_matches()?,
     };
     Ok((Cli::from_arg_matches(&matches)?, matches))
+}
+
+/// Refuses an option that would be ignored, because it has an effect only together with another.
+///
+/// clap's `requires` is not enough: it is waived if the missing option conflicts with any that is
+/// given. So `--retention 1h --fair` would pass, and run the work each time.
+pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
+    const DEPENDENCIES: [(&str, &str); 5] = [
+        ("retention", "once"),
+        ("fingerprint", "once"),
+        ("trust-key", "once"),
+        ("permits", "limit"),
+        ("every", "watch"),
+    ];
+
+    let Some((_, matches)) = matches.subcommand() else { return Ok(()) };
+    // clap panics if it is asked for an option that the subcommand does not have.
+    let is_given = |option: &str| {
+        let name = option.replace('-', "_");
+        matches.ids().any(|id| id.as_str() == name)
+            && matches.value_source(&name) == Some(ValueSource::CommandLine)
+    };
+    for (option, needed) in DEPENDENCIES {
+        if is_given(option) && !is_given(needed) {
+            return Err(CliError::new(
+                exit::USAGE,
+                format!("--{option} works only with --{needed}"),
+            )
+            .hint(format!("add --{needed}, or remove --{option}")));
+        }
+    }
+    Ok(())
 }
 
 /// The corrected line, if `words` are no valid command line only because they lack the `--` before

@@ -222,3 +222,27 @@ fn missing_directory_is_78_until_init() {
     let refused = sandbox.output(&["--store", "s3://bucket", "init"]);
     assert_code(&refused, 64);
 }
+
+/// A user who has forgotten `--once` would otherwise run the work each time.
+#[test]
+fn option_that_needs_another_is_refused_without_it_beside_any_third() {
+    let sandbox = Sandbox::new();
+    let refuses = |line: String, needed: &str| {
+        let output = sandbox.output(&line.split_whitespace().collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(64), "{line}");
+        assert!(stderr(&output).contains(needed), "{line}: {}", stderr(&output));
+    };
+    for third in ["", "--fair", "--shared", "--shards 2", "--identity i", "--min-hold 2s"] {
+        refuses(format!("run --retention 1h {third} a -- true"), "--once");
+        refuses(format!("run --fingerprint f {third} a -- true"), "--once");
+        refuses(format!("run --trust-key {third} a -- true"), "--once");
+        refuses(format!("run --permits 2 {third} a -- true"), "--limit");
+    }
+    for third in ["", "--fair", "--shared", "--limit 2"] {
+        refuses(format!("hold --retention 1h {third} a"), "--once");
+        refuses(format!("hold --fingerprint f {third} a"), "--once");
+    }
+    for third in ["", "--json", "--names"] {
+        refuses(format!("ls --every 5s {third}"), "--watch");
+    }
+}
