@@ -3,9 +3,13 @@
 //! A deadline in the environment would be out of date after the first renewal, so the supervisor
 //! replaces this file whenever the lease changes. A stale file would mislead the child, for example
 //! by saying `held` after a loss. We therefore delete the file as soon as we cannot update it.
+//!
+//! If the supervisor and the watchdog are both killed, the file stays. So the supervisor keeps a
+//! kernel lock on its directory, and each run removes the directories that nobody has locked.
 
 use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,7 +17,8 @@ use std::thread;
 use std::time::Duration;
 
 use leaselock::{FencingToken, LeasePhase, LeaseStatus};
-use nix::unistd::getpid;
+use nix::unistd::{geteuid, getpid};
+use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, flock, fstat, statat, unlinkat};
 use serde_json::{Value, json};
 
 use crate::acquire::guard::Tokens;
@@ -25,6 +30,8 @@ use crate::watchdog::deadlines::SignalDeadlines;
 /// How long the deletion of the file may delay the release of the lock. A working file system needs
 /// far less. On one that hangs, we would rather leave the file behind than keep the lock.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
+
+const FILE_NAME: &str = "status.json";
 
 /// A new, private directory for the file. In a shared `/tmp`, another user could otherwise put a
 /// file or a link in its place.
@@ -65,6 +72,8 @@ impl StatusDirectory {
 #[derive(Debug)]
 pub(super) struct StatusFile {
     directory: StatusDirectory,
+    /// The open directory, whose kernel lock shows later runs that it is in use.
+    _in_use: Option<OwnedFd>,
     path: PathBuf,
     lock_name: String,
     tokens: Tokens,
@@ -88,9 +97,16 @@ impl StatusFile {
             // This fails if the path exists, even as a link, so the directory is certainly ours.
             DirBuilder::new().mode(0o700).create(candidate)?;
 
+            // If this file system has no such locks, no later run can get the lock either.
+            let in_use = open_directory(candidate).ok();
+            if let Some(directory) = &in_use {
+                let _ = flock(directory, FlockOperation::NonBlockingLockExclusive);
+            }
+
             // If the write fails, dropping `file` removes the directory again.
             let file = Self {
                 directory: directory.clone(),
+                _in_use: in_use,
                 path: file_in(candidate),
                 lock_name: lock_name.to_owned(),
                 tokens: tokens.clone(),
@@ -105,7 +121,12 @@ impl StatusFile {
         // a failure only moves us on to the next.
         for candidate in &directory.candidates {
             match create_in(candidate) {
-                Ok(file) => return Ok(file),
+                Ok(file) => {
+                    if let Some(parent) = candidate.parent() {
+                        remove_abandoned(parent);
+                    }
+                    return Ok(file);
+                }
                 Err(error) => errors.push(format!("{}: {error}", candidate.display())),
             }
         }
@@ -219,8 +240,51 @@ impl WriterThread {
     }
 }
 
+/// Removes the directories that killed runs of this user have left in `parent`. That is only
+/// housekeeping, so errors are ignored.
+fn remove_abandoned(parent: &Path) {
+    // On a share, we might not see the lock of a run on another host.
+    if !leaselock::directory::is_local(parent) {
+        return;
+    }
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(is_name_of_a_directory) {
+            let _ = remove_if_abandoned(&entry.path());
+        }
+    }
+}
+
+/// Whether [`StatusDirectory::choose`] could have chosen `name`.
+fn is_name_of_a_directory(name: &str) -> bool {
+    let parts = name.strip_prefix("leaselock-").and_then(|rest| rest.split_once('-'));
+    parts.is_some_and(|(pid, time)| {
+        pid.parse::<u32>().is_ok() && u128::from_str_radix(time, 16).is_ok()
+    })
+}
+
+fn remove_if_abandoned(path: &Path) -> io::Result<()> {
+    // Each step goes through this descriptor, because another directory may take the name.
+    let directory = open_directory(path)?;
+    if fstat(&directory)?.st_uid != geteuid().as_raw() {
+        return Ok(());
+    }
+    // A run locks its directory before it writes the file. Without the file, it may be just starting.
+    statat(&directory, FILE_NAME, AtFlags::SYMLINK_NOFOLLOW)?;
+    flock(&directory, FlockOperation::NonBlockingLockExclusive)?;
+
+    unlinkat(&directory, FILE_NAME, AtFlags::empty())?;
+    let _ = unlinkat(&directory, temporary_path(Path::new(FILE_NAME)), AtFlags::empty());
+    fs::remove_dir(path)
+}
+
+/// It follows no link, which another user may have put into a shared `/tmp`.
+fn open_directory(path: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?)
+}
+
 fn file_in(directory: &Path) -> PathBuf {
-    directory.join("status.json")
+    directory.join(FILE_NAME)
 }
 
 /// Where a new version is written before it is renamed to `file`. The name is fixed, so that

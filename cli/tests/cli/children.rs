@@ -133,6 +133,32 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
 }
 
 #[test]
+fn later_run_removes_the_status_file_of_a_killed_run_and_no_other() {
+    let sandbox = Sandbox::new();
+    let start = |name: &str| {
+        let script = format!("echo $LEASELOCK_STATUS_FILE > {name}; exec sleep 600");
+        let arguments = ["run", name, "--", "sh", "-c", &script];
+        let run = crate::support::Running::start(&mut sandbox.leaselock(&arguments));
+        (run, std::path::PathBuf::from(crate::support::line_of(&sandbox.file(name))))
+    };
+    let (_alive, in_use) = start("alive");
+    let (killed, left) = start("killed");
+    killed.kill_with_watchdog();
+    assert!(left.exists());
+    let foreign = sandbox.file("leaselock-of-a-user/status.json");
+    fs::create_dir(foreign.parent().unwrap()).unwrap();
+    fs::write(&foreign, "").unwrap();
+    std::os::unix::fs::symlink(foreign.parent().unwrap(), sandbox.file("leaselock-1-1")).unwrap();
+
+    wait_until("the removal", || {
+        assert_code(&sandbox.output(&["run", "later", "--", "true"]), 0);
+        !left.parent().unwrap().exists()
+    });
+
+    assert!(in_use.exists() && foreign.exists());
+}
+
+#[test]
 fn max_hold_stops_cmd_and_min_hold_keeps_the_lock() {
     let sandbox = Sandbox::new();
     let output = sandbox.output(&["run", "--max-hold", "1s", "a", "--", "sleep", "1000"]);
