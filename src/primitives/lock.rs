@@ -51,6 +51,10 @@ impl Lock {
         Self { target, options: LockOptions::default() }
     }
 
+    pub(crate) fn with_options(target: LockTarget, options: LockOptions) -> Self {
+        Self { target, options }
+    }
+
     /// Joins the lock's queue as soon as another process is in the way, so that waiters are served
     /// in their order of arrival.
     ///

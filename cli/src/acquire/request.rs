@@ -219,7 +219,9 @@ impl AcquireRequest {
             return Ok(Self::Exclusive(with_options!(store.rwlock(name))));
         }
 
-        let lock = with_min_hold!(store.lock(name));
+        // A candidate takes no ticket, whose renewals would be most of the cost of standing by.
+        let lock = if args.is_election { store.election(name).to_lock() } else { store.lock(name) };
+        let lock = with_min_hold!(lock);
         Ok(Self::Lock(if args.fair { lock.fair() } else { lock }))
     }
 

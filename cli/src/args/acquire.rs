@@ -244,6 +244,10 @@ pub(crate) struct RunArgs {
     /// or &&
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
+
+    // Not an option: `elect` sets it.
+    #[arg(skip)]
+    pub(crate) is_election: bool,
 }
 
 #[derive(Args, Debug)]

@@ -247,3 +247,17 @@ fn failed_start_ends_the_election() {
     assert_code(&sandbox.output(&["elect", "--kill-grace", "20s", "a", "--", "true"]), 64);
     assert_code(&sandbox.output(&["elect", "a"]), 64);
 }
+
+/// A standby may wait for months, and the renewals of a ticket would cost several times its polls.
+#[test]
+fn standby_takes_no_ticket() {
+    let sandbox = Sandbox::new();
+    let _leader = elect(&sandbox, &["--ttl", "1h"], LEAD);
+    term(&sandbox, 0);
+    let _standby = elect(&sandbox, &["--ttl", "2s"], LEAD);
+
+    // After half of its TTL, a waiter marks the record. One that may queue takes its ticket first.
+    wait_until("the sign of a waiter", || sandbox.record("a").text().contains("wanted_since"));
+
+    assert_eq!(sandbox.show("a")["waiters"], serde_json::json!([]));
+}

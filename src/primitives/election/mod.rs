@@ -14,6 +14,7 @@ use crate::driver::{LockTarget, waiting_methods};
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
+use crate::primitives::lock::Lock;
 use crate::primitives::methods::{common_setters, record_methods, setters};
 use crate::record::Payload;
 use crate::types::error::{ErrorKind, Result};
@@ -89,12 +90,19 @@ impl Election {
         payload(payload: Payload) { payload: Some(payload) }
     }
 
+    /// The lock of this election, with the options of this candidate, for code that works with any
+    /// [`Lock`]. Its holder leads, and its waiters only poll, as all candidates do.
+    /// [`health`](Self::health) does not know of its terms.
+    pub fn to_lock(&self) -> Lock {
+        Lock::with_options(self.target.clone(), self.options.clone())
+    }
+
     waiting_methods! {
         /// Campaigns until elected. Once the store [has answered](crate::Store::has_answered), the
         /// campaign outlasts an outage of any length, and logs a warning every 30 to 45 s of it.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire). But
+        /// As [`Lock::acquire`]. But
         /// [`Unavailable`](ErrorKind::Unavailable) only comes if the store has never answered,
         /// because its address may be wrong then.
         ///

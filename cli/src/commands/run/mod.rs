@@ -52,6 +52,7 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
         json: args.json,
         locks: vec![args.name],
         command: args.command,
+        is_election: true,
         ..RunArgs::default()
     };
     run_job(JobKind::Election, global, &args)
