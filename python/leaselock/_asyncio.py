@@ -162,6 +162,7 @@ async def enter_leased(self: L) -> L:
 
 
 def exit_leased(self: Any, *exception: object) -> Awaitable[None]:
+    self._note_exception(exception[0] if exception[1] is None else exception[1])
     return await_call(self._exit_block(raised=exception[0] is not None))
 
 
@@ -291,10 +292,11 @@ async def lead_async(
         guard: _leaselock.Guard = await await_acquisition(self, self._acquire(timeout=-1), Caller.current())
         try:
             result = await run_async(guard, work(guard))
-        except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
-            guard._abandon()
-            raise
         except BaseException as error:
+            guard._note_exception(error)
+            if isinstance(error, GeneratorExit):  # The event loop has ended, so nothing can be awaited.
+                guard._abandon()
+                raise
             await guard._exit_block(raised=True).start()
             # The work can also raise `Lost` for another lock. That is its own error, and must not
             # start a new term. Nor can there be one after a shutdown.

@@ -210,10 +210,6 @@ class Once(NativeOnce):
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
             try:
                 result = refuse_pending(work(run))
-            except BaseException as error:
-                # The history gets only the class, because a message can contain private data.
-                run._fail_with_exception(type(error).__name__).wait()
-                raise
             finally:
                 ENCLOSING_RUNS.reset(entered)
             run.finish(result)
@@ -244,7 +240,8 @@ class Once(NativeOnce):
             raise
         except BaseException as error:
             if not results:
-                await run._fail_with_exception(type(error).__name__).start()
+                run._note_exception(error)
+                await run._exit_block(raised=True).start()
                 raise
 
             # The work has finished although this task was cancelled or its lease has ended. It must

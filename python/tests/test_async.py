@@ -204,7 +204,10 @@ def test_holder_learns_of_a_waiter(url):
 def test_each_waiting_method_has_a_coroutine():
     # These methods do not wait, or are only for asyncio.
     plain = {
-        leaselock.Guard: {"check", "heartbeat", "on_lost", "fence", "lost_async", "at_risk_async", "run_async", "wanted_async"},
+        leaselock.Guard: {
+            *("check", "heartbeat", "on_lost", "fence", "mark_failed", "mark_interrupted"),
+            *("lost_async", "at_risk_async", "run_async", "wanted_async"),
+        },
         leaselock.Lock: set(),
         leaselock.Election: {"observe", "lead_async"},
         leaselock.Fence: set(),

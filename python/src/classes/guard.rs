@@ -23,11 +23,13 @@ use pyo3::exceptions::{
     PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
 };
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 
 use crate::calls::call::Call;
 use crate::classes::fence::{self, Fence};
 use crate::classes::leased::{Leased, WorkOutcome, report_release};
 use crate::classes::objects::Objects;
+use crate::convert::marks::Mark;
 use crate::convert::values::{self, Json};
 use crate::convert::{dicts, errors};
 use crate::interpreter::caller::{Caller, Place};
@@ -129,10 +131,9 @@ impl Guard {
 
     /// Records that `caller` receives the guard. From now on, dropping it gives a warning, and so
     /// does a wait of `caller` for the same lock.
-    pub(super) fn deliver_to(&self, caller: Caller) {
+    pub(super) fn deliver_to(&self, caller: Caller, spec: &LockSpec, is_in_block: bool) {
         self._mark_delivered();
-        let names = self.tokens.keys().cloned().collect();
-        held_locks::register(caller, names, &self.store, &self.lease);
+        held_locks::register(caller, spec, is_in_block, &self.lease, self.slot.marker());
     }
 
     /// Whether neither the program nor a shutdown has released the guard. This is also true for a
@@ -311,12 +312,35 @@ impl Guard {
     /// Who held the lock before you and how that ended, as a dict like those in
     /// `Lock.inspect()["history"]`. None if you are the first holder.
     ///
-    /// If the dict's `ended` is "expired" (the holder stopped renewing) or
-    /// "broken" (somebody took the lock away), that holder may have left its
-    /// work half done.
+    /// That holder may have left its work half done if the dict's `ended` is
+    /// "failed" or "interrupted" (see `mark_failed`), "expired" (it stopped
+    /// renewing) or "broken" (somebody took the lock away). `reason` says more,
+    /// such as the class of an exception.
     #[getter]
     fn previous(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         values::to_python(py, &self.previous)
+    }
+
+    /// Notes that your work has failed. This sends no request, and the lock
+    /// stays held. Its release then leaves "failed" and `reason` in the lock's
+    /// history, and in the next holder's `previous`.
+    ///
+    /// A `with` block or a decorated function that raises an exception does
+    /// this by itself, with the exception's class as the reason, unless you
+    /// have marked the guard. Of your own marks, the last one counts. After the
+    /// release or the loss of the lease, a mark has no effect.
+    ///
+    /// Everybody who can read the store can read the reason. It is cut after
+    /// 1,024 bytes.
+    fn mark_failed(&self, reason: &Bound<'_, PyString>) {
+        self.slot.marker().mark(&Mark::Failed(reason.to_string_lossy().into_owned()));
+    }
+
+    /// As `mark_failed`, for work that was stopped before its end. The history
+    /// says "interrupted". A `with` block does this by itself after an
+    /// exception such as `KeyboardInterrupt` or `asyncio.CancelledError`.
+    fn mark_interrupted(&self, reason: &Bound<'_, PyString>) {
+        self.slot.marker().mark(&Mark::Interrupted(reason.to_string_lossy().into_owned()));
     }
 
     /// When another process began to wait for the lock, as a `datetime` in UTC,
@@ -499,6 +523,13 @@ impl Guard {
         format!("<leaselock.Guard {:?} token {token}, {phase}>", self.name)
     }
 
+    /// Notes for the history that the work has ended with `exception`, which may be `None`.
+    pub(super) fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
+        if let Some(mark) = Mark::of_exception(exception) {
+            self.slot.marker().mark_by_default(&mark);
+        }
+    }
+
     /// Releases the lock at the end of a `with` block, which may have `raised`.
     fn _exit_block(&self, py: Python<'_>, raised: bool) -> PyResult<Call> {
         self.release_after(py, WorkOutcome::from_raised(raised))
@@ -528,6 +559,9 @@ impl Drop for Guard {
         // believes that it holds it, so we warn. A guard that never reached the program, or whose
         // lease has ended anyway, is no mistake of the program's.
         if *self.is_delivered.get_mut() && self.lease.is_held() && self.needs_release() {
+            let dropped =
+                Mark::Interrupted("the program dropped the lock while it held it".to_owned());
+            self.slot.marker().mark_by_default(&dropped);
             gil::attach(|py| warn_of_drop(py, &self.name));
         }
         self.lease.give_up();

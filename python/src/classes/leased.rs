@@ -2,7 +2,8 @@
 //!
 //! The base class observes the lease. How a lease is given up differs, so each subclass has a
 //! method `_exit_block(raised)`, which returns the `Call` that does it. `__exit__` waits for that
-//! call, and `__aexit__`, which is written in Python, awaits it.
+//! call, and `__aexit__`, which is written in Python, awaits it. Before that, both pass the
+//! block's exception to `_note_exception`, so that the history says how the work has ended.
 
 use std::sync::Arc;
 
@@ -111,9 +112,17 @@ impl Leased {
     /// Gives the lease up, and waits for that.
     #[pyo3(signature = (*exception))]
     fn __exit__(slf: &Bound<'_, Self>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-        let call = slf.call_method1("_exit_block", (has_raised(exception),))?;
+        let exception = exception_of(exception);
+        slf.call_method1("_note_exception", (&exception,))?;
+        let call = slf.call_method1("_exit_block", (!exception.is_none(),))?;
         call.call_method0("wait")?;
         Ok(())
+    }
+
+    /// Notes for the history that the work has ended with `exception`, which may be `None`. A
+    /// worker keeps this default, because its shards have blocks and marks of their own.
+    fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
+        let _ = exception;
     }
 }
 
@@ -149,10 +158,11 @@ impl WorkOutcome {
     }
 }
 
-/// Whether a `with` block has raised. `exception` holds the arguments of `__exit__`, of which the
-/// first is the class of the exception or `None`.
-pub(super) fn has_raised(exception: &Bound<'_, PyTuple>) -> bool {
-    exception.get_item(0).is_ok_and(|class| !class.is_none())
+/// The exception that has ended a `with` block, or Python's `None`. `arguments` are those of
+/// `__exit__`. Code that calls that method itself may pass the class without an instance.
+pub(super) fn exception_of<'py>(arguments: &Bound<'py, PyTuple>) -> Bound<'py, PyAny> {
+    let given = arguments.iter().take(2).rfind(|argument| !argument.is_none());
+    given.unwrap_or_else(|| arguments.py().None().into_bound(arguments.py()))
 }
 
 /// Turns the result of a release into whether the store has confirmed it.

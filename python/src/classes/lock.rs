@@ -24,7 +24,7 @@ use crate::calls::call::Call;
 use crate::classes::declarations::{quorum_method, store_method};
 use crate::classes::guard::Guard;
 use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
-use crate::classes::leased::{WorkOutcome, has_raised};
+use crate::classes::leased::{WorkOutcome, exception_of};
 use crate::convert::options::Keywords;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
@@ -182,19 +182,21 @@ impl Lock {
 
     /// Keeps `guard` alive until it is released.
     fn keep(&self, guard: &Bound<'_, Guard>, acquired_at: Place, released_by: ReleasedBy) {
-        guard.get().deliver_to(acquired_at.caller);
+        guard.get().deliver_to(acquired_at.caller, &self.spec, released_by == ReleasedBy::Block);
         self.guards.insert(acquired_at, guard.clone().unbind(), released_by);
     }
 
     /// The call that releases the guard of the `with` block that is ending. `exception` holds the
     /// arguments of `__exit__`.
     fn exit_block(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        let exception = exception_of(exception);
         let place = match Place::current(py) {
             Ok(place) => place,
             Err(cancellation) => {
                 // The block ends all the same, and nothing else would release its guard. Python
                 // raises a cancellation only once, so a second attempt finds the place.
                 if let Some(guard) = self.guards.take_for_block_exit(Place::current(py)?) {
+                    guard.get()._note_exception(&exception);
                     guard.get()._abandon();
                 }
                 return Err(cancellation);
@@ -204,7 +206,8 @@ impl Lock {
         let Some(guard) = self.guards.take_for_block_exit(place) else {
             return Err(PyRuntimeError::new_err("this block has not been entered"));
         };
-        guard.get().release_after(py, WorkOutcome::from_raised(has_raised(exception)))
+        guard.get()._note_exception(&exception);
+        guard.get().release_after(py, WorkOutcome::from_raised(!exception.is_none()))
     }
 
     /// A lock of the library that serves only to read or break the record, which works the same for
@@ -424,7 +427,7 @@ impl Lock {
             return Err(PyTypeError::new_err(message));
         }
         // The recipe names only the store, so the copy would silently get a lease of its own.
-        if self.spec.has_session() {
+        if self.spec.session().is_some() {
             return Err(PyTypeError::new_err(
                 "a lock of a session belongs to its process: open a session in each process",
             ));

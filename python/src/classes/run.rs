@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 
 use crate::calls::call::Call;
 use crate::classes::leased::{Leased, WorkOutcome};
+use crate::convert::marks::Mark;
 use crate::convert::options::Options;
 use crate::convert::{errors, once_result};
 use crate::interpreter::forks::ForkLocalSlot;
@@ -156,16 +157,21 @@ impl Run {
         format!("<leaselock.Run {:?} token {}>", self.key, self.token)
     }
 
-    /// Fails a run whose work has raised an exception of the class `class_name`. It never raises an
-    /// error of the store.
-    fn _fail_with_exception(&self, class_name: String) -> Call {
-        self.end_without_result(Some(class_name), WorkOutcome::Raised)
+    /// Notes for the history that the work has ended with `exception`, which may be `None`.
+    fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
+        if exception.is_none() {
+            return;
+        }
+        // Even an exit with code 0 has kept the work from returning, so it will run again.
+        let mark = Mark::of_exception(exception)
+            .unwrap_or_else(|| Mark::Interrupted("SystemExit".to_owned()));
+        self.run.read(|run| mark.apply_to(run.guard()));
     }
 
     /// Ends the run at the end of a `with` block, unless the block has already ended it.
     fn _exit_block(&self, raised: bool) -> Call {
         if raised {
-            return self.end_without_result(Some("an exception".to_owned()), WorkOutcome::Raised);
+            return self.end_without_result(None, WorkOutcome::Raised);
         }
 
         // If the lease is released although the program had not ended the run, a shutdown has done

@@ -11,7 +11,9 @@ use pyo3::prelude::*;
 use crate::calls::call::Call;
 use crate::classes::leased::{Leased, WorkOutcome, report_release};
 use crate::classes::lock::Lock;
+use crate::convert::marks::Mark;
 use crate::convert::options::{Keywords, Options};
+use crate::state::held_locks;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
@@ -52,6 +54,7 @@ impl Session {
 
     /// A call that closes the session. A second call, or one in a forked child, does nothing.
     fn close_after(&self, work: WorkOutcome) -> Call {
+        held_locks::mark_at_close(&self.shared, None);
         let session = self.shared.take();
         let lease = Arc::clone(self.shared.lease());
         // If the lease is released although the program had not closed the session, a shutdown has
@@ -137,6 +140,13 @@ impl Session {
     /// lost or `Store.shutdown` had been called.
     fn close(&self) -> Call {
         self.close_after(WorkOutcome::Returned)
+    }
+
+    /// Passes the exception of the session's block, if any, on to the locks that are still held.
+    fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
+        if let Some(mark) = Mark::of_exception(exception) {
+            held_locks::mark_at_close(&self.shared, Some(&mark));
+        }
     }
 
     /// Closes the session at the end of a `with` block, which may have `raised`.

@@ -25,13 +25,15 @@ use crate::classes::objects::Objects;
 use crate::classes::prune::{self, PruneProgress};
 use crate::classes::session::Session;
 use crate::classes::shards::Shards;
+use crate::convert::marks::{self, Mark};
 use crate::convert::options::{Keywords, Options, apply_options};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::{self, Seconds};
+use crate::interpreter::caller::Caller;
 use crate::interpreter::gil;
-use crate::state::lease_view;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_store::{SharedStore, StoreConfig};
+use crate::state::{held_locks, lease_view};
 
 /// How long the exit of the interpreter waits for the stores, and then again for callbacks.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,6 +88,8 @@ pub(crate) fn open(
 #[pyfunction]
 pub(crate) fn shut_down_at_exit(py: Python<'_>) -> PyResult<()> {
     lease_view::begin_exit();
+    // An error here, such as Ctrl-C, must not keep the locks from being released.
+    let marked = mark_held_locks(py);
     let stores = SharedStore::all_open();
     let shutdowns = join_all(stores.iter().map(leaselock::Store::shutdown));
     // We block the whole thread even under gevent. Other greenlets would otherwise go on with their
@@ -96,6 +100,13 @@ pub(crate) fn shut_down_at_exit(py: Python<'_>) -> PyResult<()> {
     // happen if Ctrl-C has interrupted the wait, or one of our threads could crash the exit.
     gil::close(py, EXIT_TIMEOUT);
     waited?;
+    marked
+}
+
+/// Notes for the history that the process exits while it holds these locks.
+fn mark_held_locks(py: Python<'_>) -> PyResult<()> {
+    let uncaught = marks::uncaught_exception(py)?.as_ref().and_then(Mark::of_exception);
+    held_locks::mark_at_exit(Caller::current(py)?, uncaught.as_ref());
     Ok(())
 }
 

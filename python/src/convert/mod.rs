@@ -4,6 +4,7 @@
 pub(crate) mod breaks;
 pub(crate) mod dicts;
 pub(crate) mod errors;
+pub(crate) mod marks;
 pub(crate) mod names;
 pub(crate) mod once_result;
 pub(crate) mod options;

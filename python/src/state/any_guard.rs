@@ -9,6 +9,8 @@ use leaselock::{
     RwLockWriteGuard, Shard,
 };
 
+use crate::convert::marks::Mark;
+
 /// A guard of the library. Dropping it releases its locks in the background.
 #[derive(Debug)]
 pub(crate) enum AnyGuard {
@@ -93,6 +95,14 @@ impl AnyGuard {
                 let tokens = guard.tokens().into_iter();
                 tokens.map(|(name, token)| (name.to_owned(), token.get())).collect()
             }
+        }
+    }
+
+    pub(super) fn mark(&self, mark: &Mark) {
+        match (self.as_guard_ref(), mark) {
+            (GuardRef::Single(guard), mark) => mark.apply_to(guard),
+            (GuardRef::Multi(guard), Mark::Failed(reason)) => guard.mark_failed(reason),
+            (GuardRef::Multi(guard), Mark::Interrupted(reason)) => guard.mark_interrupted(reason),
         }
     }
 

@@ -6,12 +6,14 @@
 //! empties the slot at once, so that no new operation finds the guard, and then waits for the
 //! operations in flight.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use leaselock::{LeasePhase, Payload, ReleaseOutcome};
 use tokio::sync::RwLock;
 
-use crate::interpreter::forks::ForkLocalSlot;
+use crate::convert::marks::Mark;
+use crate::interpreter::forks::{ForkLocalSlot, ProcessIdentity};
 use crate::state::any_guard::{AnyGuard, GuardRef};
 
 /// What a guard can ask of the store while it stays held.
@@ -32,6 +34,33 @@ pub(crate) enum TakeError {
     InUse,
 }
 
+/// Tells a guard how its work has gone wrong, without keeping the guard alive. After the release,
+/// and in a forked child, it does nothing.
+#[derive(Debug)]
+pub(crate) struct Marker {
+    guard: Weak<AnyGuard>,
+    created_in: ProcessIdentity,
+    is_marked: AtomicBool,
+}
+
+impl Marker {
+    pub(crate) fn mark(&self, mark: &Mark) {
+        if self.created_in.is_current()
+            && let Some(guard) = self.guard.upgrade()
+        {
+            self.is_marked.store(true, Ordering::Relaxed);
+            guard.mark(mark);
+        }
+    }
+
+    /// Keeps an earlier mark, because the program's own reason says more than ours.
+    pub(crate) fn mark_by_default(&self, mark: &Mark) {
+        if !self.is_marked.load(Ordering::Relaxed) {
+            self.mark(mark);
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct GuardSlot {
     /// Empty once the program has released, detached or abandoned the guard, and in a forked child.
@@ -42,11 +71,22 @@ pub(crate) struct GuardSlot {
     /// The lock also orders the requests. An operation holds it for reading and a release for
     /// writing, so a release waits for operations, and a second release for the first.
     is_release_confirmed: Arc<RwLock<bool>>,
+    marker: Arc<Marker>,
 }
 
 impl GuardSlot {
     pub(crate) fn new(guard: AnyGuard) -> Self {
-        Self { guard: ForkLocalSlot::new(Arc::new(guard)), is_release_confirmed: Arc::default() }
+        let guard = Arc::new(guard);
+        let marker = Arc::new(Marker {
+            guard: Arc::downgrade(&guard),
+            created_in: ProcessIdentity::current(),
+            is_marked: AtomicBool::new(false),
+        });
+        Self { guard: ForkLocalSlot::new(guard), is_release_confirmed: Arc::default(), marker }
+    }
+
+    pub(crate) fn marker(&self) -> &Arc<Marker> {
+        &self.marker
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -1,4 +1,5 @@
-//! Remembers which thread or task of this process holds which lock, only in order to warn.
+//! Remembers which thread or task of this process holds which lock, in order to warn, and to
+//! tell the history about locks that are released all at once, as when the interpreter exits.
 //!
 //! Locks are not re-entrant. A notebook cell that acquires a lock and is then run again waits for
 //! itself forever, and usually through a new `Lock` object. That is why the list covers the whole
@@ -6,9 +7,12 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use crate::convert::marks::Mark;
 use crate::interpreter::caller::Caller;
+use crate::state::guard_slot::Marker;
 use crate::state::lease_view::LeaseView;
 use crate::state::lock_spec::LockSpec;
+use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
 
 /// Also contains acquisitions that have ended. Only threads with the GIL lock the list, so it is
@@ -20,7 +24,11 @@ struct Acquisition {
     caller: Caller,
     names: Vec<String>,
     store: Weak<SharedStore>,
+    session: Option<Weak<SharedSession>>,
+    /// Whether a `with lock:` block is using the lock.
+    is_in_block: bool,
     lease: Weak<LeaseView>,
+    marker: Arc<Marker>,
 }
 
 impl Acquisition {
@@ -35,12 +43,13 @@ impl Acquisition {
     }
 }
 
-/// Records that `caller` holds the locks `names` for as long as `lease` is held.
+/// Records that `caller` holds the lock `spec` for as long as `lease` is held.
 pub(crate) fn register(
     caller: Caller,
-    names: Vec<String>,
-    store: &Arc<SharedStore>,
+    spec: &LockSpec,
+    is_in_block: bool,
     lease: &Arc<LeaseView>,
+    marker: &Arc<Marker>,
 ) {
     let mut acquisitions = lock_acquisitions();
 
@@ -55,9 +64,12 @@ pub(crate) fn register(
 
     acquisitions.push(Acquisition {
         caller,
-        names,
-        store: Arc::downgrade(store),
+        names: spec.names().to_vec(),
+        store: Arc::downgrade(spec.store()),
+        session: spec.session().map(Arc::downgrade),
+        is_in_block,
         lease: Arc::downgrade(lease),
+        marker: Arc::clone(marker),
     });
 }
 
@@ -66,6 +78,39 @@ pub(crate) fn is_held_by(is_match: impl Fn(Caller) -> bool, wanted: &LockSpec) -
     lock_acquisitions().iter().any(|acquisition| {
         is_match(acquisition.caller) && acquisition.is_held() && acquisition.overlaps(wanted)
     })
+}
+
+/// Marks the locks that the exit of the interpreter is about to release. `uncaught` is the
+/// exception that has ended the thread `main`, and says nothing about the work of other threads.
+///
+/// Without an exception we still cannot call the work a success, because Python does not tell exit
+/// handlers the exit code.
+pub(crate) fn mark_at_exit(main: Caller, uncaught: Option<&Mark>) {
+    let exited = Mark::Interrupted("the process exited while it held the lock".to_owned());
+    for acquisition in lock_acquisitions().iter() {
+        let own_mark = uncaught.filter(|_| acquisition.caller.is_on_thread_of(main));
+        acquisition.marker.mark_by_default(own_mark.unwrap_or(&exited));
+    }
+}
+
+/// Marks the locks that the end of `session` is about to release. `raised` is the exception that
+/// has ended the session's block.
+///
+/// Closing a session is a proper way to release its locks, except for those whose own blocks are
+/// still running.
+pub(crate) fn mark_at_close(session: &Arc<SharedSession>, raised: Option<&Mark>) {
+    let closed = Mark::Interrupted("the session was closed".to_owned());
+    let session = Arc::downgrade(session);
+    for acquisition in lock_acquisitions().iter() {
+        if !acquisition.session.as_ref().is_some_and(|own| own.ptr_eq(&session)) {
+            continue;
+        }
+        if acquisition.is_in_block {
+            acquisition.marker.mark_by_default(&closed);
+        } else if let Some(mark) = raised {
+            acquisition.marker.mark_by_default(mark);
+        }
+    }
 }
 
 fn lock_acquisitions() -> MutexGuard<'static, Vec<Acquisition>> {

@@ -75,8 +75,8 @@ impl LockSpec {
         &self.store
     }
 
-    pub(crate) fn has_session(&self) -> bool {
-        self.session.is_some()
+    pub(crate) fn session(&self) -> Option<&Arc<SharedSession>> {
+        self.session.as_ref()
     }
 
     pub(crate) fn name(&self) -> &str {
