@@ -201,6 +201,19 @@ def test_end_of_a_session_passes_its_outcome_to_its_locks(store):
     assert last_outcome(store.lock("x")) == ("interrupted", "the session was closed")
 
 
+def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkeypatch):
+    def cancelled(*_):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyError):
+        in_block(store.lock("x"), KeyError())
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        # This comes after the lock has been acquired, and before the program gets its guard.
+        patch.setattr(leaselock.Lock, "_keep", cancelled)
+        store.lock("x").acquire()
+    assert next_holder_sees(store.lock("x"))[0] == "interrupted"
+
+
 def test_dropped_lock_was_interrupted(store):
     with pytest.warns(ResourceWarning):
         store.lock("x").acquire()

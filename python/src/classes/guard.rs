@@ -136,6 +136,11 @@ impl Guard {
         held_locks::register(caller, spec, is_in_block, &self.lease, self.slot.marker());
     }
 
+    /// Notes that a cancellation has kept the guard from the program.
+    pub(super) fn mark_unused(&self) {
+        self.slot.read(AnyGuard::mark_unused);
+    }
+
     /// Whether neither the program nor a shutdown has released the guard. This is also true for a
     /// lost lease, because its release is what tells the program of the loss.
     pub(super) fn needs_release(&self) -> bool {
@@ -563,6 +568,9 @@ impl Drop for Guard {
                 Mark::Interrupted("the program dropped the lock while it held it".to_owned());
             self.slot.marker().mark_by_default(&dropped);
             gil::attach(|py| warn_of_drop(py, &self.name));
+        }
+        if !*self.is_delivered.get_mut() {
+            self.mark_unused();
         }
         self.lease.give_up();
     }

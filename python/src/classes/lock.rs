@@ -492,6 +492,7 @@ impl Lock {
     /// Releases in the background a guard that a cancellation has kept from the program.
     fn _abandon(&self, guard: &Bound<'_, Guard>) {
         self.guards.remove(guard);
+        guard.get().mark_unused();
         guard.get()._abandon();
     }
 

@@ -106,6 +106,15 @@ impl AnyGuard {
         }
     }
 
+    /// Prepares the release of a guard that the program has never seen, so that the next holder
+    /// still learns that the work before this hold may be half done.
+    pub(crate) fn mark_unused(&self) {
+        if self.previous().is_some_and(|previous| previous.ended.may_be_half_done()) {
+            let reason = "no work was begun, and the work before may be half done";
+            self.mark(&Mark::Interrupted(reason.to_owned()));
+        }
+    }
+
     pub(super) async fn release(self) -> leaselock::Result<ReleaseOutcome> {
         match self {
             Self::Lock(guard) => guard.release().await,

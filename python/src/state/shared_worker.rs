@@ -17,6 +17,7 @@ use leaselock::{LeaseWatch, Payload, Shard, ShardWorker};
 use tokio::sync::{Mutex, watch};
 
 use crate::interpreter::threads;
+use crate::state::any_guard::AnyGuard;
 use crate::state::lease_view;
 
 /// How long a leaving worker waits for the program to release its shards before it warns.
@@ -78,6 +79,7 @@ impl SharedWorker {
                 handed_out.insert(shard.number(), shard.watch());
                 return Some(shard);
             }
+            AnyGuard::Shard(shard).mark_unused();
         }
     }
 
