@@ -286,7 +286,7 @@ impl Store {
     ///   back into a value of the result's class.
     /// - trust_key: accept a key with a word such as "None", "null" or
     ///   "undefined". By default it raises `InvalidName`, because it was
-    ///   probably made from a missing value, and unrelated calls would share it.
+    ///   probably made from a missing value, so that unrelated calls share it.
     /// - retention: for how many seconds after a success the work counts as
     ///   done. After that time, the next caller runs the work again. With None,
     ///   the default, the work counts as done forever. An expired result stays
@@ -412,9 +412,9 @@ impl Store {
     /// - older_than: for how long a name must have been unused, in seconds or
     ///   as a timedelta: at least an hour, and 30 days by default.
     /// - also: a list of what else to delete. "payloads" are locks with a
-    ///   payload. "crashes" are locks whose last holder crashed, failed or was stopped,
-    ///   which the next holder then does not learn. "latches" are latches and
-    ///   rounds of barriers, which are closed again afterwards.
+    ///   payload. "crashes" are locks whose last holder crashed, failed or was
+    ///   stopped, which the next holder then does not learn. "latches" are
+    ///   latches and rounds of barriers, which are closed again afterwards.
     /// - dry_run: only count what would be deleted.
     /// - progress: a `PruneProgress`, which shows the counts while the call
     ///   runs, and after it has raised an exception.
