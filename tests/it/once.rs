@@ -676,7 +676,7 @@ async fn history_says_why_a_run_failed_also_after_a_minimum_hold() {
     let history = other.inspect().await.expect("reads").history;
     assert!(history.iter().all(|line| line.ended.as_str() == "failed"), "{history:?}");
     let reasons: Vec<_> = history.into_iter().map(|line| line.reason).collect();
-    assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), None]);
+    assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), Some("()".to_owned())]);
 }
 
 #[tokio::test]
