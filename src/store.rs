@@ -17,7 +17,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
-use crate::driver::client::{Client, ShutdownReport};
+use crate::driver::client::{Client, Features, ShutdownReport};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
 use crate::primitives::election::Election;
@@ -80,6 +80,7 @@ pub struct StoreBuilder {
     options: OpenOptions,
     /// Whether the user has replaced the system's clocks.
     has_custom_clock: bool,
+    allows_late_renewals: bool,
     runtime: TaskRuntime,
 }
 
@@ -403,6 +404,7 @@ impl StoreBuilder {
             location,
             options: OpenOptions::default(),
             has_custom_clock: false,
+            allows_late_renewals: false,
             runtime: TaskRuntime::default(),
         }
     }
@@ -532,6 +534,31 @@ impl StoreBuilder {
         self
     }
 
+    /// Lets the library go on renewing a lease after its deadline, until the store answers or the
+    /// guard ends. Off by default. It applies to every guard and session of this store, and to a
+    /// quorum if all its stores have it.
+    ///
+    /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
+    /// Such work can then survive an outage of the store, or a sleep of the host, with its lock and
+    /// its fencing token. A renewal only succeeds if no other holder came in between. If one did,
+    /// the lease is lost as usual.
+    ///
+    /// **You must suspend the work by the [deadline](crate::LeaseStatus::boot_deadline) yourself**,
+    /// because another process may take the lock from then on. The lease is then
+    /// [overdue](crate::LeasePhase::Overdue): [`is_held`](crate::LockGuard::is_held) is false, and
+    /// `run` and `release` fail, but **[`lost`](crate::LockGuard::lost) does not complete**. Let the
+    /// work continue only when the [watch](crate::LockGuard::watch) reports that the lease is held
+    /// again. There is no timeout, so drop the guard when you have waited long enough.
+    ///
+    /// A lock under a session is still lost if the pause begins before that session's first
+    /// renewal, which is usually a third of the TTL after it was opened. The same goes for a shard,
+    /// and for a reader or a permit among more than four holders. Their session is the ticket that
+    /// they took when they began to wait.
+    pub fn late_renewals(mut self, on: bool) -> Self {
+        self.allows_late_renewals = on;
+        self
+    }
+
     /// Decides where the library's tasks run.
     pub fn runtime(mut self, runtime: TaskRuntime) -> Self {
         self.runtime = runtime;
@@ -575,7 +602,8 @@ impl StoreBuilder {
         // The program's own runtime may have no I/O driver for the pipes.
         let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;
 
-        let client = Client::new(store, url, tasks, has_wakeups);
+        let allows_late_renewals = self.allows_late_renewals;
+        let client = Client::new(store, url, tasks, Features { has_wakeups, allows_late_renewals });
         Ok(Store { client: Arc::new(client) })
     }
 }

@@ -13,6 +13,7 @@ pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::{Driver, RecordHandle, RecordUse};
+pub(crate) use crate::driver::services::Features;
 use crate::driver::services::Services;
 use crate::driver::sessions::SessionHandle;
 pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
@@ -46,10 +47,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// With `has_wakeups`, the releases of other processes of this host wake our waiters.
-    pub(crate) fn new(store: RecordStore, url: String, tasks: Tasks, has_wakeups: bool) -> Self {
+    pub(crate) fn new(store: RecordStore, url: String, tasks: Tasks, features: Features) -> Self {
         let store = Arc::new(store);
-        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), has_wakeups));
+        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
 
         if store.uses_check_cache() {
             // A refresh must never delay the end of a program, so a shutdown drops it. So does the

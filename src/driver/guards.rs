@@ -66,26 +66,6 @@ impl GuardList {
         LockGuard { state, backend }
     }
 
-    /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
-    ///
-    /// Such a guard has no timer, because it normally ends only with its session. A session that
-    /// allows a pause, and is continued by a renewal after its deadline, can outlive it, though,
-    /// and would then keep its entry alive until the program drops the guard.
-    pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
-        for guard in self.copy() {
-            // A guard that has been dropped has told its record itself.
-            let Some(state) = guard.state.upgrade() else { continue };
-            // `handle_loss` only wakes the guard's record, whose machine then finds the loss. For
-            // any other guard that would be harmless, but wasted.
-            if state.is_under(session)
-                && state.loss().is_some()
-                && let Some(backend) = guard.backend.upgrade()
-            {
-                backend.handle_loss();
-            }
-        }
-    }
-
     /// The kind and the backend of each guard of `name` whose lease has not ended.
     pub(super) fn leases_named(&self, name: &str) -> Vec<(Kind, Arc<dyn LeaseBackend>)> {
         let mut leases = Vec::new();

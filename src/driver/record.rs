@@ -866,17 +866,8 @@ impl LockedRecord<'_> {
     /// have applied it at any moment after that, so a later start could outlast a takeover. A lease
     /// for which no guard is bound has nobody to tell.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
-        let Some(state) = self.bindings.guard(guard).cloned() else { return };
-        state.extend(sent);
-
-        // A session that allows a pause may just have been continued by a renewal after its
-        // deadline. Guards under it that allow none were lost at that deadline. We wake their
-        // records to remove their entries, which the session would keep alive (hazard H36). No
-        // other lease can outlive guards in that way, so other renewals skip the walk through all
-        // guards.
-        if state.allows_pause() && key::kind_of(self.record.key()) == Kind::Session {
-            let services = Arc::clone(self.record.services());
-            self.defer(move || services.guards.withdraw_lost_guards(&state));
+        if let Some(state) = self.bindings.guard(guard) {
+            state.extend(sent);
         }
     }
 
@@ -955,6 +946,11 @@ impl LockedRecord<'_> {
         if let Some(session) = session.and_then(|id| self.bindings.session(id)) {
             state = state.under_session(Arc::clone(&session.state));
         }
+        // A ticket gets late renewals from the first guard under it.
+        let is_ticket = key::ticket_at(record.key()).is_some();
+        if record.services().features.allows_late_renewals && !is_ticket {
+            state = state.with_late_renewals();
+        }
         if let Some(start) = held_since {
             state = state.held_since(start);
         }
@@ -976,7 +972,7 @@ impl LockedRecord<'_> {
         // A shutdown releases every listed guard. But only the machine of a ticket's lock knows
         // whether the ticket may go. If the release of its holder has failed, it has to expire, or
         // the next holder would not learn that this hold has ended badly.
-        if key::ticket_at(record.key()).is_some() {
+        if is_ticket {
             return LockGuard { state, backend };
         }
         record.services().guards.new_guard(request.kind, state, backend)

@@ -34,11 +34,20 @@ pub(super) struct Services {
     pub(super) may_delete_tickets: OnceCell<()>,
     /// One permit for each request of a release under a session.
     pub(super) release_permits: Semaphore,
-    has_wakeups: bool,
+    pub(super) features: Features,
     closing: watch::Sender<bool>,
     /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
     shutdown_tokens: watch::Sender<()>,
     last_config: Mutex<Option<CachedConfig>>,
+}
+
+/// What was decided when the store was opened.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Features {
+    /// The releases of other processes of this host wake our waiters.
+    pub(crate) has_wakeups: bool,
+    /// Leases become overdue at their deadlines, instead of lost.
+    pub(crate) allows_late_renewals: bool,
 }
 
 /// Keeps a shutdown waiting until it is dropped.
@@ -54,7 +63,7 @@ struct CachedConfig {
 }
 
 impl Services {
-    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, has_wakeups: bool) -> Self {
+    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, features: Features) -> Self {
         Self {
             store,
             detached_tasks: tasks,
@@ -62,7 +71,7 @@ impl Services {
             sessions: OwnSessions::default(),
             may_delete_tickets: OnceCell::new(),
             release_permits: Semaphore::new(MAX_CONCURRENT_RELEASES),
-            has_wakeups,
+            features,
             closing: watch::Sender::default(),
             shutdown_tokens: watch::Sender::default(),
             last_config: Mutex::default(),
@@ -72,7 +81,7 @@ impl Services {
     /// Whether our waiters listen at wake-up pipes. They do not for a store in memory or of the
     /// user's own, with a custom clock, or on the program's runtime, which may have no I/O driver.
     pub(super) fn has_wakeups(&self) -> bool {
-        self.has_wakeups
+        self.features.has_wakeups
     }
 
     /// What this process has learned about the store so far.

@@ -25,11 +25,11 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// `spawn` only affects speed, and a backend may ignore it.
     fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn);
 
-    /// Tells the backend that the lease was lost, so that it can remove an entry that a session
-    /// would otherwise keep alive (hazard H36). A lost guard submits nothing by itself, unless it
-    /// was broken. The driver calls this when the session comes back from a pause, when such a
-    /// guard is dropped, and at a shutdown. The default does nothing, which suits a shard, which
-    /// has no entry of its own, and a quorum, whose task watches the lease itself.
+    /// Tells the backend that a guard has ended without a release, because its lease was lost.
+    ///
+    /// That matters for an overdue lease, which is lost only by that end. A late renewal may still
+    /// continue its session, which would then keep its entry or its shard forever (hazard H36). The
+    /// default does nothing, which suits a quorum, whose task watches the lease itself.
     fn handle_loss(&self) {}
 
     /// Whether the lease belongs to this guard alone, so that another process can resume it. That

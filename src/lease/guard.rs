@@ -5,7 +5,7 @@
 //! commands that do need one, such as a renewal or the release, in a task of the library.
 //!
 //! A lease is *live* until it is released or lost, and both ends are final. A live lease is
-//! normally also *held*. The exception is a lease that allows a pause: after its deadline it is
+//! normally also *held*. The exception is a lease with late renewals: after its deadline it is
 //! *overdue*, which means live but not held, until a renewal succeeds.
 //!
 //! A guard that has lost its lease sends no release, unless an operator has *broken* the lease. A
@@ -16,10 +16,7 @@
 //! a quorum.
 
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
@@ -93,8 +90,8 @@ impl LockGuard {
     }
 
     /// Whether the lock is held now, by the clocks of this process and without a request. After the
-    /// first false, it stays false, except with [`allow_pause`](Self::allow_pause) or
-    /// [`LeaseWatch::allow_late_renewals`]. Does not allocate.
+    /// first false, it stays false, except with
+    /// [late renewals](crate::StoreBuilder::late_renewals). Does not allocate.
     pub fn is_held(&self) -> bool {
         self.state.is_held()
     }
@@ -110,7 +107,7 @@ impl LockGuard {
     }
 
     /// The time for which the lock is certainly held without another renewal or heartbeat. A
-    /// maximum hold shortens it too. It is zero after a loss or a release, and during a pause.
+    /// maximum hold shortens it too. It is zero if the lock is not held.
     pub fn remaining(&self) -> Duration {
         self.state.remaining()
     }
@@ -229,6 +226,9 @@ impl LockGuard {
 
     /// Completes when the lease is lost, with the reason. Never completes after a release.
     ///
+    /// It reads the clocks whenever it is polled. As the first branch of a `biased` `select!`, it
+    /// therefore keeps your work from taking another step after the host has slept.
+    ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
@@ -248,53 +248,6 @@ impl LockGuard {
     /// on, and does not keep the lock held.
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch::new(&self.state)
-    }
-
-    /// Lets the lease continue with its token after a sleep or an outage, if no other holder came
-    /// in between.
-    ///
-    /// **[`lost`](Self::lost) then no longer completes at the deadline**, nor does that of its
-    /// session or sibling shards. Use [`run`](Self::run), which suspends its work, or await
-    /// [`recover`](Self::recover) before each step.
-    ///
-    /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for
-    /// up to `limit`. That time begins when the process runs again. A minute lets a network come
-    /// back. The longest limit counts.
-    ///
-    /// Other guards under the same session are still lost at the deadline, unless they allow a
-    /// pause too. Their locks are freed as soon as the session is held again, even if you keep
-    /// those guards.
-    ///
-    /// A lock under a session is still lost if the pause begins before that session's first
-    /// renewal, which is usually a third of the TTL after it was opened. The same goes for a shard,
-    /// and for a reader or a permit among more than four holders. Their session is the ticket that
-    /// they took when they began to wait.
-    pub fn allow_pause(&self, limit: Duration) {
-        self.state.allow_late_renewals(limit);
-    }
-
-    /// Returns at once while the lock is held. After a [pause](Self::allow_pause), waits for the
-    /// store's answer. Without automatic renewals, call [`renew`](Self::renew) instead.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store
-    /// did not answer in time.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn recover(&self) -> Result<()> {
-        let mut watch = self.watch();
-        while !self.is_held() {
-            // Only an overdue lease can become held again. For one that has ended, we would wait
-            // forever. `check` returns the error that says how it has ended. The wait below ends
-            // with a late renewal, or when the library's timer finds that the pause has exceeded
-            // its limit.
-            if !self.state.is_live() {
-                return self.check();
-            }
-            watch.changed().await;
-        }
-        Ok(())
     }
 
     /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every). This restarts
@@ -358,10 +311,11 @@ impl LockGuard {
         }
     }
 
-    /// Runs `work` while the lock is held, and drops it when the lease ends.
+    /// Runs `work` while the lock is held, and drops it as soon as it is not. The clocks are read
+    /// before each poll of the work, so it takes no further step after the host has slept.
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost before the work was done.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost or overdue before the work was done.
     /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session released the lock
     ///   before that.
     ///
@@ -369,39 +323,7 @@ impl LockGuard {
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
     /// [interrupted](Self::mark_interrupted).
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let mut work = pin!(observe(std::slice::from_ref(self), work));
-        loop {
-            // This yields the work's output, or `None` as soon as the work has to pause. We do not
-            // poll the work while the lease is overdue, because another process may hold the lock.
-            // A lease that was lost a moment ago is no longer overdue, so we check for that too.
-            //
-            // A lease that allows no pause is never overdue, and `loss` does not read the clocks.
-            // So here we learn of its deadline only when the library's timer, or a call such as
-            // `is_held`, has noticed it.
-            let work_until_pause = poll_fn(|context| {
-                if self.state.is_overdue() || self.state.loss().is_some() {
-                    return Poll::Ready(None);
-                }
-                work.as_mut().poll(context).map(Some)
-            });
-
-            // The end of the lease comes first, so that the work gets no further step once it is
-            // known. That branch also wakes us at each change of the lease, which is how work that
-            // is waiting for something else comes to pause.
-            let output = tokio::select! {
-                biased;
-                error = self.watch().ended() => return Err(error),
-                output = work_until_pause => output,
-            };
-
-            // After a pause, this waits until the lease is held again. We also need it if the work
-            // is done, because work that never yields may have run past the deadline.
-            self.recover().await?;
-            // Without an output the work has only paused, and continues in the next round.
-            if let Some(output) = output {
-                return Ok(output);
-            }
-        }
+        self.watch().run(observe(std::slice::from_ref(self), work)).await
     }
 
     /// Runs `work` as [`run`](Self::run) does, and then releases the lock. If the lease ends first,
@@ -500,6 +422,8 @@ impl LockGuard {
         if needs_release {
             let command = GuardCommand::Release(kind, Some(reply_to));
             Arc::clone(&self.backend).submit(command, Spawn::Inline);
+        } else {
+            self.backend.handle_loss();
         }
 
         async move {
@@ -524,8 +448,8 @@ impl Drop for LockGuard {
     fn drop(&mut self) {
         // We release unless `release`, `detach` or a shutdown has ended the lease, or it was lost.
         // The first check only saves reading the clocks in those cases.
-        let has_started_release =
-            self.state.is_live() && self.state.begin_release() == BeginRelease::Started;
+        let was_live = self.state.is_live();
+        let has_started_release = was_live && self.state.begin_release() == BeginRelease::Started;
 
         // Dropping a broken guard says that its work has stopped. Without a release, waiters would
         // have to wait until its entry expires (hazard H47). `acknowledge_break` is false after any
@@ -534,6 +458,8 @@ impl Drop for LockGuard {
             self.state.mark_if_panicking();
             let command = GuardCommand::Release(ReleaseKind::after(self.state.explanation()), None);
             Arc::clone(&self.backend).submit(command, Spawn::Background);
+        } else if was_live {
+            self.backend.handle_loss();
         }
     }
 }
@@ -568,7 +494,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::lease::state::testing::{ManualClock, at, id, seconds};
+    use crate::lease::state::testing::{ManualClock, at, id};
     use crate::runtime::mutex::Mutex;
 
     /// A backend that keeps its commands for the test to look at.
@@ -661,15 +587,13 @@ mod tests {
     }
 
     #[test]
-    fn work_waits_while_the_lease_is_overdue() {
-        let (guard, clock, _) = acquire();
-        guard.allow_pause(seconds(60));
-        clock.set(at(130));
+    fn work_does_not_begin_under_an_overdue_lease() {
+        let clock = ManualClock::new(at(130));
+        let state = Arc::new(clock.lease(id(1), at(100)).with_late_renewals());
+        let guard = LockGuard { state, backend: Arc::new(Inbox::default()) };
 
-        let mut run = pin!(guard.run(async { 7 }));
-        assert!(run.as_mut().now_or_never().is_none());
+        let result: Result<()> = guard.run(async { unreachable!() }).now_or_never().unwrap();
 
-        guard.state.extend(at(130));
-        assert_eq!(run.now_or_never().unwrap().unwrap(), 7);
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::Lost);
     }
 }

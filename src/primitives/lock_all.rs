@@ -309,18 +309,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let work = observe(&self.guards, work);
-        let output = tokio::select! {
-            biased;
-            error = self.watch().ended() => return Err(error),
-            output = work => output,
-        };
-
-        // Work that never yielded may have outlived a lease without the `select!` noticing.
-        for guard in &self.guards {
-            guard.check()?;
-        }
-        Ok(output)
+        self.watch().run(observe(&self.guards, work)).await
     }
 
     /// Releases all locks, with one write each. The guard is invalid at once.

@@ -128,8 +128,7 @@ impl Session {
 
     /// Whether the lease is held now, by this process's clocks.
     ///
-    /// Once false, it stays false, unless a guard under this session [allows a
-    /// pause](crate::LockGuard::allow_pause). It is then true again after a late renewal.
+    /// Once false, it stays false, except with [late renewals](crate::StoreBuilder::late_renewals).
     pub fn is_held(&self) -> bool {
         self.handle.state.is_held()
     }
@@ -140,8 +139,7 @@ impl Session {
     }
 
     /// Completes with the reason when the lease is lost. Never completes if the session is closed
-    /// first. If a guard under it [allows a pause](crate::LockGuard::allow_pause), the lease is not
-    /// yet lost at its deadline.
+    /// first.
     ///
     /// # Cancel safety
     /// Cancel safe.

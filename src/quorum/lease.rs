@@ -41,9 +41,12 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// Fewer than a majority of the members are still held. The error has their guards, to be released.
 pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<LockGuard>> {
     let context = Arc::clone(round.context());
-    let held = round.guards().filter(|member| member.is_held());
-    let members: Vec<_> = held.map(|member| Arc::clone(&member.state)).collect();
-    if members.len() < context.majority {
+    let held = round.guards().filter(|member| member.is_held()).count();
+    // An overdue member counts once a late renewal has proved that it was ours all the time. If we
+    // left it out, no repair would replace it.
+    let live = round.guards().filter(|member| member.state.is_live());
+    let members: Vec<_> = live.map(|member| Arc::clone(&member.state)).collect();
+    if held.min(members.len()) < context.majority {
         return Err(round.take_guards());
     }
 
@@ -163,7 +166,7 @@ impl CompositeTask {
             // An overdue lease has passed its deadline, and may only continue if renewals prove
             // that it kept a majority throughout. A new entry proves no such thing: another holder
             // may have had this member in the meantime (hazard H43).
-            if self.state.is_live() && !self.state.is_overdue() {
+            if self.state.is_held() {
                 tracing::info!(lock = %self.state.name, member = index, "acquired one more member");
                 self.state.add_member(Arc::clone(&guard.state));
             } else {

@@ -44,7 +44,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use crate::driver::client::Client;
+use crate::driver::client::{Client, Features};
 use crate::lease::guard::{GuardCommand, LeaseOp, LockGuard};
 use crate::primitives::break_lease::Break;
 use crate::record::Kind;
@@ -113,7 +113,8 @@ impl FakeStore {
                 ..OpenOptions::default()
             };
             let records = open::in_memory(connection.into_object_store(), options);
-            let client = Client::new(records, "memory:///".to_owned(), tasks.clone(), false);
+            let client =
+                Client::new(records, "memory:///".to_owned(), tasks.clone(), Features::default());
             Store { client: Arc::new(client) }
         };
         let connection = Connection::new(clock.clone());

@@ -11,12 +11,13 @@ use leaselock::clock::Clock as _;
 use leaselock::internals::record::{Record, Ticket};
 use leaselock::{
     Break, EndReason, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome,
-    Result, Store, TaskRuntime,
+    Result, Store, StoreBuilder, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::loss::is_held_after_pause;
 use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
@@ -55,10 +56,15 @@ impl World {
     }
 
     async fn process(&self) -> Process {
+        self.process_with(|builder| builder).await
+    }
+
+    async fn process_with(&self, options: impl Fn(StoreBuilder) -> StoreBuilder) -> Process {
         // Each process reads the store's time from an object. Real stores send it with each response.
         let objects = CountingStore::new(self.objects.as_store()).ignoring(".leaselock/time");
         let seed = self.processes.fetch_add(1, SeqCst).into();
-        let store = self.clock.process(objects.as_store()).seed(seed).open().await.expect("opens");
+        let store =
+            options(self.clock.process(objects.as_store()).seed(seed)).open().await.expect("opens");
         Process { store, objects }
     }
 
@@ -398,20 +404,17 @@ async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
 #[tokio::test]
 async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
     let world = World::new();
-    let process = world.process().await;
+    let process = world.process_with(|builder| builder.late_renewals(true)).await;
     let table = process.store.rwlock("x");
     let reading = try_join_all((0..6).map(|_| table.read()));
     let readers = world.within(5 * SECOND, reading).await.expect("is free");
     let under_ticket = readers.iter().find(|reader| reader.watch().is_under_session());
     let under_ticket = under_ticket.expect("six readers are a crowd");
-    for reader in &readers {
-        reader.allow_pause(100 * TTL);
-    }
     world.pass(TTL / 2).await;
     process.crash();
     world.pass(TTL).await;
     assert!(!under_ticket.is_held());
-    assert_eq!(under_ticket.watch().status().phase, LeasePhase::AtRisk);
+    assert_eq!(under_ticket.watch().status().phase, LeasePhase::Overdue);
 
     world.within(2 * TTL, process.store.shutdown()).await;
     // Attempts to remove the entries may outlast the shutdown for a while.
@@ -539,14 +542,11 @@ async fn check_paused_readers_after_a_takeover(backend: Backend) {
     let Some(test_store) = TestStore::on(backend) else { return };
     // The readers' clock stands still, so they renew nothing and no request of theirs times out.
     let paused = ManualClock::new();
-    let builder = test_store.builder().clock(Arc::new(paused.clone()));
+    let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
     let table = store.rwlock("x").ttl(EXPIRING_TTL);
     let readers = try_join_all((0..6).map(|_| table.read())).await.expect("is free");
     assert!(readers.iter().any(|reader| reader.watch().is_under_session()));
-    for reader in &readers {
-        reader.allow_pause(60 * SECOND);
-    }
 
     let other = test_store.open().await;
     let writer = other.rwlock("x").write_timeout(60 * SECOND).await.acquired();
@@ -560,7 +560,7 @@ async fn check_paused_readers_after_a_takeover(backend: Backend) {
 
     paused.advance(EXPIRING_TTL * 10);
     for reader in &readers {
-        assert_eq!(reader.recover().await.expect_err("a writer came").kind(), ErrorKind::Lost);
+        assert!(!is_held_after_pause(reader).await, "a writer came");
     }
 }
 

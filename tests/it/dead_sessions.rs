@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
 use leaselock::{
-    Break, EndReason, ErrorKind, LeaseRequest, LeaseStore, LockGuard, LossReason, Store,
-    TaskRuntime,
+    Break, EndReason, LeaseRequest, LeaseStore, LockGuard, LossReason, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::loss::is_held_after_pause;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -48,14 +48,17 @@ impl World {
         });
 
         let silent_clock = ManualClock::new();
-        let store = silent_clock.process(objects.as_store()).open().await.expect("opens");
+        let store = silent_clock
+            .process(objects.as_store())
+            .late_renewals(true)
+            .open()
+            .await
+            .expect("opens");
         let session = store.session().ttl(TTL).open().await.expect("opens");
         let creation = first_write.get().expect("has created the session").clone();
         let mut guards = Vec::new();
         for name in ["a", "b"] {
-            let guard = session.lock(name).acquire().await.expect("acquires");
-            guard.allow_pause(MINUTE);
-            guards.push(guard);
+            guards.push(session.lock(name).acquire().await.expect("acquires"));
         }
         silent_clock.pass(lifetime).await;
         clock.advance(lifetime + MINUTE);
@@ -139,8 +142,7 @@ async fn h66_copy_of_its_creation_does_not_continue_a_deleted_session() {
 
         world.silent_clock.advance(MINUTE);
 
-        let recovered = world.silent_clock.passing(world.guards[0].recover()).await;
-        assert_eq!(recovered.expect_err("another holder came").kind(), ErrorKind::Lost);
+        assert!(!world.silent_clock.passing(is_held_after_pause(&world.guards[0])).await);
     }
 }
 
@@ -149,11 +151,10 @@ async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it()
     let Some(test_store) = TestStore::on(Backend::Minio) else { return };
     // The owner's clock stands still, so it renews nothing and no request of its own times out.
     let paused = ManualClock::new();
-    let builder = test_store.builder().clock(Arc::new(paused.clone()));
+    let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
     let session = store.session().ttl(EXPIRING_TTL).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("is free");
-    guard.allow_pause(MINUTE);
     let mut watch = session.watch();
     paused.advance(EXPIRING_TTL * 9 / 20);
     watch.changed().await;
@@ -167,5 +168,5 @@ async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it()
     let left = sessions_in(&*test_store.object_store(), &folder).await;
     assert_eq!(left, usize::from(test_store.recreates().await));
     paused.advance(EXPIRING_TTL * 10);
-    assert_eq!(guard.recover().await.expect_err("another holder came").kind(), ErrorKind::Lost);
+    assert!(!is_held_after_pause(&guard).await, "another holder came");
 }

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use leaselock::clock::Clock;
 use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome};
-use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::loss_of;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn lock(objects: &CountingStore, clock: &ManualClock) -> Lock {
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
     store.lock("x").ttl(TTL).store_clock(false)
 }
 
@@ -21,19 +22,17 @@ async fn holder_of(under_session: bool) -> (CountingStore, ManualClock, LockGuar
         return holder(|lock| lock).await;
     }
     let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
     let session = store.session().ttl(TTL).open().await.expect("opens");
     // Only a session that has been renewed in time can be renewed late.
     clock.pass(TTL / 2).await;
     let guard = session.lock("x").acquire().await.expect("acquires");
-    guard.watch().allow_late_renewals();
     (objects, clock, guard)
 }
 
 async fn holder(with: impl Fn(Lock) -> Lock) -> (CountingStore, ManualClock, LockGuard) {
     let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
     let guard = with(lock(&objects, &clock).await).acquire().await.expect("acquires");
-    guard.watch().allow_late_renewals();
     (objects, clock, guard)
 }
 
@@ -45,6 +44,7 @@ async fn h41_only_an_acknowledged_renewal_makes_an_overdue_lease_held() {
         clock.advance(100 * TTL);
         clock.pass(TTL).await;
         assert!(!guard.is_held() && guard.remaining().is_zero());
+        assert_eq!(guard.watch().status().phase, LeasePhase::Overdue);
         objects.release_puts();
         clock.pass(10 * SECOND).await;
         assert!(guard.is_held());
@@ -89,4 +89,46 @@ async fn maximum_hold_stays_final() {
     assert!(!guard.watch().status().renews_late);
     clock.pass(TTL).await;
     assert_eq!(guard.watch().status().phase, LeasePhase::Lost(LossReason::MaxHold));
+}
+
+#[tokio::test]
+async fn wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held() {
+    for under_session in [false, true] {
+        let (objects, clock, guard) = holder_of(under_session).await;
+        objects.hold_puts();
+        clock.move_wall(40_000_000);
+        assert!(!guard.is_held());
+
+        clock.move_wall(-30_000_000);
+        assert!(!guard.is_held() && guard.remaining().is_zero());
+        assert!(guard.watch().status().boot_deadline <= clock.now().boot.since_origin());
+
+        objects.release_puts();
+        clock.pass(TTL / 2).await;
+        assert!(guard.is_held());
+    }
+}
+
+/// The renewal was applied before the pause, so another holder may have come since.
+#[tokio::test]
+async fn answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back() {
+    for under_session in [false, true] {
+        let (objects, clock, guard) = holder_of(under_session).await;
+        objects.hold_put_answers();
+        clock.passing(objects.wait_for_held(1)).await;
+        let renewals = guard.watch().status().renewals;
+        clock.move_wall(40_000_000);
+        assert!(!guard.is_held());
+
+        clock.move_wall(-20_000_000);
+        objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+        objects.release_puts();
+        run_ready_tasks().await;
+        assert_eq!(guard.watch().status().renewals, renewals + 1);
+        assert!(!guard.is_held());
+
+        objects.fail_next_puts(0, FailKind::BeforeGeneric);
+        clock.pass(TTL / 2).await;
+        assert!(guard.is_held());
+    }
 }

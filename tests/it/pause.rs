@@ -1,13 +1,17 @@
-//! Guards that may continue after a sleep or an outage.
+//! Guards after a sleep or an outage.
 
-use std::sync::Arc;
+use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{join, select};
 use leaselock::clock::Clock;
-use leaselock::{ErrorKind, LockGuard, Session, Store};
-use leaselock_test_support::clock::ManualClock;
+use leaselock::{ErrorKind, Leadership, LeasePhase, LockGuard, Session, Store};
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::loss::is_held_after_pause;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -23,12 +27,11 @@ struct World {
 async fn holding(under_session: bool) -> (World, LockGuard) {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
     let own = CountingStore::new(objects.as_store());
-    let holder = clock.process(own.as_store()).open().await.expect("opens");
+    let holder = clock.process(own.as_store()).late_renewals(true).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
     let session = renewed_session(&holder, &clock).await;
     let lock = if under_session { session.lock("x") } else { holder.lock("x") };
     let guard = lock.acquire().await.expect("acquires");
-    guard.allow_pause(MINUTE);
     (World { clock, own, holder, other, session }, guard)
 }
 
@@ -53,8 +56,7 @@ async fn guard_continues_with_its_token_after_each_sleep() {
         for _ in 0..2 {
             world.clock.advance(MINUTE * 600);
             assert!(!guard.is_held());
-            world.clock.passing(guard.recover()).await.expect("no other holder came");
-            assert!(guard.is_held());
+            assert!(world.clock.passing(is_held_after_pause(&guard)).await);
         }
         let info = world.other.lock("x").inspect().await.expect("reads");
         assert_eq!(info.holders[0].token, guard.token());
@@ -62,102 +64,60 @@ async fn guard_continues_with_its_token_after_each_sleep() {
 }
 
 #[tokio::test]
-async fn guard_is_lost_after_another_holder_or_at_its_limit() {
-    for (under_session, has_successor) in
-        [(false, true), (true, true), (false, false), (true, false)]
-    {
+async fn guard_is_overdue_beside_its_successor_and_lost_once_the_store_answers() {
+    for under_session in [false, true] {
         let (world, guard) = holding(under_session).await;
-        let began = world.clock.now().boot;
         world.cut_off(true);
-        if has_successor {
-            let next =
-                world.clock.passing(world.other.lock("x").acquire()).await.expect("acquires");
-            assert!(!guard.is_held());
-            next.release().await.expect("releases");
-            world.cut_off(false);
-        }
-        let error = world.clock.passing(guard.run(std::future::pending::<()>())).await;
-        assert_eq!(error.expect_err("is lost").kind(), ErrorKind::Lost);
-        let took = world.clock.now().boot.since(began).as_secs();
-        assert!(if has_successor { took < 60 } else { (87..90).contains(&took) }, "{took} s");
-    }
-}
-
-#[tokio::test]
-async fn work_rests_during_a_pause_and_other_guards_of_the_session_end() {
-    let (world, guard) = holding(true).await;
-    let other = world.session.lock("y").acquire().await.expect("acquires");
-    let other_lost = tokio::spawn(other.lost());
-    let steps = Arc::new(AtomicU32::new(0));
-    let (counter, clock) = (Arc::clone(&steps), world.clock.clone());
-    let work = async move {
-        while counter.fetch_add(1, SeqCst) < 40 {
-            clock.sleep_until(clock.now().boot.plus(Duration::from_secs(1))).await;
-        }
-    };
-    let running = tokio::spawn(async move { guard.run(work).await });
-    world.cut_off(true);
-    world.clock.pass(MINUTE / 2).await;
-    assert!(other_lost.is_finished());
-    world.clock.pass(MINUTE / 2).await;
-    assert!((20..=27).contains(&steps.load(SeqCst)), "{steps:?}");
-    world.cut_off(false);
-    world.clock.passing(running).await.expect("no panic").expect("completes");
-    assert!(!other.is_held());
-
-    let _next = world.other.lock("y").try_acquire().await.expect("the lost guard blocks nobody");
-}
-
-/// The session survives the outage, so it would keep the entries of lost guards alive for ever.
-#[tokio::test]
-async fn locks_of_lost_guards_are_free_as_soon_as_their_session_is_held_again() {
-    let (world, _unrelated) = holding(false).await;
-    let session = renewed_session(&world.holder, &world.clock).await;
-    let patient = session.lock("patient").acquire().await.expect("acquires");
-    patient.allow_pause(MINUTE);
-
-    let hasty = session.lock("hasty").acquire().await.expect("acquires");
-    hasty.allow_pause(Duration::from_secs(1));
-    let writer = session.rwlock("writer").write().await.expect("acquires");
-    let permit = session.semaphore("permit", 1).acquire().await.expect("acquires");
-    // Beyond 64 records, a session keeps them in a packed form that has no timer.
-    let mut many = Vec::new();
-    for number in 0..80 {
-        many.push(session.lock(format!("many/{number}")).acquire().await.expect("acquires"));
-    }
-    let losers: Vec<&LockGuard> = many.iter().chain([&hasty, &writer, &permit]).collect();
-
-    world.cut_off(true);
-    world.clock.pass(MINUTE / 2).await;
-    assert!(!session.is_held() && !hasty.is_held());
-    world.clock.pass(MINUTE / 6).await;
-    assert!(losers.iter().all(|guard| !guard.is_held()));
-
-    world.cut_off(false);
-    world.clock.passing(patient.recover()).await.expect("no other holder came");
-    world.clock.pass(Duration::from_secs(1)).await;
-    assert!(session.is_held());
-    for guard in losers {
-        let info = world.other.lock(guard.name()).inspect().await.expect("reads");
-        assert!(!guard.is_held() && info.holders.is_empty(), "{info:?}");
-    }
-    patient.confirm().await.expect("is still in the record");
-}
-
-#[tokio::test]
-async fn each_pause_has_the_whole_limit_of_its_own_guard() {
-    let (world, guard) = holding(true).await;
-    let hasty = world.session.lock("y").acquire().await.expect("acquires");
-    hasty.allow_pause(Duration::from_secs(1));
-    for _ in 0..2 {
-        world.cut_off(true);
-        world.clock.pass(MINUTE).await;
+        let next = world.clock.passing(world.other.lock("x").acquire()).await.expect("acquires");
         assert!(!guard.is_held());
+        next.release().await.expect("releases");
         world.cut_off(false);
-        // Nothing checks the guard between the two pauses.
-        world.clock.pass(MINUTE / 6).await;
+        assert!(!world.clock.passing(is_held_after_pause(&guard)).await);
     }
-    assert!(guard.is_held());
+}
+
+#[tokio::test]
+async fn run_fails_as_soon_as_the_lease_is_overdue() {
+    let (world, guard) = holding(true).await;
+    let several = world.holder.lock_all(["a", "b"]).acquire().await.expect("acquires");
+    let began = world.clock.now().boot;
+    world.cut_off(true);
+
+    let runs = join(guard.run(pending::<()>()), several.run(pending::<()>()));
+    let (one, both) = world.clock.passing(runs).await;
+
+    assert_eq!([one, both].map(|run| run.expect_err("is overdue").kind()), [ErrorKind::Lost; 2]);
+    assert!(world.clock.now().boot.since(began) <= MINUTE / 2);
+    assert_eq!(guard.watch().status().phase, LeasePhase::Overdue);
+    assert_eq!(several.watch().status().phase, LeasePhase::Overdue);
+}
+
+/// The session survives the outage, so it would keep the entries and the shards for ever.
+#[tokio::test]
+async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held_again() {
+    let (world, patient) = holding(true).await;
+    let dropped = world.session.lock("dropped").acquire().await.expect("acquires");
+    let released = world.session.lock("released").acquire().await.expect("acquires");
+    let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
+    let shard = worker.next().await.expect("gets the shard");
+    let token = shard.token();
+    world.clock.pass(MINUTE / 2).await;
+
+    world.cut_off(true);
+    world.clock.pass(MINUTE / 2).await;
+    assert_eq!(shard.watch().status().phase, LeasePhase::Overdue);
+    drop((dropped, shard));
+    assert_eq!(released.release().await.expect_err("is overdue").kind(), ErrorKind::Lost);
+
+    world.cut_off(false);
+    assert!(world.clock.passing(is_held_after_pause(&patient)).await);
+    world.clock.pass(MINUTE / 2).await;
+    for name in ["dropped", "released"] {
+        let info = world.other.lock(name).inspect().await.expect("reads");
+        assert!(info.holders.is_empty(), "{info:?}");
+    }
+    assert!(worker.try_next().expect("gets the shard anew").token() > token);
+    patient.confirm().await.expect("is still in the record");
 }
 
 /// The worker polls its group before the session is renewed.
@@ -166,7 +126,6 @@ async fn shard_continues_after_a_sleep() {
     let (world, _guard) = holding(false).await;
     let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
-    shard.allow_pause(MINUTE);
     let pass = |time| world.clock.sleep_until(world.clock.now().boot.plus(time));
     // The worker's ticket has to be renewed once in time.
     world.clock.passing(pass(MINUTE)).await;
@@ -186,7 +145,55 @@ async fn shard_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     let (world, _guard) = holding(false).await;
     let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
-    shard.allow_pause(MINUTE);
     world.clock.advance(MINUTE * 600);
-    world.clock.passing(shard.recover()).await.expect_err("is lost");
+    assert!(!world.clock.passing(is_held_after_pause(&shard)).await);
+}
+
+/// Work that never ends, and counts how often it is polled.
+fn counted(steps: &AtomicU32) -> impl Future<Output = ()> {
+    std::future::poll_fn(|_| {
+        steps.fetch_add(1, SeqCst);
+        Poll::Pending
+    })
+}
+
+/// After a suspend, the work may wake up to a second before the library's timer.
+#[tokio::test]
+async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
+    let clock = ManualClock::new();
+    let store = clock.process(CountingStore::in_memory().as_store()).open().await.expect("opens");
+    let session = store.session().open().await.expect("opens");
+    let alone = store.lock("alone").acquire().await.expect("acquires");
+    let selected = store.lock("selected").acquire().await.expect("acquires");
+    let under = session.lock("under").acquire().await.expect("acquires");
+    let several = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
+    let (lock, election) = (store.lock("with"), store.election("leader"));
+    let steps: [AtomicU32; 6] = Default::default();
+    // The candidate is elected again after its loss, and may work in that term.
+    let mut work = Some(counted(&steps[4]));
+    let first_term = async |_: &Leadership| match work.take() {
+        Some(work) => work.await,
+        None => pending().await,
+    };
+    let mut runs = [
+        alone.run(counted(&steps[0])).map(drop).boxed_local(),
+        under.run(counted(&steps[1])).map(drop).boxed_local(),
+        several.run(counted(&steps[2])).map(drop).boxed_local(),
+        lock.with(async |_| counted(&steps[3]).await).map(drop).boxed_local(),
+        election.lead(first_term).map(drop).boxed_local(),
+        select(selected.lost().boxed(), counted(&steps[5])).map(drop).boxed_local(),
+    ];
+    let counts = || steps.each_ref().map(|steps| steps.load(SeqCst));
+    while counts().contains(&0) {
+        assert_eq!(runs.each_mut().map(|run| run.now_or_never()), [None; 6]);
+        run_ready_tasks().await;
+    }
+    let before = counts();
+
+    // No task of the library runs from here on.
+    clock.advance(MINUTE);
+    let have_ended = runs.each_mut().map(|run| run.now_or_never().is_some());
+
+    assert_eq!(counts(), before);
+    assert_eq!(have_ended, [true, true, true, true, false, true], "only the candidate goes on");
 }

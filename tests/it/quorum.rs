@@ -20,7 +20,7 @@ use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::loss::loss_of;
+use leaselock_test_support::loss::{is_held_after_pause, loss_of};
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use leaselock_test_support::test_store::TestStore;
@@ -65,15 +65,22 @@ impl Member {
 struct World {
     members: Vec<Member>,
     clock: ManualClock,
+    late_renewals: bool,
 }
 
 impl World {
     fn of(count: usize) -> Self {
-        Self { members: (0..count).map(|_| Member::new()).collect(), clock: ManualClock::new() }
+        Self {
+            members: (0..count).map(|_| Member::new()).collect(),
+            clock: ManualClock::new(),
+            late_renewals: false,
+        }
     }
 
     async fn stores(&self) -> Vec<Store> {
-        let open = |member: &Member| self.clock.process(member.objects.as_store()).open();
+        let open = |member: &Member| {
+            self.clock.process(member.objects.as_store()).late_renewals(self.late_renewals).open()
+        };
         let stores = join_all(self.members.iter().map(open)).await;
         stores.into_iter().map(|store| store.expect("opens")).collect()
     }
@@ -314,6 +321,7 @@ async fn lease_without_a_majority_is_lost_before_the_takeover() {
     world.set(&[(1, Line::Down)]);
     // Other processes still reach the two members. Only the holder is cut off.
     let others = World {
+        late_renewals: false,
         members: world
             .members
             .iter()
@@ -805,10 +813,9 @@ async fn lock_works_over_different_servers() {
 /// Another holder may have had the second and the third member meanwhile.
 #[tokio::test]
 async fn h43_new_member_does_not_make_an_overdue_lease_held() {
-    let world = World::of(3);
+    let world = World { late_renewals: true, ..World::of(3) };
     world.set(&[(2, Line::Down)]);
     let guard = world.acquire().await;
-    guard.watch().allow_late_renewals();
     world.set(&[(1, Line::Down)]);
     world.pass(2 * TTL).await;
     world.set(&[(2, Line::Up)]);
@@ -822,10 +829,9 @@ async fn h43_new_member_does_not_make_an_overdue_lease_held() {
 
 #[tokio::test]
 async fn member_that_joins_later_continues_after_a_pause_too() {
-    let world = World::of(3);
+    let world = World { late_renewals: true, ..World::of(3) };
     world.set(&[(2, Line::Down)]);
     let guard = world.acquire().await;
-    guard.allow_pause(2 * TTL);
     world.set(&[(2, Line::Up)]);
     world.pass(45 * SECOND).await;
     assert_eq!(world.members[2].holder(), Some(guard.token()));
@@ -834,5 +840,5 @@ async fn member_that_joins_later_continues_after_a_pause_too() {
     world.set(&[(0, Line::Down)]);
     world.clock.advance(100 * TTL);
     assert!(!guard.is_held());
-    world.passing(guard.recover()).await.expect("no other holder came");
+    assert!(world.passing(is_held_after_pause(&guard)).await);
 }

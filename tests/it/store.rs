@@ -329,7 +329,7 @@ async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
     session.close().await.expect("closes");
     store.shutdown().await;
     assert_eq!(ends(), [Some(Some(ErrorKind::ShutDown)); 3]);
-    let answers = [under.check(), alone.check(), alone.recover().await];
+    let answers = [under.check(), alone.check(), alone.run(async {}).await];
     assert_eq!(answers.map(error_kind), [Some(ErrorKind::ShutDown); 3]);
     let claim = alone.fence(&store.objects()).claim("x").await.map(drop);
     for answer in [alone.renew().await, alone.confirm().await, claim] {

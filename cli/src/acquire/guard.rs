@@ -39,21 +39,13 @@ pub(crate) struct Tokens {
 }
 
 impl AnyGuard {
-    /// Whether work may rely on the lease, by our own clocks. It sends no request. The exception is
-    /// that overdue shards count as held, see below.
+    /// Whether work may rely on the lease, by our own clocks. It sends no request.
     pub(crate) fn is_held(&self) -> bool {
         match self {
             Self::Lock(guard) => guard.is_held(),
             Self::Locks(guard) => guard.is_held(),
             Self::Run(run) => run.guard().is_held(),
-            Self::Shards(set) => {
-                // A lease at risk is late with a renewal, but the work may go on under it. If `run`
-                // has allowed late renewals, the worker's session stays `AtRisk` beyond its
-                // deadline, so we return true although it is overdue. `ShardGroup::next_set` hands
-                // out no shards of an overdue session, and the watchdog looks at the clocks again
-                // before it starts the child.
-                matches!(set.watch().status().phase, LeasePhase::Held | LeasePhase::AtRisk)
-            }
+            Self::Shards(set) => set.watch().status().phase.is_held(),
         }
     }
 
@@ -189,6 +181,7 @@ impl AnyGuard {
                 set.on_child_ended(end);
                 match set.watch().status().phase {
                     LeasePhase::Lost(reason) => Err(reason.into()),
+                    LeasePhase::Overdue => Err(leaselock::LossReason::Expired.into()),
                     _ => Ok(ReleaseOutcome::Released),
                 }
             }

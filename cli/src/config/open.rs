@@ -6,7 +6,7 @@
 use std::fs::DirBuilder;
 use std::path::{Path, PathBuf};
 
-use leaselock::Store;
+use leaselock::{Store, StoreBuilder};
 
 use crate::args::GlobalArgs;
 use crate::output::exit::{self, CliError};
@@ -18,8 +18,13 @@ use crate::output::stderr;
 /// # Errors
 /// Several stores are set, `--require-store` forbids the default, or the store cannot be opened.
 pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
+    open_at(global, &only_url(global)?).await
+}
+
+/// The URL of the only store. If none is set, this creates the default store.
+fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
     match global.stores().as_slice() {
-        [url] => open_at(global, url).await,
+        [url] => Ok((*url).to_owned()),
         // The user has asked for this error, because a host that lacks the setting would otherwise
         // lock locally, and exclude nobody on other hosts.
         [] if global.require_store => Err(CliError::new(exit::CONFIGURATION, "no store is set")
@@ -41,7 +46,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
             builder.recursive(true).create(&directory).map_err(|error| {
                 no_default_error(&format!("cannot create {}: {error}", directory.display()))
             })?;
-            open_at(global, &url).await
+            Ok(url)
         }
         // Several stores are a quorum. If we picked one, the command would see or change only a
         // part of the lock.
@@ -52,14 +57,21 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
 
 /// Like [`open`], but accepts several stores, and returns them in the order given.
 pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError> {
-    let urls = global.stores();
-    // `open` also covers the case of no store, with the default and `--require-store`.
-    if urls.len() < 2 {
-        return Ok(vec![open(global).await?]);
+    open_all_with(global, |builder| builder).await
+}
+
+/// Like [`open_all`], with further `options` for each store.
+pub(crate) async fn open_all_with(
+    global: &GlobalArgs,
+    options: impl Fn(StoreBuilder) -> StoreBuilder,
+) -> Result<Vec<Store>, CliError> {
+    let mut urls: Vec<_> = global.stores().into_iter().map(str::to_owned).collect();
+    if urls.is_empty() {
+        urls.push(only_url(global)?);
     }
     let mut stores = Vec::new();
     for url in urls {
-        stores.push(open_at(global, url).await?);
+        stores.push(open_builder(global, options(builder(global, &url))).await?);
     }
     Ok(stores)
 }
@@ -67,13 +79,20 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError
 /// Opens the store at `url`, with the configured store options. It also lets later messages start a
 /// thread, so do not call it before the fork of the watchdog.
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
+    open_builder(global, builder(global, url)).await
+}
+
+fn builder(global: &GlobalArgs, url: &str) -> StoreBuilder {
+    Store::builder(url)
+        .options(global.store_settings.options(url))
+        .check_preconditions(!global.no_check)
+}
+
+async fn open_builder(global: &GlobalArgs, store: StoreBuilder) -> Result<Store, CliError> {
     // From now on we may hold a lease, so a blocked stderr must not block us. If there is a
     // watchdog, it has been forked by now. That matters because the thread which then writes our
     // messages must not exist at the fork.
     stderr::allow_thread();
-    let store = Store::builder(url)
-        .options(global.store_settings.options(url))
-        .check_preconditions(!global.no_check);
     #[cfg(feature = "test-clock")]
     let store = match crate::clock::skewed::library_clock() {
         // A test has asked for a skewed clock. Otherwise the library keeps the system's.

@@ -70,14 +70,6 @@ impl Job<'_> {
         signals: &mut Signals,
         watchdog: &WatchdogHandle,
     ) -> Result<Outcome, CliError> {
-        // The library normally gives a lease up at its deadline. It may go on renewing if the work
-        // is stopped meanwhile, which the watchdog's pause sees to. We allow that before we read
-        // the status, so that even the first deadlines permit a pause. Without pauses (`--max-pause
-        // 0` or `--on-lost warn`) we must not allow it, since the library would then not report a
-        // loss at the deadline.
-        if !self.policy.max_pause().is_zero() {
-            guard.watch().allow_late_renewals();
-        }
         let lease = guard.watch();
         let status = lease.status();
         let now = Timestamp::now();
@@ -85,8 +77,7 @@ impl Job<'_> {
 
         // The lease may have been lost or run out since the acquisition. The watchdog would refuse
         // to start the child only once KILL is due, and with `--on-lost warn` not at all, so the
-        // child could start without the lock. Shards that are overdue pass this check, and are
-        // left to the watchdog.
+        // child could start without the lock.
         if !guard.is_held() {
             return Err(watchdog::lost_before_start());
         }

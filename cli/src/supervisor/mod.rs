@@ -293,7 +293,8 @@ impl<'a> Supervisor<'a> {
 
         match &status.phase {
             LeasePhase::Held => self.lease_view = LeaseView::Held,
-            LeasePhase::AtRisk => {
+            // The watchdog reports the pause of an overdue lease.
+            LeasePhase::AtRisk | LeasePhase::Overdue => {
                 // Every failed renewal comes here, and would repeat the message.
                 if self.lease_view != LeaseView::AtRisk {
                     self.inform(&format!("the lease is at risk: {}", renewal_error(status)));
@@ -435,15 +436,14 @@ impl<'a> Supervisor<'a> {
         // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
         // lock in between. We wait for it for up to `--max-pause`, or until a termination signal.
         // Without that renewal, the caller's release finds the lease lost, and reports that the
-        // child finished without the lock. (A shard worker releases nothing, and reports only a
-        // loss that the library has seen.) A child that was stopped because of the lease counts as
+        // child finished without the lock. A child that was stopped because of the lease counts as
         // failed anyway, so we do not wait then.
         let timeout = match self.stop_reason {
             Some(StopReason::Lease) => Duration::ZERO,
             Some(StopReason::Yield) | None => self.config.policy.max_pause(),
         };
         let renewed_or_lost = async {
-            while is_overdue(&self.lease.status()) {
+            while self.lease.status().phase == LeasePhase::Overdue {
                 self.lease.changed().await;
             }
         };
@@ -546,15 +546,6 @@ impl<'a> Supervisor<'a> {
     fn alert(&self, text: &str) {
         format::print_status(&format!("{}: {text}", self.config.name));
     }
-}
-
-/// Whether the lease is past its deadline, but could still be saved by a late renewal.
-/// `renews_late` is false without pauses, at a final deadline such as that of `--max-hold`, and
-/// once the lease has ended. No renewal can come in those cases, so a wait for one would be in
-/// vain.
-fn is_overdue(status: &LeaseStatus) -> bool {
-    status.renews_late
-        && Timestamp::at(status.boot_deadline, status.wall_deadline).reached(Timestamp::now())
 }
 
 /// Why the lease has not been renewed, in words for the user. There is no error if the store has

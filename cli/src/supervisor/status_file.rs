@@ -309,6 +309,7 @@ fn state_name(phase: &LeasePhase) -> &'static str {
     match phase {
         LeasePhase::Held => "held",
         LeasePhase::AtRisk => "at_risk",
+        LeasePhase::Overdue => "overdue",
         // `Lost`, `Released`, and any phase that the library may add. The child must not rely on
         // the lock in any of them.
         _ => "lost",

@@ -117,8 +117,8 @@ impl StopPolicy {
         let scheduled = self.before(Timestamp::at(lease.boot_deadline, lease.wall_deadline));
         match lease.phase {
             // A lease at risk is as valid as a healthy one until its deadline, so a failed renewal
-            // alone does not stop the child.
-            LeasePhase::Held | LeasePhase::AtRisk => {
+            // alone does not stop the child. The deadline of an overdue lease is in the past.
+            LeasePhase::Held | LeasePhase::AtRisk | LeasePhase::Overdue => {
                 SignalDeadlines { may_pause: lease.renews_late, ..scheduled }
             }
             // The lease has ended, perhaps long before its deadline, for example by a break. With

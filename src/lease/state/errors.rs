@@ -22,9 +22,9 @@ pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
             ErrorKind::ShutDown,
             "the lock was released by a shutdown, or with its session",
         ),
-        // A live lease that is not held is past its deadline, and waits for a late renewal. Another
-        // process may have the lock by now, so the work gets the same error as after an expiry.
-        LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
+        // Another process may have the lock of an overdue lease, so the work gets the same error as
+        // after an expiry. The phase is only a held one if a late renewal has come just now.
+        LeasePhase::Overdue | LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
     }
 }
 

@@ -20,14 +20,16 @@
 //! - The *maximum hold*, if the user has set one, is measured from the acquisition.
 //! - The *heartbeat interval*, if the user has set one, is measured from the last heartbeat.
 //!
-//! There is one exception. If the holder has allowed [late renewals](super::late_renewals), the end
-//! of the validity only makes the lease *overdue*: it is still *live*, which means that it has not
-//! ended, but it is not *held* until a renewal succeeds.
+//! There is one exception. With late renewals, the end of the validity only makes the lease
+//! [*overdue*](super::overdue): it is still *live*, which means that it has not ended, but it is not
+//! *held* until a renewal succeeds.
 //!
 //! # Invariants
 //!
 //! - A lease that has ended never becomes live again. Its holder may have been told to stop, and
 //!   another process may have taken the lock (hazard H11).
+//! - An overdue lease becomes held only by an acknowledged renewal: its own, or that of its session
+//!   or of enough members (hazard H41).
 //! - A lease locks its session or its members while it holds its own mutex, and never the other way
 //!   round. They do not know the leases that depend on them, so no deadlock is possible.
 
@@ -37,9 +39,9 @@ use std::time::{Duration, SystemTime};
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::breaks::{Breaks, BrokenEntry};
 use crate::lease::state::deadline::Deadline;
-use crate::lease::state::late_renewals::LateRenewals;
 use crate::lease::state::loss::LossReason;
 use crate::lease::state::members::{MemberState, Members, Tally};
+use crate::lease::state::overdue::Overdue;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::renewals::Renewals;
 use crate::lease::state::status::LeaseStatus;
@@ -91,7 +93,10 @@ struct LeaseInner {
     renewals: Renewals,
     work_limits: WorkLimits,
     work_outcome: WorkOutcome,
-    late_renewals: LateRenewals,
+    allows_late_renewals: bool,
+    /// Set while the phase is `Overdue`, and kept if the lease ends in it. It is boxed because few
+    /// leases ever have one, and a process may hold thousands.
+    overdue: Option<Box<Overdue>>,
     /// Whether this is the lease of a session, which includes a ticket in a queue.
     is_session: bool,
     breaks: Breaks,
@@ -107,7 +112,13 @@ impl LeaseInner {
     /// renewals, so a session needs one renewal in time first (hazard H66).
     fn may_renew_late(&self) -> bool {
         let is_new_session = self.is_session && self.renewals.count() == 0;
-        self.late_renewals.is_allowed() && !is_new_session
+        self.allows_late_renewals && !is_new_session
+    }
+
+    /// Withdraws the warning, or ends the wait of an overdue lease, because of a renewal.
+    fn become_held(&mut self) {
+        self.phase = LeasePhase::Held;
+        self.overdue = None;
     }
 }
 
@@ -138,7 +149,8 @@ impl LeaseState {
             renewals: Renewals::new(now),
             work_limits: WorkLimits::new(now),
             work_outcome: WorkOutcome::default(),
-            late_renewals: LateRenewals::default(),
+            allows_late_renewals: false,
+            overdue: None,
             is_session: false,
             breaks: Breaks::default(),
             wanted_since: None,
@@ -160,7 +172,27 @@ impl LeaseState {
     /// would otherwise take the lease for one with its own renewals.
     pub(crate) fn under_session(self, session: Arc<Self>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        // A session that outlasted a lease under it would keep that lease's entry alive.
+        let allows_late_renewals = session.inner.lock().allows_late_renewals;
+        self.inner.lock().allows_late_renewals = allows_late_renewals;
         Self { basis: Basis::Session(session), ..self }
+    }
+
+    /// Lets the lease become overdue at its deadline, instead of lost. Call this after
+    /// [`under_session`](Self::under_session), because it also applies to the session. That matters
+    /// for a ticket, which is simply lost at its deadline as long as its owner only waits.
+    pub(crate) fn with_late_renewals(self) -> Self {
+        self.inner.lock().allows_late_renewals = true;
+        if let Some(session) = self.session() {
+            session.inner.lock().allows_late_renewals = true;
+        }
+        self
+    }
+
+    /// Notes that this is the lease of a session, which a late renewal continues only if it has
+    /// been renewed before.
+    pub(crate) fn mark_as_session(&self) {
+        self.inner.lock().is_session = true;
     }
 
     /// Ties the lease to its entry in the record.
@@ -198,6 +230,9 @@ impl LeaseState {
     /// them are still live, it has ended by the time we return it.
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        let allows_late_renewals =
+            members.iter().all(|member| member.inner.lock().allows_late_renewals);
+        self.inner.lock().allows_late_renewals = allows_late_renewals;
         self.basis = Basis::Members(Box::new(Mutex::new(Members::new(needed, members))));
         // Until this refresh the lease is valid from its creation, which is later than any member.
         self.refresh();
@@ -256,13 +291,15 @@ impl LeaseState {
             return false;
         }
         let mut has_changed = false;
+        let mut has_too_few_held_members = false;
 
         // We check the members ourselves, and do not wait to be told about them. That way a
         // composite lease never claims more than they do.
         if let Some(members) = self.members() {
             let tally = members.lock().check(now, |member| member.refresh_as_member());
             match tally {
-                Tally::Enough { valid_from } => {
+                Tally::Enough { valid_from, is_overdue } => {
+                    has_too_few_held_members = is_overdue;
                     has_changed = self.sync_with_members(inner, valid_from, now);
                 }
                 Tally::TooFew(phase) => {
@@ -277,27 +314,43 @@ impl LeaseState {
             }
         }
 
-        // This comes before the check for a loss, which asks how long the lease has been overdue.
-        has_changed |= self.track_overdue(inner, now);
-
-        if let Some(reason) = self.check_for_loss(inner, now) {
+        // The session comes first. If it has ended, our validity has often run out too, but only
+        // the session knows why.
+        if let Some(reason) = self.check_session() {
             self.lose(inner, reason, now);
             return true;
         }
 
-        has_changed |= self.update_risk(inner, now);
+        // The clocks can only begin an overdue period. It lasts for as long as the lease that is
+        // renewed says so, since the wall clock may have been set back meanwhile (hazard H8).
+        let awaits_renewal = match &self.basis {
+            Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,
+            Basis::Session(session) => session.inner.lock().phase == LeasePhase::Overdue,
+            Basis::Members(_) => has_too_few_held_members,
+        };
+        let has_run_out = awaits_renewal || self.validity_deadline(inner).has_passed(now);
+        if let Some(reason) = self.check_for_loss(inner, has_run_out, now) {
+            self.lose(inner, reason, now);
+            return true;
+        }
+
+        has_changed |= self.update_overdue(inner, has_run_out, now);
+        if !has_run_out {
+            has_changed |= self.update_risk(inner, now);
+        }
         has_changed
     }
 
     /// Refreshes this lease, and reports its state to the composite lease of which it is a member.
     /// An overdue member still counts as live, since a late renewal may bring it back, and an ended
-    /// one is removed for good. Its old `valid_from` keeps it from adding to the validity.
+    /// one is removed for good.
     fn refresh_as_member(&self) -> MemberState {
         self.refresh();
         let inner = self.inner.lock();
         if inner.phase.is_live() {
             // A member never queues, so it has no session, and its own renewals are what counts.
-            MemberState::Live { valid_from: inner.renewals.valid_from() }
+            let is_overdue = inner.phase == LeasePhase::Overdue;
+            MemberState::Live { valid_from: inner.renewals.valid_from(), is_overdue }
         } else {
             MemberState::Ended(inner.phase.clone())
         }
@@ -321,45 +374,44 @@ impl LeaseState {
         // Nobody calls `extend` on a composite lease, so this is its only way back from `AtRisk`.
         // If the new start is too old as well, the warning stays. `update_risk` would otherwise log
         // and count it again.
-        if inner.renewals.age(now) < self.config.at_risk_after {
+        if inner.phase == LeasePhase::AtRisk && inner.renewals.age(now) < self.config.at_risk_after
+        {
             inner.phase = LeasePhase::Held;
         }
         true
     }
 
-    /// Starts or stops the timeout of late renewals. Returns whether the lease has just become
-    /// overdue or held again: watchers must learn that, although the phase may stay the same. A
-    /// lease that allows no late renewals is never overdue, so nothing changes for it.
-    fn track_overdue(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
-        if self.is_overdue_locked(inner) {
-            let valid_from = self.valid_from(inner);
-            inner.late_renewals.on_deadline_missed(valid_from, now.boot)
-        } else {
-            inner.late_renewals.on_deadline_met()
+    /// Moves a live lease into and out of `Overdue`, and returns whether its phase has changed.
+    fn update_overdue(&self, inner: &mut LeaseInner, has_run_out: bool, now: ClockReading) -> bool {
+        match (&mut inner.overdue, has_run_out) {
+            (None, false) => false,
+            (None, true) => {
+                inner.phase = LeasePhase::Overdue;
+                inner.overdue = Some(Box::new(Overdue::new(now)));
+                tracing::warn!(lock = %self.name, "the lease is overdue: it waits for a late renewal");
+                true
+            }
+            (Some(overdue), true) => {
+                overdue.on_clocks_read(now);
+                false
+            }
+            // Its session or its members have been renewed.
+            (Some(_), false) => {
+                inner.become_held();
+                true
+            }
         }
     }
 
-    /// The reason why a live lease has to end now, if there is one.
-    fn check_for_loss(&self, inner: &LeaseInner, now: ClockReading) -> Option<LossReason> {
-        // The session comes first. If it has ended, our validity has often run out too, but only
-        // the session knows why.
-        if let Some(reason) = self.check_session() {
-            return Some(reason);
-        }
-
-        // We check the validity even under a live session. Another guard may have allowed that
-        // session to be overdue, but our work was not suspended at the deadline (hazard H36). If we
-        // allow late renewals ourselves, the deadline only makes the lease overdue, and it ends
-        // when it has been so for longer than we allowed.
-        //
-        // If no refresh of this lease falls into the session's pause, we never see that deadline
-        // pass. That is safe, because the late renewal has proved that nobody came in between.
-        let has_run_out = if inner.may_renew_late() {
-            inner.late_renewals.has_timed_out(now.boot)
-        } else {
-            self.validity_deadline(inner).has_passed(now)
-        };
-        if has_run_out {
+    /// The reason why a live lease has to end now, if there is one. `has_run_out` says whether its
+    /// validity has.
+    fn check_for_loss(
+        &self,
+        inner: &LeaseInner,
+        has_run_out: bool,
+        now: ClockReading,
+    ) -> Option<LossReason> {
+        if has_run_out && !inner.may_renew_late() {
             return Some(inner.renewals.reason_for_expiry());
         }
 
@@ -381,16 +433,15 @@ impl LeaseState {
         }
 
         // Contenders may remove every entry whose session has ended. A guard that outlived it could
-        // therefore overlap with the next holder. A session that is overdue is still `AtRisk`, and
-        // our caller decides whether this lease may wait with it.
+        // therefore overlap with the next holder.
         match &session_inner.phase {
             LeasePhase::Lost(reason) => Some(reason.clone()),
             LeasePhase::Released => Some(LossReason::SessionClosed),
-            LeasePhase::Held | LeasePhase::AtRisk => None,
+            LeasePhase::Held | LeasePhase::AtRisk | LeasePhase::Overdue => None,
         }
     }
 
-    /// Moves a live lease between `Held` and `AtRisk`, and returns whether its phase has changed.
+    /// Moves a held lease between `Held` and `AtRisk`, and returns whether its phase has changed.
     fn update_risk(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
         let is_at_risk = match self.session() {
             // The session's renewals do not change the age of our own entry. By that age, the lease
@@ -426,10 +477,8 @@ impl LeaseState {
     ///
     /// A lease under a session normally needs none, because its watchers also watch the session,
     /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
-    /// it has passed, and the session would keep the entry in the record forever. The validity and
-    /// the timeout of late renewals do not count as its own. The session has the same TTL, and
-    /// allows at least as long a pause. If it comes back from one, the driver removes the entries
-    /// of the leases that were lost meanwhile.
+    /// it has passed, and the session would keep the entry in the record forever. The validity does
+    /// not count as its own, because it runs out together with the session's.
     ///
     /// A lease without a session always needs one, or its watchers would sleep through the warning
     /// and the loss. A lease that has ended never does: once its deadline had passed, the timer
@@ -452,8 +501,8 @@ impl LeaseState {
         let now = self.clock.now();
 
         // An overdue lease has no time left, so a timer for its deadline would fire without pause.
-        // We look again after a second instead, to notice when it has been overdue for too long.
-        let mut delay = if self.is_overdue_locked(&inner) {
+        // We look again after a second instead, to notice the other deadlines.
+        let mut delay = if inner.phase == LeasePhase::Overdue {
             CLOCK_CHECK_INTERVAL
         } else {
             self.time_left(&inner, now)
@@ -519,13 +568,13 @@ impl LeaseState {
         self.deadlines(inner).map(|deadline| deadline.remaining(now)).min().unwrap_or_default()
     }
 
-    /// The time for which the lease is held without another renewal. Zero after its end.
+    /// The time for which the lease is held without another renewal. Zero if it is not held.
     pub(crate) fn remaining(&self) -> Duration {
         self.refresh();
         let inner = self.inner.lock();
-        // A lease that was released or taken over may still have a deadline in the future. The
-        // caller must not take that for time in which it can work.
-        if inner.phase.is_live() {
+        // A lease that was released, taken over or found overdue may still have a deadline in the
+        // future. The caller must not take that for time in which it can work.
+        if inner.phase.is_held() {
             self.time_left(&inner, self.clock.now())
         } else {
             Duration::ZERO
@@ -545,9 +594,13 @@ impl LeaseState {
     /// Whether work may rely on the lease right now. This checks the clocks, and does not allocate.
     pub(crate) fn is_held(&self) -> bool {
         self.refresh();
-        let inner = self.inner.lock();
-        // An overdue lease is live, but another process may have taken the lock over.
-        inner.phase.is_live() && !self.is_overdue_locked(&inner)
+        self.inner.lock().phase.is_held()
+    }
+
+    /// The phase right now. This checks the clocks.
+    pub(super) fn phase(&self) -> LeasePhase {
+        self.refresh();
+        self.inner.lock().phase.clone()
     }
 
     /// Whether the lease had not ended at the last [refresh](Self::refresh). To decide whether work
@@ -628,6 +681,13 @@ impl LeaseState {
         let ends_with_validity = self.validity_deadline(&inner).boot() == boot_deadline;
         let renews_late = inner.may_renew_late() && inner.phase.is_live() && ends_with_validity;
 
+        // If the wall clock has passed the deadline and was then set back, neither clock shows it.
+        // A supervisor must not take that for time in which the work may continue.
+        let boot_deadline = match &inner.overdue {
+            Some(overdue) => boot_deadline.min(overdue.since()),
+            None => boot_deadline,
+        };
+
         // Under a session, it is the session's renewals that keep the lease alive. Our own count
         // and last error would say nothing about how they are going.
         let session_inner = self.session().map(|session| session.inner.lock());
@@ -670,6 +730,7 @@ impl LeaseState {
         // that its fate does not depend on whether anybody happened to look in between.
         self.refresh();
 
+        let now = self.clock.now();
         self.inner.modify(|inner| {
             // The holder may have been told that the lease has ended, so a late response must not
             // revive it (hazard H11).
@@ -678,7 +739,16 @@ impl LeaseState {
                 return false;
             }
 
-            inner.phase = LeasePhase::Held;
+            // Under a session, only the session's renewal ends an overdue period.
+            let is_held = match &mut inner.overdue {
+                Some(overdue) => {
+                    self.session().is_none() && overdue.on_renewed(sent, self.config.ttl, now)
+                }
+                None => true,
+            };
+            if is_held {
+                inner.become_held();
+            }
             inner.renewals.on_acknowledged(sent);
             metrics::counter!("leaselock_renewals_total").increment(1);
             true
@@ -753,7 +823,7 @@ impl LeaseState {
         self.modify_if_live(|inner, now| {
             // No renewal has shown that an overdue lease is still ours. A successful release would
             // tell the caller that the lock was held until now. So we report it as lost.
-            if self.is_overdue_locked(inner) {
+            if inner.phase == LeasePhase::Overdue {
                 let reason = inner.renewals.reason_for_expiry();
                 self.lose(inner, reason, now);
                 return;
@@ -868,64 +938,6 @@ impl LeaseState {
     }
 }
 
-// Late renewals.
-impl LeaseState {
-    /// Lets the lease be overdue for up to `timeout` before it is lost.
-    ///
-    /// This also applies to its session or its members, because they would otherwise be lost at the
-    /// deadline and take this lease with them. A lease whose deadline has passed unnoticed becomes
-    /// overdue, which is safe because nobody has been told of a loss, and it is not held until it
-    /// is renewed.
-    pub(crate) fn allow_late_renewals(&self, timeout: Duration) {
-        self.visit_with_dependencies(&mut |lease| {
-            lease.modify_if_live(|inner, _| inner.late_renewals.allow(timeout));
-        });
-    }
-
-    /// Notes that this is the lease of a session, which a late renewal continues only if it has
-    /// been renewed before.
-    pub(crate) fn mark_as_session(&self) {
-        self.inner.lock().is_session = true;
-    }
-
-    /// Lets the lease last as long as its session does, even while that is overdue. This is for the
-    /// entry of a shard worker and for the guards of its shards. If the user lets the worker pause,
-    /// they would otherwise be lost at the deadline, although the session comes back.
-    ///
-    /// Unlike [`allow_late_renewals`](Self::allow_late_renewals), this leaves the session alone. If
-    /// nobody allows the session to be overdue, both still end at the deadline.
-    pub(crate) fn pause_with_session(&self) {
-        self.modify_if_live(|inner, _| inner.late_renewals = LateRenewals::unlimited());
-    }
-
-    /// Whether late renewals are allowed, which includes
-    /// [`pause_with_session`](Self::pause_with_session). The driver asks this when it has renewed a
-    /// session. Only one that allows a pause can outlive guards under it, whose entries then have
-    /// to be removed.
-    pub(crate) fn allows_pause(&self) -> bool {
-        self.inner.lock().late_renewals.is_allowed()
-    }
-
-    /// Whether the validity has run out, and the lease waits for a late renewal. Work has to be
-    /// suspended meanwhile, because another process may have the lock. This is false for a lease
-    /// that allows no late renewals or has ended, so false does not mean that it is held.
-    pub(crate) fn is_overdue(&self) -> bool {
-        self.is_overdue_locked(&self.inner.lock())
-    }
-
-    /// As [`is_overdue`](Self::is_overdue), for callers that hold the mutex. It reads the clocks
-    /// itself, so the answer is right even if no refresh has noticed the deadline yet.
-    ///
-    /// A lease that allows no late renewals is not overdue after its deadline, but lost at the next
-    /// refresh. One that has ended is not overdue either. In both cases a caller would wait for a
-    /// renewal that cannot help.
-    fn is_overdue_locked(&self, inner: &LeaseInner) -> bool {
-        inner.may_renew_late()
-            && inner.phase.is_live()
-            && self.validity_deadline(inner).has_passed(self.clock.now())
-    }
-}
-
 // The session and the members.
 impl LeaseState {
     /// The session under which this lease is held. `None` if it renews its own entry, as a session
@@ -938,7 +950,7 @@ impl LeaseState {
     }
 
     /// Whether this lease is held under that very session. This is how we find the locks to release
-    /// when a session is closed, and those to clean up after its pause.
+    /// when a session is closed.
     pub(crate) fn is_under(&self, session: &Arc<Self>) -> bool {
         matches!(&self.basis, Basis::Session(own) if Arc::ptr_eq(own, session))
     }
@@ -957,45 +969,28 @@ impl LeaseState {
     /// and are only refreshed.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = self.members() {
-            // The other members may be overdue during a pause. Without the same allowance, the new
-            // one would be lost then. There is no timeout if this lease allows no pause, and the
-            // member then allows none either.
-            let timeout = self.inner.lock().late_renewals.timeout();
-            if let Some(timeout) = timeout {
-                member.allow_late_renewals(timeout);
-            }
             members.lock().add(member);
         }
         self.refresh();
     }
 
-    /// Appends the ids under which records know this lease, its session and its members.
+    /// Appends the ids under which records know this lease, its session, and the members that were
+    /// live at the last refresh.
     pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
-        self.visit_with_dependencies(&mut |lease| {
-            // Entries refer to a session by its name, and not by the id of the session's own entry.
-            // That name is an id, while the name of a lock normally is not. Without the name,
-            // `Lock::expire` would not find the entry that a crashed process had under a session.
-            if let Ok(session_id) = lease.name.parse() {
-                ids.push(session_id);
-            }
-            ids.push(lease.entry);
-        });
-    }
-
-    /// Visits this lease, and then all the leases on which it depends. Those are its session, or
-    /// the members that were live at the last refresh. A lease that renews its own entry depends on
-    /// none.
-    fn visit_with_dependencies(&self, visit: &mut dyn FnMut(&Self)) {
-        visit(self);
+        // Entries refer to a session by its name, and not by the id of the session's own entry.
+        // That name is an id, while the name of a lock normally is not. Without the name,
+        // `Lock::expire` would not find the entry that a crashed process had under a session.
+        if let Ok(session_id) = self.name.parse() {
+            ids.push(session_id);
+        }
+        ids.push(self.entry);
 
         match &self.basis {
             Basis::OwnRenewals => {}
-            Basis::Session(session) => session.visit_with_dependencies(visit),
+            Basis::Session(session) => session.collect_holder_ids(ids),
             Basis::Members(members) => {
-                // We copy the list so that it is not locked while `visit` wakes watchers.
-                let members = members.lock().live().to_vec();
-                for member in members {
-                    member.visit_with_dependencies(visit);
+                for member in members.lock().live() {
+                    member.collect_holder_ids(ids);
                 }
             }
         }
@@ -1171,12 +1166,15 @@ mod tests {
     #[test]
     fn overdue_lease_is_not_held_until_a_late_renewal() {
         let clock = ManualClock::new(at(100));
-        let lease = clock.lease(id(1), at(100));
-        lease.allow_late_renewals(seconds(60));
+        let lease = clock.lease(id(1), at(100)).with_late_renewals();
 
         clock.set(at(5000));
         assert!(!lease.is_held());
-        assert!(lease.is_live() && lease.is_overdue() && lease.status().renews_late);
+        assert_eq!(lease.phase(), LeasePhase::Overdue);
+        assert!(lease.status().renews_late);
+
+        assert!(lease.extend(at(120)));
+        assert_eq!(lease.status().phase, LeasePhase::Overdue, "that renewal has run out too");
 
         assert!(lease.extend(at(5000)));
         assert!(lease.is_held());
@@ -1185,8 +1183,7 @@ mod tests {
     #[test]
     fn release_of_an_overdue_lease_reports_a_loss() {
         let clock = ManualClock::new(at(100));
-        let lease = clock.lease(id(1), at(100));
-        lease.allow_late_renewals(seconds(60));
+        let lease = clock.lease(id(1), at(100)).with_late_renewals();
 
         clock.set(at(130));
 
@@ -1194,18 +1191,34 @@ mod tests {
     }
 
     #[test]
-    fn pause_of_one_guard_does_not_keep_another_under_the_same_session() {
+    fn lease_under_an_overdue_session_is_held_again_only_with_it() {
         let clock = ManualClock::new(at(100));
-        let (session, pausing) = session_and_lease(&clock);
-        let other = clock.lease(id(3), at(100)).under_session(Arc::clone(&session));
-        pausing.allow_late_renewals(seconds(60));
-
+        let (session, lease) = session_and_lease(&clock);
+        let lease = lease.with_late_renewals();
         clock.set(at(130));
-        pausing.refresh();
-        other.refresh();
 
-        assert!(session.is_overdue() && pausing.is_overdue());
-        assert_eq!(other.loss(), Some(LossReason::Expired));
+        lease.extend(at(130));
+        assert_eq!(lease.status().phase, LeasePhase::Overdue);
+
+        session.extend(at(130));
+        assert_eq!(lease.phase(), LeasePhase::Held);
+    }
+
+    #[test]
+    fn overdue_composite_lease_needs_renewals_although_the_wall_clock_is_set_back() {
+        let clock = ManualClock::new(at(100));
+        let members = [(); 3].map(|()| Arc::new(clock.lease(id(1), at(100)).with_late_renewals()));
+        let composite = clock.lease(id(1), at(100)).with_members(2, members.to_vec());
+        clock.set(clocks(101, 140));
+        assert_eq!(composite.phase(), LeasePhase::Overdue);
+
+        clock.set(at(102));
+        for member in &members[..2] {
+            assert_eq!(composite.phase(), LeasePhase::Overdue);
+            member.extend(at(102));
+        }
+
+        assert_eq!(composite.phase(), LeasePhase::Held);
     }
 
     /// A composite lease that needs two of its members.

@@ -19,9 +19,10 @@ use crate::runtime::clock::ClockReading;
 /// The state of one member at a check.
 #[derive(Clone, Debug)]
 pub(super) enum MemberState {
-    /// The member has not ended. It may be overdue, which shows in an old `valid_from`.
+    /// The member has not ended.
     Live {
         valid_from: ClockReading,
+        is_overdue: bool,
     },
     Ended(LeasePhase),
 }
@@ -29,8 +30,9 @@ pub(super) enum MemberState {
 /// The result of a check of all members.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Tally {
-    /// Enough members are live, and the composite lease is valid from this time.
-    Enough { valid_from: ClockReading },
+    /// Enough members are live, and the composite lease is valid from this time. It is overdue if
+    /// too few of them are held.
+    Enough { valid_from: ClockReading, is_overdue: bool },
     /// Too few members are live. The composite lease ends with the phase of the member whose end
     /// made them too few.
     TooFew(LeasePhase),
@@ -51,6 +53,7 @@ pub(super) struct Members<M> {
 struct Validity {
     valid_from: ClockReading,
     age: Duration,
+    is_overdue: bool,
 }
 
 impl<M> Members<M> {
@@ -88,8 +91,9 @@ impl<M> Members<M> {
         let mut index = 0;
         while let Some(member) = self.live.get(index) {
             match state_of(member) {
-                MemberState::Live { valid_from } => {
-                    self.validities.push(Validity { valid_from, age: now.since(valid_from) });
+                MemberState::Live { valid_from, is_overdue } => {
+                    let age = now.since(valid_from);
+                    self.validities.push(Validity { valid_from, age, is_overdue });
                     index += 1;
                 }
                 MemberState::Ended(phase) => {
@@ -107,16 +111,17 @@ impl<M> Members<M> {
 
         match decisive_end {
             Some(phase) => Tally::TooFew(phase),
-            None => Tally::Enough { valid_from: self.common_valid_from() },
+            None => self.tally_of_live(),
         }
     }
 
-    /// The time from which the `needed` most recently renewed members are all valid.
-    fn common_valid_from(&mut self) -> ClockReading {
+    /// The validity that the `needed` most recently renewed members have in common.
+    fn tally_of_live(&mut self) -> Tally {
         // The age is measured by the clock that has moved further, which is also how each member
         // decides about its own expiry. We count the youngest: with older ones, a single slow store
-        // would end a lease that a majority still renews.
-        self.validities.sort_unstable_by_key(|validity| validity.age);
+        // would end a lease that a majority still renews. An overdue member comes last, since it
+        // can look young after the wall clock was set back.
+        self.validities.sort_unstable_by_key(|validity| (validity.is_overdue, validity.age));
         let counted = &self.validities[..self.needed];
 
         // If the wall clock was set between two renewals, the clocks disagree about which of them
@@ -125,7 +130,9 @@ impl<M> Members<M> {
         let boot = counted.iter().map(|validity| validity.valid_from.boot).min();
         let wall = counted.iter().map(|validity| validity.valid_from.wall).min();
         // `needed` is at least 1, so the defaults are never used.
-        ClockReading { boot: boot.unwrap_or_default(), wall: wall.unwrap_or_default() }
+        let valid_from =
+            ClockReading { boot: boot.unwrap_or_default(), wall: wall.unwrap_or_default() };
+        Tally::Enough { valid_from, is_overdue: counted.iter().any(|validity| validity.is_overdue) }
     }
 }
 
@@ -136,7 +143,11 @@ mod tests {
     use crate::lease::state::testing::{at, clocks};
 
     fn live(valid_from: ClockReading) -> MemberState {
-        MemberState::Live { valid_from }
+        MemberState::Live { valid_from, is_overdue: false }
+    }
+
+    fn held_from(valid_from: ClockReading) -> Tally {
+        Tally::Enough { valid_from, is_overdue: false }
     }
 
     fn lost(reason: LossReason) -> MemberState {
@@ -151,9 +162,17 @@ mod tests {
     fn validity_is_that_of_the_last_needed_member() {
         let members = [live(at(107)), live(at(103)), live(at(109))];
 
-        assert_eq!(tally(1, &members), Tally::Enough { valid_from: at(109) });
-        assert_eq!(tally(2, &members), Tally::Enough { valid_from: at(107) });
-        assert_eq!(tally(3, &members), Tally::Enough { valid_from: at(103) });
+        assert_eq!(tally(1, &members), held_from(at(109)));
+        assert_eq!(tally(2, &members), held_from(at(107)));
+        assert_eq!(tally(3, &members), held_from(at(103)));
+    }
+
+    #[test]
+    fn overdue_member_counts_only_if_it_is_needed_however_young_it_looks() {
+        let members = [MemberState::Live { valid_from: at(109), is_overdue: true }, live(at(103))];
+
+        assert_eq!(tally(1, &members), held_from(at(103)));
+        assert_eq!(tally(2, &members), Tally::Enough { valid_from: at(103), is_overdue: true });
     }
 
     #[test]
@@ -163,7 +182,7 @@ mod tests {
 
         let tally = members.check(at(110), MemberState::clone);
 
-        assert_eq!(tally, Tally::Enough { valid_from: at(103) });
+        assert_eq!(tally, held_from(at(103)));
         assert_eq!(members.live().len(), 2);
     }
 
@@ -181,6 +200,6 @@ mod tests {
         // The wall clock was set back by 5 s between the two renewals.
         let members = [live(clocks(100, 100)), live(clocks(103, 98))];
 
-        assert_eq!(tally(2, &members), Tally::Enough { valid_from: clocks(100, 98) });
+        assert_eq!(tally(2, &members), held_from(clocks(100, 98)));
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! - [`renewals`]: the last acknowledged write, from which the lease's validity is measured.
 //! - [`work_limits`]: the maximum hold and the heartbeat, which end the lease of a job that hangs.
-//! - [`late_renewals`]: whether the lease may outlast its deadline and wait for a renewal.
+//! - [`overdue`]: which renewal ends the wait of a lease that has outlasted its deadline.
 //! - [`work_outcome`]: whether the work has failed or was interrupted, for the release to say.
 //! - [`breaks`]: the leases that an operator has broken.
 //! - [`members`]: the leases of which a quorum's lease consists.
@@ -17,10 +17,10 @@
 mod breaks;
 mod deadline;
 mod errors;
-mod late_renewals;
 mod lease_state;
 mod loss;
 mod members;
+mod overdue;
 mod phase;
 mod renewals;
 mod status;
@@ -34,6 +34,7 @@ mod work_outcome;
 pub(crate) use errors::{lost, lost_or_ended, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
 pub use loss::LossReason;
+pub(crate) use overdue::Overdue;
 pub use phase::LeasePhase;
 pub use status::LeaseStatus;
 pub use watch::LeaseWatch;

@@ -19,9 +19,9 @@
 //! have been told that the lease has ended, not even a late response to a renewal revives it
 //! (hazard H11).
 //!
-//! A lease that allows [late renewals](super::late_renewals) does not become `Lost` when its
-//! validity runs out. It stays `AtRisk` and is called *overdue*. An overdue lease is live but not
-//! held, and releasing it makes it `Lost`.
+//! With [late renewals](crate::StoreBuilder::late_renewals), a lease whose validity runs out
+//! becomes [`Overdue`](super::overdue) instead of `Lost`. That phase is live but not held. Only an
+//! acknowledged renewal leads from there to `Held`, and a release leads to `Lost`.
 
 use crate::lease::state::loss::LossReason;
 
@@ -37,11 +37,11 @@ pub enum LeasePhase {
     Held,
     /// No renewal was acknowledged for half of the TTL. The lease is held until its deadline, and
     /// the library keeps trying to renew it.
-    ///
-    /// After [`allow_pause`](crate::LockGuard::allow_pause) or
-    /// [`allow_late_renewals`](crate::LeaseWatch::allow_late_renewals), the phase stays `AtRisk`
-    /// beyond the deadline, although the lease is then not held.
     AtRisk,
+    /// The deadline has passed, so **the lease is not held**, and another process may have the lock.
+    /// The library keeps trying to renew it, and only an acknowledged renewal makes it held again.
+    /// This phase occurs only with [late renewals](crate::StoreBuilder::late_renewals).
+    Overdue,
     /// The lease ended without a release.
     Lost(LossReason),
     /// The lease was released, or its release is being written.
@@ -49,17 +49,35 @@ pub enum LeasePhase {
 }
 
 impl LeasePhase {
-    /// Whether the lease has not ended. A warning does not end it, and an overdue lease is live
-    /// too, so this alone does not say that work may go on.
-    pub(crate) fn is_live(&self) -> bool {
+    /// Whether work may rely on a lease in this phase, which is `Held` or `AtRisk`.
+    pub fn is_held(&self) -> bool {
         matches!(self, Self::Held | Self::AtRisk)
+    }
+
+    /// Whether the lease has not ended. An overdue lease is live too, so this does not say that
+    /// work may go on.
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self, Self::Held | Self::AtRisk | Self::Overdue)
+    }
+
+    /// Ranks the phase, with the worst first. A loss ranks below a release so that the release of
+    /// one lease does not hide the loss of another. Both ends rank below the live phases, or a
+    /// watcher would not learn that one of its leases has ended.
+    pub(super) fn health(&self) -> u8 {
+        match self {
+            Self::Lost(_) => 0,
+            Self::Released => 1,
+            Self::Overdue => 2,
+            Self::AtRisk => 3,
+            Self::Held => 4,
+        }
     }
 
     /// Why the lease was lost. `None` if it is live or was released.
     pub(super) fn loss(&self) -> Option<&LossReason> {
         match self {
             Self::Lost(reason) => Some(reason),
-            Self::Held | Self::AtRisk | Self::Released => None,
+            Self::Held | Self::AtRisk | Self::Overdue | Self::Released => None,
         }
     }
 

@@ -14,7 +14,7 @@ pub struct LeaseStatus {
     pub renewals: u64,
     /// When the lease ends unless it is renewed, by the monotonic clock that counts suspend
     /// (`CLOCK_BOOTTIME`). That clock is the same in every process of this host, so another process
-    /// can enforce the deadline.
+    /// can enforce the deadline. For an overdue lease it is in the past.
     pub boot_deadline: Duration,
     /// The same deadline by the wall clock. The lease ends as soon as either clock reaches its
     /// deadline.
@@ -31,8 +31,7 @@ pub struct LeaseStatus {
     ///
     /// A supervisor uses this to choose what to do with the work at the deadline: suspend it if
     /// this is true, and end it otherwise. It is false
-    /// - without [`allow_late_renewals`](crate::LeaseWatch::allow_late_renewals) or
-    ///   [`allow_pause`](crate::LockGuard::allow_pause),
+    /// - without [late renewals](crate::StoreBuilder::late_renewals),
     /// - after the end of the lease, and
     /// - while the deadline is a final one: that of the maximum hold or of a heartbeat.
     pub renews_late: bool,
@@ -56,21 +55,10 @@ impl LeaseStatus {
         let wall_deadline = self.wall_deadline.min(other.wall_deadline);
         let wanted_since = self.wanted_since.into_iter().chain(other.wanted_since).min();
 
-        let worse =
-            std::cmp::min_by_key(self, other, |status| (status.health(), status.boot_deadline));
+        let worse = std::cmp::min_by_key(self, other, |status| {
+            (status.phase.health(), status.boot_deadline)
+        });
         Self { renewals, boot_deadline, wall_deadline, wanted_since, ..worse }
-    }
-
-    /// Ranks the phase, with the worst first. A loss ranks below a release so that the release of
-    /// one lease does not hide the loss of another. Both ends rank below the live phases, or a
-    /// watcher would not learn that one of its leases has ended.
-    fn health(&self) -> u8 {
-        match self.phase {
-            LeasePhase::Lost(_) => 0,
-            LeasePhase::Released => 1,
-            LeasePhase::AtRisk => 2,
-            LeasePhase::Held => 3,
-        }
     }
 }
 

@@ -7,8 +7,11 @@
 //! to date with the session and the clocks.
 
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::task::Poll;
+use std::time::SystemTime;
 
 use futures::future::select_all;
 
@@ -17,7 +20,7 @@ use crate::lease::state::lease_state::LeaseState;
 use crate::lease::state::loss::LossReason;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::status::LeaseStatus;
-use crate::types::error::Error;
+use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch).
@@ -95,30 +98,6 @@ impl LeaseWatch {
         self.states().any(|state| state.session().is_some())
     }
 
-    /// Lets the library go on renewing after the deadline, until the store answers or the guard
-    /// ends.
-    ///
-    /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
-    /// Such work can then survive an outage of the store, or a sleep of the host, with its lock and
-    /// its fencing token. A renewal only succeeds if no other holder came in between. If one did,
-    /// the lease is lost as usual.
-    ///
-    /// **You must suspend the work by the [deadline](LeaseStatus::boot_deadline) yourself**,
-    /// because another process may take the lock from then on. The lease stays [at
-    /// risk](LeasePhase::AtRisk) beyond the deadline, so [`lost`](crate::LockGuard::lost) does not
-    /// complete. [`is_held`](crate::LockGuard::is_held) is false until a renewal succeeds. Let the
-    /// work continue only when [`changed`](Self::changed) reports a deadline in the future.
-    /// [`LeaseStatus::renews_late`] says whether a deadline can be made up for in this way.
-    ///
-    /// There is no timeout: drop the guard when you have waited long enough. For work in your own
-    /// process, [`LockGuard::allow_pause`](crate::LockGuard::allow_pause) is simpler. The call
-    /// cannot be undone, and it does not revive a lease that has ended.
-    pub fn allow_late_renewals(&self) {
-        for state in self.states() {
-            state.allow_late_renewals(Duration::MAX);
-        }
-    }
-
     /// The ids under which the store knows this lease: those of its entries and of its sessions.
     ///
     /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
@@ -136,40 +115,65 @@ impl LeaseWatch {
         ids
     }
 
-    /// Waits until the lease is lost. Never completes after a release.
+    /// Waits until the lease is lost. After a release we go on waiting, since callers take
+    /// completion for a failure.
+    pub(crate) async fn lost(self) -> LossReason {
+        self.wait_for_phase(|phase| phase.loss().cloned()).await
+    }
+
+    /// Waits until the lease is at risk, overdue or lost. The latter two can come without a warning,
+    /// for example by a sleep or a break, and whoever waits for the warning must not miss that. A
+    /// release is no cause for a warning, so this never completes after one.
+    pub(crate) async fn at_risk(self) {
+        let is_calm = |phase| matches!(phase, LeasePhase::Held | LeasePhase::Released);
+        self.wait_for_phase(|phase| if is_calm(phase) { None } else { Some(()) }).await;
+    }
+
+    /// Runs `work` while the lease is held, and drops it as soon as it is not.
     ///
-    /// We look before we wait, because `changed` does not report a loss from before this watch was
-    /// made. After a release we go on waiting, since callers take completion for a failure.
-    pub(crate) async fn lost(mut self) -> LossReason {
-        loop {
-            if let LeasePhase::Lost(reason) = self.status().phase {
-                return reason;
-            }
-            self.changed().await;
-        }
+    /// # Errors
+    /// As [`LockGuard::run`](crate::LockGuard::run).
+    pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> Result<T> {
+        let not_held =
+            || self.wait_for_phase(|phase| if phase.is_held() { None } else { Some(phase) });
+
+        // The lease comes first, so that the clocks are read before each step of the work.
+        let output = tokio::select! {
+            biased;
+            phase = not_held() => return Err(not_held_error(phase)),
+            output = work => output,
+        };
+
+        // Work that never yields may have run past the deadline.
+        let phase = self.phase();
+        if phase.is_held() { Ok(output) } else { Err(not_held_error(phase)) }
     }
 
-    /// Waits until the lease is at risk or lost. A lease can be lost without a warning, for example
-    /// by a break, and whoever waits for the warning must not miss that. A release is no cause for
-    /// a warning, so this never completes after one.
-    pub(crate) async fn at_risk(mut self) {
-        while !matches!(self.status().phase, LeasePhase::AtRisk | LeasePhase::Lost(_)) {
-            self.changed().await;
-        }
+    /// Waits until `answer` has one for the phase.
+    ///
+    /// This reads the clocks whenever it is polled, and not only after a change. After a suspend,
+    /// the caller's work may wake up to a second before the library's timer. A `select!` that asks
+    /// us first would otherwise let that work run beside the next holder (hazard H11).
+    async fn wait_for_phase<T>(&self, answer: impl Fn(LeasePhase) -> Option<T>) -> T {
+        let mut watch = self.clone();
+        let mut changes = pin!(async move {
+            loop {
+                watch.changed().await;
+            }
+        });
+
+        poll_fn(move |context| {
+            // This never completes. It only has us woken at the next change.
+            let _: Poll<()> = changes.as_mut().poll(context);
+            answer(self.phase()).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 
-    /// Waits until the lease is lost or released, and returns the error for work that needed it.
-    pub(crate) async fn ended(mut self) -> Error {
-        loop {
-            let phase = self.status().phase;
-            // We look before we wait, because `changed` does not report an end from before this
-            // watch was made. An overdue lease is still live, so its work is kept for a late
-            // renewal.
-            if !phase.is_live() {
-                return not_held_error(phase);
-            }
-            self.changed().await;
-        }
+    /// The worst phase among the leases right now. This checks the clocks.
+    fn phase(&self) -> LeasePhase {
+        let phases = self.states().map(LeaseState::phase);
+        phases.min_by_key(LeasePhase::health).expect("a watch has at least one lease")
     }
 
     /// Whether all leases are held right now, by the clocks and without a request. The work needs

@@ -105,6 +105,7 @@ impl ActiveTerm {
         match self.watch.status().phase {
             LeasePhase::Held => CandidateHealth::Leading { term },
             LeasePhase::AtRisk => CandidateHealth::AtRisk { term },
+            LeasePhase::Overdue => CandidateHealth::Lost { term, reason: LossReason::Expired },
             LeasePhase::Lost(reason) => CandidateHealth::Lost { term, reason },
             LeasePhase::Released => CandidateHealth::Following,
         }

@@ -263,8 +263,7 @@ impl Leadership {
 
     /// Whether this is the leader now, by this process's clocks.
     ///
-    /// Once false, it stays false, except with [`allow_pause`](LockGuard::allow_pause). It is then
-    /// true again if the store confirms that nobody else was elected in between.
+    /// Once false, it stays false, except with [late renewals](crate::StoreBuilder::late_renewals).
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
     }

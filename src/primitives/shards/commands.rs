@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, ReleaseKind, ReleaseOutcome};
+use crate::record::Explanation;
 use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -73,5 +74,10 @@ impl LeaseBackend for ShardBackend {
 
         // If the task has ended, this drops the reply channel, which is how the guard finds out.
         let _ = self.commands.send(forwarded);
+    }
+
+    fn handle_loss(&self) {
+        let kind = ReleaseKind::after(Some(Explanation::interrupted("the lease was lost")));
+        let _ = self.commands.send(WorkerCommand::Release { guard: self.guard, kind, reply: None });
     }
 }

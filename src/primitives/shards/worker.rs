@@ -124,10 +124,6 @@ impl WorkerTask {
             return Err(lost(&membership.state.loss().unwrap_or(LossReason::SessionClosed)));
         };
 
-        // The user may allow the session to pause. The entry must then outlast the pause too, or
-        // the driver would remove it as that of a lost guard (hazard H36).
-        membership.state.pause_with_session();
-
         let (command_sender, commands) = mpsc::unbounded_channel();
         let (deliveries, shards) = mpsc::unbounded_channel();
         let (changes, changed) = watch::channel(());
@@ -268,6 +264,10 @@ impl WorkerTask {
                 self.confirm_guards(confirmations).await;
             }
             if self.stage.is_leaving() && !self.shards.holds_any() {
+                return;
+            }
+            // A lost holder must not write, not even to give up the shards whose guards have ended.
+            if !self.session.state.is_live() {
                 return;
             }
 
@@ -614,7 +614,6 @@ impl WorkerTask {
         let previous = self.group.record().and_then(|record| previous_hold(record, shard));
         let state = state.with_previous(previous.cloned());
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state)));
-        state.pause_with_session();
 
         let backend = Arc::new(ShardBackend::new(GuardId { shard, id }, commands));
         let guard = self.client.guard(Kind::Semaphore, state, backend);

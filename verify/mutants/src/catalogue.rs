@@ -206,6 +206,41 @@ pub(crate) const ALL: &[Mutant] = &[
         )],
     ),
     library(
+        "overdue-is-held",
+        "an overdue lease counts as held",
+        &[edit(
+            "src/lease/state/lease_state.rs",
+            "self.inner.lock().phase.is_held()",
+            "self.inner.lock().phase.is_live()",
+        )],
+    ),
+    tested(
+        "wall-clock-revives",
+        "a wall clock that is set back makes an overdue lease held",
+        "late_renewals::wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held",
+        &[edit(
+            "src/lease/state/lease_state.rs",
+            "Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,",
+            "Basis::OwnRenewals => false,",
+        )],
+    ),
+    tested(
+        "old-renewal-revives",
+        "a renewal from before a pause counts after the wall clock was set back",
+        "late_renewals::answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back",
+        &[edit("src/lease/state/overdue.rs", "sent.boot > after", "sent.boot <= after")],
+    ),
+    tested(
+        "work-polled-after-suspend",
+        "work runs after a suspend until the library's timer has fired",
+        "pause::work_gets_no_step_after_a_suspend_that_no_timer_has_noticed",
+        &[edit(
+            "src/lease/state/watch.rs",
+            "answer(self.phase()).map_or(",
+            "answer(self.last_status().phase).map_or(",
+        )],
+    ),
+    library(
         "extended-without-response",
         "a renewal without a response extends the lease",
         &[

@@ -99,12 +99,17 @@ pub(super) async fn run(
     signals.reap_children(watchdog.pid());
     metrics::start(job.global, &job.name);
 
+    // The library normally gives a lease up at its deadline. It may go on renewing if the work is
+    // stopped meanwhile, which the watchdog's pause sees to. Without pauses (`--max-pause 0` or
+    // `--on-lost warn`) it must not, since it would then not report a loss at the deadline.
+    let may_pause = !job.policy.max_pause().is_zero();
+
     // Opening a store can take long, so it can be interrupted, and counts as waiting.
     let started = Timestamp::now();
     let stores = tokio::select! {
         biased;
         signal = signals.termination_signal() => return Ok(summary.on_wait_interrupted(signal)),
-        opened = open::open_all(job.global) => opened?,
+        opened = open::open_all_with(job.global, |store| store.late_renewals(may_pause)) => opened?,
     };
     summary.report.add_wait(started.elapsed());
 
