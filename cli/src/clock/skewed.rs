@@ -5,6 +5,7 @@
 //! deadlines with its own clock. This file exists only with the feature `test-clock`, and changes
 //! nothing unless `LEASELOCK_TEST_CLOCK` is set.
 
+use std::fs;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 
 /// Holds two whole numbers: by how many milliseconds the wall clock is ahead, and by how many
 /// millionths both clocks run too fast. Negative numbers mean behind and too slow. For example,
-/// `-3600000 20000` is an hour behind and 2 % too fast.
+/// `-3600000 20000` is an hour behind and 2 % too fast. It can also hold the absolute path of a file
+/// with those numbers, by which a test sets the clock of a process that is running.
 const VARIABLE: &str = "LEASELOCK_TEST_CLOCK";
 
 /// The longest sleep before the clock is read again. Timers stand still while the host is
@@ -34,11 +36,12 @@ impl Skew {
     /// # Panics
     /// The variable is invalid. If we ignored that, a test would pass without the clock it needs.
     pub(super) fn get() -> Self {
-        static SKEW: OnceLock<Skew> = OnceLock::new();
-        *SKEW.get_or_init(|| {
-            let text = std::env::var(VARIABLE).unwrap_or_default();
-            Self::parse(&text).unwrap_or_else(|| panic!("{VARIABLE}: not two numbers: {text:?}"))
-        })
+        static VALUE: OnceLock<String> = OnceLock::new();
+        let value = VALUE.get_or_init(|| std::env::var(VARIABLE).unwrap_or_default());
+        // A test may remove the file before the last of its processes has ended.
+        let in_file = value.starts_with('/').then(|| fs::read_to_string(value).unwrap_or_default());
+        let text = in_file.as_ref().unwrap_or(value);
+        Self::parse(text).unwrap_or_else(|| panic!("{VARIABLE}: not two numbers: {text:?}"))
     }
 
     /// Parses a value of [`VARIABLE`]. An empty one, as when it is not set, means no skew. Returns
@@ -89,22 +92,23 @@ impl Skew {
 /// processes only if it uses the system's clock, so tests could not cover that.
 pub(crate) fn library_clock() -> Option<Arc<dyn Clock>> {
     std::env::var_os(VARIABLE)?;
-    Some(Arc::new(SkewedClock { skew: Skew::get() }))
+    Some(Arc::new(SkewedClock { skew: Skew::get }))
 }
 
 #[derive(Clone, Copy, Debug)]
 struct SkewedClock {
-    skew: Skew,
+    skew: fn() -> Skew,
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> ClockReading {
+        let skew = (self.skew)();
         let real = SystemClock.now();
         let boot = real.boot.since_origin();
         let wall = Duration::from_micros(real.wall.micros().unsigned_abs());
 
-        let skewed_wall = std::time::UNIX_EPOCH + self.skew.wall(wall, boot);
-        ClockReading { boot: BootTime::new(self.skew.boot(boot)), wall: skewed_wall.into() }
+        let skewed_wall = std::time::UNIX_EPOCH + skew.wall(wall, boot);
+        ClockReading { boot: BootTime::new(skew.boot(boot)), wall: skewed_wall.into() }
     }
 
     #[allow(clippy::disallowed_methods, reason = "`clock::sleep` would be a circular import")]
@@ -117,7 +121,7 @@ impl Clock for SkewedClock {
                 if left.is_zero() {
                     return;
                 }
-                tokio::time::sleep(clock.skew.real_time(left).min(MAX_SLEEP)).await;
+                tokio::time::sleep((clock.skew)().real_time(left).min(MAX_SLEEP)).await;
             }
         })
     }
@@ -146,8 +150,9 @@ mod tests {
 
     #[tokio::test]
     async fn sleep_is_never_early() {
-        for text in ["0 50000", "86400000 -50000"] {
-            let clock = SkewedClock { skew: Skew::parse(text).unwrap() };
+        let fast = || Skew::parse("0 50000").unwrap();
+        let slow = || Skew::parse("86400000 -50000").unwrap();
+        for clock in [SkewedClock { skew: fast }, SkewedClock { skew: slow }] {
             let until = clock.now().boot.plus(Duration::from_millis(20));
             clock.sleep_until(until).await;
             assert!(clock.now().boot >= until);

@@ -97,7 +97,7 @@ enum Phase {
     Paused {
         /// How much of `--max-pause` is used up.
         waited: Duration,
-        /// When we last added to `waited`.
+        /// When we last added to `waited`, with the latest wall time of this pause.
         last_step: Timestamp,
     },
     /// The tree must end, even if a renewal succeeds meanwhile.
@@ -319,8 +319,12 @@ impl Enforcer {
     /// Continues the tree after a renewal, or ends it if we can no longer wait for one. Otherwise
     /// the pause goes on.
     fn step_paused(&mut self, waited: Duration, last_step: Timestamp, now: Timestamp) {
+        // Only the wall clock may have counted a sleep. If we let it go back, old deadlines would be
+        // in the future again, and the tree would continue without a renewal (hazard H8).
+        let latest = Timestamp { wall: now.wall.max(last_step.wall), ..now };
+
         // The deadlines are in the future again, so the store has acknowledged a renewal.
-        if !self.deadlines.first().reached(now) {
+        if !self.deadlines.first().reached(latest) {
             self.phase = Phase::Running;
             self.resume(now);
             self.events.push(FromWatchdog::Resumed);
@@ -330,7 +334,7 @@ impl Enforcer {
         // A longer gap between two steps means that the host was asleep. That time does not count,
         // or we would kill the tree on waking, before a renewal has had a chance.
         let waited = waited + now.boot.saturating_sub(last_step.boot).min(MAX_SLEEP);
-        self.phase = Phase::Paused { waited, last_step: now };
+        self.phase = Phase::Paused { waited, last_step: latest };
 
         // We pause again at every step, because any other process may have sent the tree CONT. This
         // is also where we notice that the lease was lost, since `may_pause` is false then. Without

@@ -80,6 +80,31 @@ fn job_continues_after_a_sleep_if_nobody_took_the_lock() {
     });
 }
 
+/// Only the wall clock counts the sleep, and nobody renews the lease afterwards.
+#[test]
+fn job_does_not_continue_because_the_wall_clock_is_set_back() {
+    let sandbox = Sandbox::new();
+    let set_wall_clock = |ahead_ms: u32| {
+        fs::write(sandbox.file("next"), format!("{ahead_ms} 0")).unwrap();
+        fs::rename(sandbox.file("next"), sandbox.file("clock")).unwrap();
+    };
+    set_wall_clock(0);
+    let options = ["run", "--ttl=10m", "--max-pause=3s", "a", "--", "sh", "-c", WORK];
+    let mut command = sandbox.leaselock(&options);
+    let run = Running::start(command.env("LEASELOCK_TEST_CLOCK", sandbox.file("clock")));
+    let child = pid_in(&sandbox.file("pid"));
+    run.signal(Signal::SIGSTOP);
+
+    set_wall_clock(3_600_000);
+    wait_until("the pause", || is_stopped(child) || !lives(child));
+    set_wall_clock(0);
+
+    wait_until("the end of the pause", || !lives(child) || sandbox.file("ran").exists());
+    run.signal(Signal::SIGCONT);
+    assert!(!sandbox.file("ran").exists());
+    assert_never_continues(&sandbox, run);
+}
+
 #[test]
 fn job_never_continues_after_another_holder() {
     with_every_kind(|sandbox, kind| {
