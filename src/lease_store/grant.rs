@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::fencing::{Fence, Objects};
 use crate::lease::guard::lost;
 use crate::lease::options::LockOptions;
-use crate::lease::state::LossReason;
+use crate::lease::state::{LossReason, Overdue};
 use crate::primitives::detached::entry_lost_error;
 use crate::primitives::methods::common_setters;
 use crate::protocol::expiry::{holder_validity, remaining};
@@ -67,12 +67,15 @@ struct GrantState {
     attempted: u64,
     /// Whether a release has begun.
     is_released: bool,
-    /// Set for good once the record has shown that the entry is not ours. Expiry is not stored,
-    /// because a late renewal can undo it.
+    /// Set for good once the record has shown that the entry is not ours.
     loss: Option<LossReason>,
     /// What the release has to say about the work, if that did not end well.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     explanation: Option<Explanation>,
+    /// Set from when the clocks show that the lease has expired, until a late renewal undoes that.
+    /// It is not stored, because a restored lease has to be confirmed anyway.
+    #[serde(skip)]
+    overdue: Option<Overdue>,
 }
 
 impl LeaseGrant {
@@ -86,6 +89,7 @@ impl LeaseGrant {
             is_released: false,
             loss: None,
             explanation: None,
+            overdue: None,
         };
         let options = LockOptions {
             owner: Some(entry.owner.label.clone()),
@@ -114,13 +118,27 @@ impl LeaseGrant {
 
     /// For how long the lock is still held at [`now`](crate::LeaseStore::now): at most 0.9 × TTL,
     /// measured from before the last confirmed write. Zero means that another process may hold it.
+    /// It then stays zero until a renewal succeeds, even if the wall clock is set back.
     ///
     /// After a move to another host or a restart of this one, renew the lease first: the clocks
     /// differ.
     pub fn remaining(&self, now: ClockReading) -> Duration {
-        let state = self.state.lock();
-        let has_ended = state.is_released || state.loss.is_some();
-        if has_ended { Duration::ZERO } else { remaining(self.ttl, state.sent, now) }
+        let mut state = self.state.lock();
+        if state.is_released || state.loss.is_some() {
+            return Duration::ZERO;
+        }
+
+        let left = remaining(self.ttl, state.sent, now);
+        match &mut state.overdue {
+            // The caller chooses `now`, and may ask about a time before the expiry.
+            Some(overdue) if now.boot >= overdue.since() => {
+                overdue.on_clocks_read(now);
+                return Duration::ZERO;
+            }
+            _ if left.is_zero() => state.overdue = Some(Overdue::new(now)),
+            _ => {}
+        }
+        left
     }
 
     /// The time until the next renewal is due: a third of the TTL after the last one.
@@ -227,8 +245,8 @@ impl LeaseGrant {
         state.attempted = state.attempted.max(renewals);
     }
 
-    /// Extends the lease by an acknowledged write that was sent after `sent`.
-    pub(super) fn on_write_applied(&self, renewals: u64, sent: ClockReading) {
+    /// Extends the lease by a write that was sent after `sent`, and is acknowledged `now`.
+    pub(super) fn on_write_applied(&self, renewals: u64, sent: ClockReading, now: ClockReading) {
         let mut state = self.state.lock();
 
         // The responses to concurrent renewals can arrive in any order, and an older one must not
@@ -236,6 +254,11 @@ impl LeaseGrant {
         if renewals > state.confirmed {
             state.confirmed = renewals;
             state.sent = sent;
+            if let Some(overdue) = &mut state.overdue
+                && overdue.on_renewed(sent, self.ttl, now)
+            {
+                state.overdue = None;
+            }
         }
     }
 }
@@ -286,8 +309,8 @@ mod tests {
     #[test]
     fn late_response_does_not_move_the_lease_back() {
         let lease = grant();
-        lease.on_write_applied(2, at(20));
-        lease.on_write_applied(1, at(10));
+        lease.on_write_applied(2, at(20), at(20));
+        lease.on_write_applied(1, at(10), at(20));
         assert_eq!(lease.remaining(at(20)), Duration::from_secs(27));
     }
 }

@@ -15,7 +15,9 @@ mod records;
 mod request;
 
 use std::fmt;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use object_store::ObjectStore;
@@ -42,9 +44,7 @@ use crate::protocol::late_creation;
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams, OwnEntry, Renewal};
 use crate::record::{EndReason, Kind, Record, key};
 use crate::runtime::clock::{CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
-#[cfg(doc)]
-use crate::types::error::ErrorKind;
-use crate::types::error::{Error, Result};
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
 /// Leases without guards, threads, timers or a runtime. The example `lease_store` saves a state
@@ -253,9 +253,9 @@ impl LeaseStore {
         }
     }
 
-    /// Renews a lease until it ends. `sleep` is your runtime's, such as `tokio::time::sleep`. A
-    /// renewal times out after a sixth of the TTL, and is retried. Returns `Ok` within a second
-    /// after a release has begun.
+    /// Renews a lease until it ends. `sleep` is your runtime's, such as `tokio::time::sleep`. The
+    /// read and the write of a renewal each time out after a sixth of the TTL, and are retried.
+    /// Returns `Ok` within a second after a release has begun.
     ///
     /// If another reader's write comes first, it pauses for a random time, and so leaves the record
     /// to readers whose leases end sooner. [`LeaseRequest::read`] says how many readers that
@@ -275,9 +275,13 @@ impl LeaseStore {
         let remaining = || lease.remaining(self.now());
 
         // This is separate from the renewals, so that a hanging request cannot delay the report of
-        // a loss. It sleeps in short steps, because a timer may stand still while the host is
-        // suspended (hazards H7, H11).
-        let until_end = async {
+        // a loss. It reads the clocks at each poll, because after a suspend the caller's work may
+        // wake before our timer does (hazard H11).
+        let until_end =
+            poll_fn(|_| if remaining().is_zero() { Poll::Ready(()) } else { Poll::Pending });
+        // This wakes us in short steps, because a timer may stand still while the host is suspended
+        // (hazard H7).
+        let wake_ups = async {
             while !remaining().is_zero() {
                 sleep(remaining().min(CLOCK_CHECK_INTERVAL)).await;
             }
@@ -295,11 +299,7 @@ impl LeaseStore {
                 sleep(backoff.take().unwrap_or(until_due)).await;
 
                 let on_conflict = OnConflict::YieldUntil { remaining: reserve };
-                let result = tokio::select! {
-                    biased;
-                    result = self.try_renew(lease, on_conflict) => result,
-                    _ = sleep(ttl / 6) => continue,
-                };
+                let result = self.try_renew(lease, on_conflict, || sleep(ttl / 6)).await;
                 if matches!(result, Ok(EntryUpdate::Yielded)) {
                     let time_to_spare = remaining().saturating_sub(reserve);
                     backoff = Some(self.records.store().rng.up_to(time_to_spare / 2));
@@ -311,6 +311,7 @@ impl LeaseStore {
         tokio::select! {
             biased;
             () = until_end => {}
+            () = wake_ups => {}
             () = renewals => {}
         }
 
@@ -338,7 +339,7 @@ impl LeaseStore {
     /// # Cancel safety
     /// Dropping the future is like `Unconfirmed`.
     pub async fn renew(&self, lease: &LeaseGrant) -> Result<()> {
-        self.try_renew(lease, OnConflict::Retry).await?;
+        self.try_renew(lease, OnConflict::Retry, pending::<()>).await?;
         Ok(())
     }
 
@@ -367,7 +368,7 @@ impl LeaseStore {
                 None
             }
         };
-        self.update_entry(lease, renew_if_moved, OnConflict::Retry).await?;
+        self.update_entry(lease, renew_if_moved, OnConflict::Retry, pending::<()>).await?;
         lease.check()
     }
 
@@ -392,7 +393,7 @@ impl LeaseStore {
             }
             lock::release(&current, own, None, self.now().wall).ok()
         };
-        self.update_entry(lease, release, OnConflict::Retry).await?;
+        self.update_entry(lease, release, OnConflict::Retry, pending::<()>).await?;
         match lease.loss() {
             Some(reason) => Err(lost(&reason)),
             None => Ok(ReleaseOutcome::Released),
@@ -472,11 +473,16 @@ impl LeaseStore {
     }
 
     /// Renews a lease, unless it was lost or released.
-    async fn try_renew(&self, lease: &LeaseGrant, on_conflict: OnConflict) -> Result<EntryUpdate> {
+    async fn try_renew<S: Future>(
+        &self,
+        lease: &LeaseGrant,
+        on_conflict: OnConflict,
+        timeout: impl Fn() -> S,
+    ) -> Result<EntryUpdate> {
         lease.check()?;
         let owner = lease.description()?;
         let renew = |current: &Record, own| self.renewed(current, own, lease.ttl(), &owner);
-        let outcome = self.update_entry(lease, renew, on_conflict).await?;
+        let outcome = self.update_entry(lease, renew, on_conflict, timeout).await?;
 
         // `update_entry` also succeeds if it finds the entry gone, which only the lease then shows.
         lease.check()?;
@@ -499,12 +505,14 @@ impl LeaseStore {
     }
 
     /// Reads the record of `lease`, and writes what `decide` makes of it, if anything. A renewal or
-    /// a loss is stored in `lease`, and is not part of the result.
-    async fn update_entry(
+    /// a loss is stored in `lease`, and is not part of the result. `timeout` starts the timer of
+    /// one request.
+    async fn update_entry<S: Future>(
         &self,
         lease: &LeaseGrant,
         decide: impl Fn(&Record, OwnEntry) -> Option<Record>,
         on_conflict: OnConflict,
+        timeout: impl Fn() -> S,
     ) -> Result<EntryUpdate> {
         let handle = self.records.record(Kind::Lock, lease.name())?;
 
@@ -512,7 +520,7 @@ impl LeaseStore {
         // renew the lease meanwhile, and the older count in the response would then look like a
         // clone's.
         let mut confirmed = lease.confirmed_renewals();
-        let mut snapshot = handle.load().await?;
+        let mut snapshot = before(timeout(), handle.load()).await?;
         loop {
             // A renewal is measured from here, before it is sent.
             let now = self.now();
@@ -529,9 +537,9 @@ impl LeaseStore {
             lease.on_write_sent(renewals);
             // After a conflict, it is this write that gives us the record.
             confirmed = lease.confirmed_renewals();
-            match handle.compare_and_swap(&snapshot, &next).await? {
+            match before(timeout(), handle.compare_and_swap(&snapshot, &next)).await? {
                 Swap::Applied => {
-                    lease.on_write_applied(renewals, now);
+                    lease.on_write_applied(renewals, now, self.now());
                     return Ok(EntryUpdate::Done);
                 }
                 Swap::Conflict(newer) => snapshot = *newer,
@@ -543,5 +551,14 @@ impl LeaseStore {
                 return Ok(EntryUpdate::Yielded);
             }
         }
+    }
+}
+
+/// The result of `request`, unless `timeout` completes first.
+async fn before<T>(timeout: impl Future, request: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        result = request => result,
+        _ = timeout => Err(Error::new(ErrorKind::Unavailable, "the store did not answer in time")),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::executor::block_on;
+use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leaselock::clock::Clock;
@@ -655,6 +656,48 @@ fn keep_ends_at_the_deadline_a_break_or_the_release() {
         }
     });
     assert!(matches!(end, Some((3, Ok(())))), "{end:?}");
+}
+
+#[tokio::test]
+async fn keep_gives_the_read_and_the_write_of_a_renewal_their_own_time() {
+    for (ttl, round_trip) in [(TTL, 3400 * TICK), (TTL / 6, 600 * TICK)] {
+        let (store, clock, leases) = world();
+        let lease = leases.acquire(&request().ttl(ttl)).await.expect("is free");
+        store.answer_after(&clock, round_trip);
+        let sleep = |time| clock.sleep_until(clock.now().boot.plus(time));
+
+        let keeping = select(leases.keep(&lease, sleep).boxed(), sleep(3 * ttl));
+        let end = clock.passing(keeping).await;
+
+        assert!(matches!(end, Either::Right(_)), "the lease of {ttl:?} has ended");
+    }
+}
+
+#[test]
+fn keep_reports_a_suspend_before_its_timer_fires() {
+    let (_store, clock, leases) = world();
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    let mut keep = leases.keep(&lease, |_| std::future::pending::<()>()).boxed();
+    assert!((&mut keep).now_or_never().is_none());
+
+    clock.advance(TTL);
+
+    assert_eq!(loss_of(keep.now_or_never().expect("has ended")), LossReason::Expired);
+}
+
+#[test]
+fn only_a_renewal_revives_an_expired_lease() {
+    let (_store, clock, leases) = world();
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    clock.move_wall(40_000_000);
+    assert!(lease.remaining(clock.now()).is_zero());
+
+    clock.move_wall(-20_000_000);
+    assert!(lease.remaining(clock.now()).is_zero());
+
+    clock.advance(TICK);
+    at_once(leases.renew(&lease)).expect("nobody came in between");
+    assert_eq!(lease.remaining(clock.now()), TTL / 10 * 9);
 }
 
 fn record_of(store: &CountingStore) -> Record {
