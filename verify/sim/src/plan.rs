@@ -111,6 +111,8 @@ pub(crate) struct ProcessPlan {
     pub(crate) users: usize,
     /// Whether its users hand locks on to each other.
     pub(crate) hands_off: bool,
+    /// Whether its leases become overdue at their deadlines, and may be renewed late.
+    pub(crate) renews_late: bool,
     /// Longest delay of its timers.
     pub(crate) max_timer_delay: Duration,
 }
@@ -218,6 +220,7 @@ impl Plan {
         plan.shards = shards(&mut stream(seed, &[20]), &plan);
         plan.store.updates_create = stream(seed, &[21]).chance(15);
         plan.add_crowd(&mut stream(seed, &[22]));
+        plan.add_late_renewals(&mut stream(seed, &[41]));
 
         let calm_runs = if plan.session_locks.is_some() { 12 } else { 2 };
         if stream(seed, &[23]).chance(calm_runs) {
@@ -248,6 +251,15 @@ impl Plan {
         self.once = None;
         self.length = self.length * 2 / 3;
         self.habits.idle = self.habits.idle.min(self.habits.hold / 4);
+    }
+
+    /// In some runs, most processes renew late.
+    fn add_late_renewals(&mut self, rng: &mut SmallRng) {
+        if rng.chance(30) {
+            for process in &mut self.processes {
+                process.renews_late = rng.chance(80);
+            }
+        }
     }
 
     /// Makes all clocks agree and all requests quick.
@@ -491,6 +503,7 @@ fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPla
             handles: if rng.chance(20) { 2 } else { 1 },
             users: if rng.chance(20) { 2 } else { 1 },
             hands_off: true,
+            renews_late: false,
             max_timer_delay: rng.one_of(&[Duration::ZERO, Duration::from_millis(3)]),
         })
         .collect()

@@ -126,6 +126,7 @@ impl Process {
             .clock(self.clock.shared())
             .seed(number(plan.seed, &numbers))
             .check_preconditions(plan.store.checked && role != Role::Pruner)
+            .late_renewals(plan.processes[process].renews_late && role == Role::User)
             .runtime(LibraryRuntime::Current)
             .prefix(prefix.unwrap_or_default())
             .open();

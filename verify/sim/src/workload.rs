@@ -7,6 +7,7 @@ mod local_handoff;
 mod lock_or_election;
 mod multi_lock;
 mod once;
+mod overdue;
 mod quorum;
 mod session_locks;
 mod shards;
@@ -303,6 +304,9 @@ impl User {
         let is_own = manual || !self.plan.hands_off(self.process);
         let until = self.clock_now().plus(time);
         loop {
+            if !manual {
+                self.sit_out_pause(held.guard.watch()).await;
+            }
             if !self.check_guard(&held) {
                 return self.report_end(held).await;
             }
@@ -339,7 +343,7 @@ impl User {
         if self.rng.chance(60) {
             held.guard.heartbeat();
             let (number, status) = (held.number, held.guard.watch().status());
-            self.with_world(|world| world.checker.update_guard_status(number, status));
+            self.with_world(|world| world.checker.update_guard_status(world.now, number, status));
         }
         let number = held.number;
         if let Some(since) = held.guard.wanted_since() {
@@ -387,13 +391,12 @@ impl User {
         let status: LeaseStatus = held.guard.watch().status();
         match status.phase {
             LeasePhase::Lost(reason) => self.drop_lost(held, &reason),
-            // A shutdown has released it.
             phase => {
                 let (process, number) = (self.process, held.number);
-                let shut_down = self.is_shut_down();
+                let is_explained = self.explains_end(&phase);
                 self.with_world(|world| {
                     world.guard_ends(number);
-                    if !shut_down {
+                    if !is_explained {
                         world.violate("a guard ends for a reason", || {
                             format!("p{process}: {phase:?}")
                         });

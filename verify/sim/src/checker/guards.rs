@@ -1,10 +1,10 @@
 //! Checks mutual exclusion: which guards are trusted, and when.
 //!
-//! A guard is trusted while its process runs, its status is live, and its deadline has not passed
+//! A guard is trusted while its process runs, its status says that it is held, and its deadline has not passed
 //! by that process's own clocks. At most one guard of a lock may be trusted, and its entry must be
 //! in the record. The checker tests this after writes and whenever a user reports on its guard. It
-//! also checks that every loss has a reason and is reported in time, and that a lost guard is never
-//! held again.
+//! also checks that every loss has a reason and is reported in time, that a lost guard is never
+//! held again, and that an overdue one is held again only after a renewal.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -122,9 +122,39 @@ impl Checker {
         self.check_trust(now, lock, hosts);
     }
 
-    /// A holder has sent a heartbeat. This may have moved its deadline.
-    pub(crate) fn update_guard_status(&mut self, number: usize, status: LeaseStatus) {
-        self.guards[number].status = status;
+    /// Takes a newer status of a guard, and checks the step from the last one.
+    pub(crate) fn update_guard_status(&mut self, now: Time, number: usize, status: LeaseStatus) {
+        let before = std::mem::replace(&mut self.guards[number].status, status.clone());
+        let guard = &self.guards[number];
+        let (id, process, tracked) = (guard.id, guard.process, &self.locks[guard.lock]);
+        let acquisition = tracked.acquisitions.get(&id);
+        let kind = match (tracked.quorum_role, acquisition.and_then(|it| it.session)) {
+            (QuorumRole::Lock, _) => "quorums",
+            (_, Some(_)) if tracked.is_polled => "leases under sessions",
+            _ => "leases",
+        };
+        // The status of a pair mixes two leases, so it may hide the renewal of one.
+        let is_pair = self.other_acquisition(acquisition).is_some();
+        let what = || format!("p{process}'s {id}");
+
+        if has_ended(&before) && !has_ended(&status) {
+            self.violate(now, "a lost guard is never held again", what);
+        }
+        match (is_overdue(&before), &status.phase) {
+            (false, LeasePhase::Overdue) => self.counts.add(&format!("{kind} overdue")),
+            (true, LeasePhase::Held | LeasePhase::AtRisk) => {
+                self.counts.add(&format!("overdue {kind} held again"));
+                let is_renewed = status.renewals > before.renewals
+                    || status.wall_deadline != before.wall_deadline;
+                if !is_renewed && !is_pair {
+                    self.violate(now, "only a renewal makes an overdue lease held", what);
+                }
+            }
+            (true, LeasePhase::Lost(LossReason::TakenOver { .. })) => {
+                self.counts.add("overdue leases taken over");
+            }
+            _ => {}
+        }
     }
 
     /// A holder has lost its lease.
@@ -311,7 +341,7 @@ impl Checker {
         }
     }
 
-    /// Checks that all earlier guards were reported lost when a new holder acquires. This holds
+    /// Checks that all earlier guards were reported lost or overdue when a new holder acquires. This holds
     /// only for running processes.
     pub(super) fn check_losses_reported(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         for number in 0..self.guards.len() {
@@ -324,7 +354,7 @@ impl Checker {
             let host = &hosts[guard.process];
             let excused = self.locks[lock].acquisitions.get(&guard.id);
             let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
-            if is_live(&guard.status)
+            if is_held(&guard.status)
                 && host.state == State::Running
                 && calm
                 && excused.is_none_or(|acquisition| acquisition.excused.is_none())
@@ -389,34 +419,29 @@ impl Checker {
     /// read the clocks. The watch of a shared lease may read them too, so they return a fixed
     /// reading.
     pub(super) fn refresh(&mut self, now: Time, number: usize, hosts: &[Host]) {
-        let guard = &mut self.guards[number];
-        let reading = hosts[guard.process].clock.reading(now);
-        let Observer::Watch(watch) = &mut guard.observer else { return };
-        let was_live = is_live(&guard.status);
-        let mut revived = None;
-        loop {
-            let changed = tokio::task::unconstrained(watch.changed());
-            let changed = pin!(changed);
-            match with_fixed_reading(reading, || {
+        let reading = hosts[self.guards[number].process].clock.reading(now);
+        while let Observer::Watch(watch) = &mut self.guards[number].observer {
+            let polled = with_fixed_reading(reading, || {
+                let changed = pin!(tokio::task::unconstrained(watch.changed()));
                 changed.poll(&mut Context::from_waker(Waker::noop()))
-            }) {
-                Poll::Ready(status) => {
-                    if !was_live && is_live(&status) {
-                        revived = Some((guard.process, guard.id));
-                    }
-                    guard.status = status;
-                }
-                Poll::Pending => break,
-            }
-        }
-        if let Some((process, id)) = revived {
-            self.violate(now, "a lost guard is never held again", || format!("p{process}'s {id}"));
+            });
+            let Poll::Ready(status) = polled else { return };
+            self.update_guard_status(now, number, status);
         }
     }
 }
 
-pub(super) fn is_live(status: &LeaseStatus) -> bool {
+/// This does not ask the library's `LeasePhase::is_held`, which is among the things to check.
+pub(super) fn is_held(status: &LeaseStatus) -> bool {
     matches!(status.phase, LeasePhase::Held | LeasePhase::AtRisk)
+}
+
+pub(super) fn is_overdue(status: &LeaseStatus) -> bool {
+    status.phase == LeasePhase::Overdue
+}
+
+fn has_ended(status: &LeaseStatus) -> bool {
+    !is_held(status) && !is_overdue(status)
 }
 
 /// Whether a running process would trust the guard, by its own clocks.
@@ -429,7 +454,7 @@ pub(super) fn is_trusted(process: usize, status: &LeaseStatus, now: Time, hosts:
     let host = &hosts[process];
     let reading = host.clock.reading(now);
     host.state == State::Running
-        && is_live(status)
+        && is_held(status)
         && reading.boot.since_origin() < status.boot_deadline
         && reading.wall < WallTime::from(status.wall_deadline)
 }

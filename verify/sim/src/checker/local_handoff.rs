@@ -6,7 +6,7 @@
 
 use leaselock::{HolderId, LeaseStatus, LossReason, Owner};
 
-use super::guards::{is_live, trusts};
+use super::guards::{is_held, trusts};
 use super::{Acquisition, CallState, Check, Checker};
 use crate::clock::Time;
 use crate::events::{Event, Events};
@@ -120,7 +120,7 @@ impl Checker {
         let (reserved, began) = (handoff.reserved, handoff.began);
         let host = &hosts[process];
         self.counts.add("hand-offs inside a process");
-        if !is_live(status) && !host.shutting_down {
+        if !is_held(status) && !host.shutting_down {
             self.violate(now, "a lock that is handed on is held", || {
                 format!("p{process} acquired {token}: {:?}", status.phase)
             });

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 
-use super::guards::{NOTICING, Observer, is_live, trusts};
+use super::guards::{NOTICING, Observer, is_overdue, trusts};
 use super::queue::{TrackedTicket, ticket_at};
 use super::shards::ShardGroup;
 use super::writes::Writer;
@@ -373,15 +373,11 @@ impl Checker {
     /// Checks the status of the polled guards, all at the same instant.
     fn judge_answers(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
         for (number, status) in answers {
-            self.check_session_loss_reported(now, number, hosts);
-            let guard = &mut self.guards[number];
-            if !is_live(&guard.status) && is_live(&status) {
-                let (id, process) = (guard.id, guard.process);
-                self.violate(now, "a lost guard is never held again", || {
-                    format!("p{process}'s {id}")
-                });
+            self.update_guard_status(now, number, status);
+            // With late renewals, "`lost()` then waits for the store's answer".
+            if !is_overdue(&self.guards[number].status) {
+                self.check_session_loss_reported(now, number, hosts);
             }
-            self.guards[number].status = status;
         }
         for lock in 0..self.locks.len() {
             if self.locks[lock].is_polled {

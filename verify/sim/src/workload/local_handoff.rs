@@ -68,6 +68,7 @@ impl User {
             let ttl = self.ttl();
             self.do_something(&held, false, ttl).await;
         }
+        self.sit_out_pause(held.guard.watch()).await;
         if !self.check_guard(&held) {
             return self.lose(held).await;
         }

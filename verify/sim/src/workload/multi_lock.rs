@@ -122,6 +122,7 @@ impl User {
     async fn hold_both(&mut self, both: LockPair, time: Duration) {
         let until = self.clock_now().plus(time);
         loop {
+            self.sit_out_pause(both.guard.watch()).await;
             if !self.check_both(&both) {
                 return self.report_pair_loss(both);
             }
@@ -163,7 +164,7 @@ impl User {
     /// other.
     fn report_pair_loss(&self, both: LockPair) {
         let phase = both.guard.watch().status().phase;
-        let (shut_down, still) = (self.is_shut_down(), both.guard.is_held());
+        let (is_explained, still) = (self.explains_end(&phase), both.guard.is_held());
         self.with_world(|world| {
             for number in both.numbers {
                 match &phase {
@@ -173,7 +174,7 @@ impl User {
             }
             match phase {
                 LeasePhase::Lost(_) => world.count("lock pairs lost"),
-                _ if shut_down => {}
+                _ if is_explained => {}
                 phase => world.violate("a guard ends for a reason", || format!("both: {phase:?}")),
             }
             if still {

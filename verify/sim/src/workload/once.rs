@@ -86,6 +86,7 @@ impl User {
     async fn run_and_record(&mut self, run: Run, number: usize, result: String, time: Duration) {
         let until = self.clock_now().plus(time);
         loop {
+            self.sit_out_pause(run.guard().watch()).await;
             if !self.check_run(&run, number) {
                 return self.report_lost_run(run, number).await;
             }
@@ -145,10 +146,10 @@ impl User {
         match run.guard().watch().status().phase {
             LeasePhase::Lost(reason) => self.with_world(|world| world.guard_lost(number, &reason)),
             phase => {
-                let shut_down = self.is_shut_down();
+                let is_explained = self.explains_end(&phase);
                 self.with_world(|world| {
                     world.guard_ends(number);
-                    if !shut_down {
+                    if !is_explained {
                         let what = || format!("a run: {phase:?}");
                         world.violate("a guard ends for a reason", what);
                     }

@@ -295,6 +295,17 @@ impl User {
     ) {
         let until = self.clock_now().plus(time);
         loop {
+            // Several guards share one session, so they are overdue together.
+            if let Some(first) = guards.first().filter(|held| held.is_overdue()) {
+                let pause = self.sit_out_pause(first.guard.get().watch());
+                tokio::select! {
+                    biased;
+                    (which, reason) = any_lost(&guards) => {
+                        self.report_loss_of(&mut guards, which, &reason, false);
+                    }
+                    () = pause => {}
+                }
+            }
             for number in (0..guards.len()).rev() {
                 if !self.still_held(&guards[number]) {
                     self.report_watched_end(guards.remove(number), false);
@@ -432,7 +443,7 @@ impl User {
         let is_held = held.guard.get().is_held();
         let (number, status) = (held.number, held.watch.status());
         self.with_world(|world| {
-            world.checker.update_guard_status(number, status);
+            world.checker.update_guard_status(world.now, number, status);
             world.guard_checked(number, is_held);
         });
         is_held
@@ -466,11 +477,10 @@ impl User {
         match held.watch.status().phase {
             LeasePhase::Lost(reason) => self.report_loss_of(&mut vec![held], 0, &reason, closed),
             LeasePhase::Released if closed => self.report_release(held.number, &held.watch, None),
-            // A shutdown has released it.
-            LeasePhase::Released if self.is_shut_down() => {
+            phase @ (LeasePhase::Released | LeasePhase::Overdue) if self.explains_end(&phase) => {
                 let (number, status) = (held.number, held.watch.status());
                 self.with_world(|world| {
-                    world.checker.update_guard_status(number, status);
+                    world.checker.update_guard_status(world.now, number, status);
                     world.guard_ends(number);
                 });
             }
@@ -498,7 +508,7 @@ impl User {
     ) {
         let status = watch.status();
         self.with_world(|world| {
-            world.checker.update_guard_status(number, status);
+            world.checker.update_guard_status(world.now, number, status);
             world.guard_released(number, release);
         });
     }
@@ -562,6 +572,12 @@ impl LockRequest {
                 }
             })
         })
+    }
+}
+
+impl WatchedGuard {
+    fn is_overdue(&self) -> bool {
+        self.watch.status().phase == LeasePhase::Overdue
     }
 }
 

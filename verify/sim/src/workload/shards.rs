@@ -75,6 +75,12 @@ impl User {
         let mut held: Vec<HeldShard> = Vec::new();
         let longest = self.habits().check_interval / 2;
         let is_done = loop {
+            if !worker.is_member() {
+                self.sit_out_pause(worker.watch()).await;
+                if held.iter().any(|held| held.shard.is_held()) {
+                    self.with_world(|world| world.count("overdue shards held again"));
+                }
+            }
             let is_done = match until {
                 Some(until) => self.faults_ended() || self.clock_now() >= until,
                 None => self.with_world(|world| world.all_shards_attended()),
