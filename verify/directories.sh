@@ -22,7 +22,7 @@ missing() { echo "NOT CHECKED: $1"; }
 fail() { echo "$1"; exit 1; }
 
 shares() {
-    mkdir "$work"/{real,real/locks,mount-a,mount-b}
+    mkdir "$work"/{real,real/locks,mount-{a,b,c,d}}
     chmod 700 "$work"
     ssh-keygen -q -t ed25519 -N '' -f "$work/host"
     ssh-keygen -q -t ed25519 -N '' -f "$work/user"
@@ -37,8 +37,12 @@ shares() {
         if (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then break; fi
         sleep 0.1
     done
-    for mount in a b; do
+    for mount in a b c d; do
+        # The last two remember that a name was missing, as NFS does by default.
+        local remembers=0
+        [[ $mount == [ab] ]] || remembers=30
         timeout 30 sshfs -p "$port" -o "IdentityFile=$work/user,BatchMode=yes,StrictHostKeyChecking=no" \
+            -o "negative_timeout=$remembers" \
             -o UserKnownHostsFile=/dev/null "root@127.0.0.1:$work/real" "$work/mount-$mount" ||
             { missing "two mounts of one directory: sshfs cannot mount it"; return; }
     done
@@ -54,6 +58,66 @@ shares() {
 
     read_from_both_mounts
     read_a_record_that_returns
+    look_for_names_that_were_missing "$work"/mount-{c,d}/locks
+}
+
+# One host has looked for the folder of a queue before it existed, and remembers that it was missing. Then a holder
+# on the other host comes from that queue. Its ticket must not be taken for ended, which would give the lock two holders.
+look_for_names_that_were_missing() { # the directory on two hosts
+    local here=$1 there=$2 what="two mounts that remember missing names" code=0
+    # shellcheck disable=SC2016 # The inner shell expands the variables.
+    local hold=(sh -c 'touch "$1.began"; while [ ! -e "$1.end" ]; do sleep 0.1; done' -)
+
+    # A check of the store would take so long that a host could forget the name meanwhile.
+    local on_here=("$leaselock" -q --no-check --store "file://$here")
+    local on_there=("$leaselock" -q --no-check --store "file://$there")
+
+    mkdir -p "$here/.leaselock/queue"
+    "${on_there[@]}" run queued -- true
+
+    timeout 60 "${on_here[@]}" run --fair --ttl 60s queued -- "${hold[@]}" "$work/first" &
+    await test -e "$work/first.began"
+    # The listing of a queue looks for its folder in the same way.
+    [[ ! -e $there/.leaselock/queue/queued.lock ]] || fail "$what: the queue exists too early"
+    timeout 60 "${on_here[@]}" run --fair --ttl 60s queued -- "${hold[@]}" "$work/second" &
+    local second=$!
+    await grep -rqs wanted_since "$here/queued.lock#"
+    touch "$work/first.end"
+    await test -e "$work/second.began"
+
+    grep -rqs '"ticket"' "$here/queued.lock#" || code=-1
+    ((code)) || "${on_there[@]}" run --no-wait queued -- true 2>/dev/null || code=$?
+    touch "$work/second.end"
+    wait "$second" || true
+    [[ $code != -1 ]] || fail "$what: the holder is not under its ticket"
+    [[ $code == 75 ]] || fail "$what: a second holder was not told that the lock is busy (exit code $code)"
+
+    "${on_there[@]}" show new >/dev/null
+    "${on_here[@]}" run new -- true
+    "${on_there[@]}" show --json new | grep '"state": "free"' >/dev/null ||
+        fail "$what: a new record is not found"
+    echo "$what: the ticket of a holder and a new record are found"
+}
+
+await() { # a command that will succeed
+    for _ in {1..300}; do
+        if "$@"; then return; fi
+        sleep 0.1
+    done
+    fail "waited in vain for: $*"
+}
+
+# Two stores that have one folder in common would share its records, but not the sessions and tickets of their holders.
+mount_inside_a_store() {
+    mkdir -p "$work"/{common,mount-inside}
+    mount --bind "$work/common" "$work/mount-inside" || { missing "a mount inside a store: it cannot be made"; return; }
+    local code=0
+    "$leaselock" -q --store "file://$work" run mount-inside/x -- true 2>"$work/refusal" || code=$?
+    umount "$work/mount-inside"
+    if [[ $code != 78 ]] || ! grep -q "mount point" "$work/refusal"; then
+        fail "a mount inside a store is not refused (exit code $code)"
+    fi
+    echo "a mount inside a store is refused"
 }
 
 # Readers on two hosts disturb each other when they refresh their listings. If one of them then takes a record for
@@ -185,6 +249,7 @@ if command -v sshfs sshd ssh-keygen >/dev/null && [[ -e /dev/fuse ]]; then
 else
     missing "two mounts of one directory: sshfs, sshd or FUSE is missing"
 fi
+mount_inside_a_store
 layers
 if [[ -e /dev/loop-control ]]; then
     for kind in ext4 xfs btrfs; do

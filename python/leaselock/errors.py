@@ -190,7 +190,7 @@ class AlreadyExists(LeaselockError, FileExistsError):
 
 
 class OutsideRoot(LeaselockError):
-    """A symbolic link in a directory store leads out of that directory."""
+    """A symbolic link or a mount in a directory store leads out of that directory."""
 
 
 class ShutDown(LeaselockError):

@@ -51,7 +51,7 @@ pub enum ErrorKind {
         /// The number in the record.
         stored: u32,
     },
-    /// A symbolic link leads out of the directory of a `file://` store.
+    /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The call gave up waiting: another owner holds the lock, another process runs the work of a
     /// [`Once`](crate::Once), or members of a [`Latch`](crate::Latch) are missing. Only calls that

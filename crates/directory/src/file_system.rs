@@ -1,10 +1,12 @@
 //! The properties of a directory's file system that matter for locks.
 
-use std::fs::Metadata;
+use std::fs::{self, File, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::DirectoryError;
+use crate::path::found;
 
 /// Programs that mount a bucket as a directory. `/proc/self/mountinfo` shows them as the type after `fuse.`,
 /// or as the source.
@@ -34,6 +36,45 @@ impl FileSystem {
     pub(crate) fn lists_late(&self) -> bool {
         self.mount.starts_with("fuse.sshfs ")
     }
+
+    /// The metadata of `path`, without following a link. `None` if there is no such name.
+    ///
+    /// The client of a share remembers that a name was missing, on NFS for up to a minute, although another host
+    /// may have created it since. Callers act on an absence, so we make the client forget that, and ask again.
+    pub(crate) fn look_up(&self, path: &Path) -> io::Result<Option<Metadata>> {
+        let first = found(fs::symlink_metadata(path))?;
+        if first.is_some() || self.is_local {
+            return Ok(first);
+        }
+        let Some(parent) = path.parent() else { return Ok(None) };
+
+        // When a directory is opened, NFS asks the server whether it has changed, and if so forgets its names.
+        if found(File::open(parent))?.is_none() {
+            return Ok(None);
+        }
+        // FUSE and SMB forget a missing name when a call is about to create it. This call gets that far even
+        // without the right to write, and then always fails, because no directory can be linked into itself.
+        let _ = fs::hard_link(parent, path);
+
+        found(fs::symlink_metadata(path))
+    }
+}
+
+/// Whether something is mounted at `path`. Linux tells that since version 5.8, and without asking a server.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
+    statx(CWD, path, flags, StatxFlags::empty())
+        .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Whether another file system is mounted at `path`.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| fs::symlink_metadata(path).ok().map(|meta| meta.dev());
+    matches!((device(path), path.parent().and_then(device)), (Some(own), Some(above)) if own != above)
 }
 
 /// Whether `root` is on a file system of this machine. Unknown file systems count as remote, and so do all

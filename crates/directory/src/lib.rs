@@ -3,6 +3,7 @@
 #![cfg(unix)]
 
 mod file_system;
+mod folders;
 #[cfg(test)]
 mod interleavings;
 mod list;
@@ -18,7 +19,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,13 +38,15 @@ pub use crate::file_system::is_local;
 use crate::list::Walk;
 use crate::object::{DirectoryObject, ObservedObject, Staged};
 pub use crate::path::DirectoryError;
-use crate::path::{Root, STORE, file_error, generic, not_found};
+use crate::path::{Root, STORE, file_error, generic, is_missing_file, not_found};
 use crate::threads::{IsAwaited, Threads, abandoned};
 use crate::version::{NewVersion, last_modified};
 
 const SWEEP_EVERY_SECONDS: u64 = 60;
 /// This only bounds the memory. A directory that we forget is swept once more.
 const MAX_SWEPT_DIRECTORIES: usize = 1024;
+/// How often a write makes its directories, if other processes keep removing them while they are empty.
+const MAX_PUT_ATTEMPTS: u32 = 5;
 /// The clock of local file systems advances at least this often.
 const TICK: Duration = Duration::from_millis(10);
 /// The tick of file systems without fractions of a second: 2 s on FAT, 1 s on many others.
@@ -67,6 +70,8 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 ///   it depended. A *read* or a refusal may depend on a write that becomes durable some milliseconds later.
 /// - `last_modified` is the file system's time when the body was written. It lies within the call, ± 10 ms,
 ///   or ± 2 s on file systems without fractions of a second.
+/// - A read finds an object that another host has created, even if the client of a share remembers that its
+///   name was missing. On NFS this relies on the default option `cto`.
 /// - All users of the directory can use all objects in it, no matter who created them.
 ///
 /// # Not promised
@@ -75,11 +80,12 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 /// - Objects whose names differ only by case, on file systems that ignore case.
 /// - Access to plain files: a file that you put there yourself is not an object.
 ///
-/// # Symbolic links
+/// # Symbolic links and mounts
 ///
 /// Directories may be links that stay inside the root. Listings skip them. Other links to directories fail
 /// with [`Error::PermissionDenied`]. Its source is [`DirectoryError::OutsideRoot`] if the link leads out of
-/// the root. An object cannot be a link.
+/// the root. An object cannot be a link. A mount point inside the root is skipped and refused in the same way,
+/// with [`DirectoryError::MountPoint`].
 ///
 /// # Cancel safety
 ///
@@ -190,6 +196,50 @@ impl DirectoryStore {
         let location = location.clone();
         let e_tag = e_tag.to_owned();
         self.run(move |inner, _| inner.delete_if(&location, &e_tag)).await
+    }
+
+    /// Where the object at `location` is or would be kept, below the root. That differs from `location`
+    /// only if one of its folders is a link.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::PermissionDenied`]: a link leads out of the root.
+    ///
+    /// # Cancel safety
+    ///
+    /// Changes nothing.
+    pub async fn resolve(&self, location: &Path) -> Result<PathBuf> {
+        let location = location.clone();
+        self.run(move |inner, _| inner.root.resolve(&location)).await
+    }
+
+    /// Removes the directories below `folder` that have nothing in them, which a deletion leaves behind.
+    /// With `unchanged_since`, it keeps those that have changed after that time. A write that meets the
+    /// removal creates its directory again.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::PermissionDenied`]: this user cannot read a directory. One that cannot be removed is no error.
+    /// - [`Error::Generic`]: any other failure of the file system.
+    ///
+    /// # Cancel safety
+    ///
+    /// Changes no object, and stops soon after its future is dropped.
+    pub async fn remove_empty_folders(
+        &self,
+        folder: &Path,
+        unchanged_since: Option<SystemTime>,
+    ) -> Result<()> {
+        let folder = folder.clone();
+        self.run(move |inner, is_awaited| {
+            match inner.root.directory(&inner.file_system, &folder, folder.as_ref(), false) {
+                Ok(path) => folders::remove_empty(&path, unchanged_since, is_awaited)
+                    .map_err(|error| file_error(&path, error)),
+                Err(Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
+        })
+        .await
     }
 
     /// Lists the objects below `folder` whose keys continue with `start` after the folder's slash.
@@ -344,6 +394,23 @@ impl Directory {
         is_awaited: IsAwaited<'_>,
     ) -> Result<PutResult> {
         let new = NewVersion::new(payload, &options.attributes)?;
+        for _ in 1..MAX_PUT_ATTEMPTS {
+            match self.try_put(location, &new, options, is_awaited) {
+                // Another process has removed an empty directory that we were about to use.
+                Err(error) if is_missing_file(&error) => {}
+                result => return result,
+            }
+        }
+        self.try_put(location, &new, options, is_awaited)
+    }
+
+    fn try_put(
+        &self,
+        location: &Path,
+        new: &NewVersion,
+        options: &PutOptions,
+        is_awaited: IsAwaited<'_>,
+    ) -> Result<PutResult> {
         let object = self.object(location, true)?;
         let failed = |error| file_error(&object.path, error);
         while is_awaited() {
@@ -351,8 +418,8 @@ impl Directory {
             // This saves a write that is certain to fail. The rename decides the others.
             check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
-                Some(observed) => object.replace(observed, &new),
-                None => object.create(&new, &self.root.0),
+                Some(observed) => object.replace(observed, new),
+                None => object.create(new, &self.root.0),
             };
             if let Some(tag) = written.map_err(failed)? {
                 if observed.is_none() {
@@ -426,7 +493,7 @@ impl Directory {
     }
 
     fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {
-        let path = self.root.locate(location, create)?;
+        let path = self.root.locate(&self.file_system, location, create)?;
         Ok(DirectoryObject { path, file_system: &self.file_system })
     }
 

@@ -13,6 +13,7 @@ use object_store::path::Path;
 use object_store::{Error, ListResult, ObjectMeta, Result};
 
 use crate::Directory;
+use crate::file_system::is_mount_point;
 use crate::object::{DirectoryObject, OBJECT, RESERVED};
 use crate::path::{NAME_MAX, file_error, found};
 
@@ -119,7 +120,8 @@ struct Entry {
 impl Folder {
     /// `None` if there is no such directory.
     fn open(directory: &Directory, prefix: Path, start: String) -> Result<Option<Self>> {
-        let path = match directory.root.directory(&prefix, prefix.as_ref(), false) {
+        let Directory { root, file_system, .. } = directory;
+        let path = match root.directory(file_system, &prefix, prefix.as_ref(), false) {
             Err(Error::NotFound { .. }) => return Ok(None),
             path => path?,
         };
@@ -128,13 +130,13 @@ impl Folder {
         Ok(Some(Self { prefix, start, path, unread: Some(unread), batch: Vec::new() }))
     }
 
-    /// Examines the next entry, or reads the next batch of names. It skips links, names that no
-    /// object can have, and anything that is removed meanwhile.
+    /// Examines the next entry, or reads the next batch of names. It skips links, mount points, names
+    /// that no object can have, and anything that is removed meanwhile.
     fn step(&mut self, directory: &Directory) -> Result<Step> {
         let Some(Entry { key_part, file }) = self.batch.pop() else { return self.read_batch() };
 
         let kind = found(file.file_type()).map_err(|error| file_error(&self.path, error))?;
-        if !kind.is_some_and(|kind| kind.is_dir()) {
+        if !kind.is_some_and(|kind| kind.is_dir()) || is_mount_point(&file.path()) {
             return Ok(Step::Nothing);
         }
         let Ok(location) = Path::parse(format!("{}/{key_part}", self.prefix)) else {

@@ -382,7 +382,8 @@ impl DirectoryObject<'_> {
     }
 
     fn find(&self, reference: Reference) -> io::Result<Metadata> {
-        fs::symlink_metadata(self.path.join(reference.name()))
+        let meta = self.file_system.look_up(&self.path.join(reference.name()))?;
+        meta.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Removes the versions that were observed before this write. Failures are ignored: the next writer
@@ -438,10 +439,11 @@ impl Drop for Staged {
 
 /// Creates a directory for all users of its parent, unless another process is faster. It has the right owner
 /// and mode from the first moment.
-pub(crate) fn create_directory(path: &Path) -> io::Result<Metadata> {
+pub(crate) fn create_directory(file_system: &FileSystem, path: &Path) -> io::Result<Metadata> {
     let staged = Staged::directory(path.parent().unwrap_or(path))?;
     let renamed = fs::rename(&staged.path, path);
-    fs::symlink_metadata(path).map_err(|missing| renamed.err().unwrap_or(missing))
+    let meta = file_system.look_up(path)?;
+    meta.ok_or_else(|| renamed.err().unwrap_or_else(|| io::ErrorKind::NotFound.into()))
 }
 
 /// Gives a new directory the owner, group and mode of its parent.

@@ -7,6 +7,7 @@ use std::path::{Path as FilePath, PathBuf};
 use object_store::path::Path;
 use object_store::{Error, Result};
 
+use crate::file_system::{FileSystem, is_mount_point};
 use crate::object::{OBJECT, RESERVED, create_directory, sync};
 
 pub(crate) const STORE: &str = "DirectoryStore";
@@ -26,6 +27,9 @@ pub enum DirectoryError {
     /// A symbolic link leads out of the store's directory.
     #[error("{0:?} is a symbolic link that leads out of the store's directory")]
     OutsideRoot(PathBuf),
+    /// Something is mounted inside the store's directory.
+    #[error("{0:?} is a mount point, and so leads out of the store's directory")]
+    MountPoint(PathBuf),
     /// A file blocks an object until a person removes it.
     #[error("{0:?} is in the way: it is not an object of the store")]
     Obstacle(PathBuf),
@@ -39,13 +43,15 @@ pub enum DirectoryError {
 
 impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Self {
-        use DirectoryError::{Absent, Damaged, IllegalKey, MountedBucket, Obstacle, OutsideRoot};
+        use DirectoryError::{
+            Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OutsideRoot,
+        };
         let source = error.clone().into();
         match error {
             Absent(path) => Self::NotFound { path: path.display().to_string(), source },
             MountedBucket(..) => Self::NotSupported { source },
             IllegalKey(..) => Self::Generic { store: STORE, source },
-            OutsideRoot(path) | Obstacle(path) | Damaged(path, _) => {
+            OutsideRoot(path) | MountPoint(path) | Obstacle(path) | Damaged(path, _) => {
                 Self::PermissionDenied { path: path.display().to_string(), source }
             }
         }
@@ -67,21 +73,27 @@ impl Root {
     }
 
     /// The directory of the object `location`. With `create`, missing parents are created.
-    pub(crate) fn locate(&self, location: &Path, create: bool) -> Result<PathBuf> {
+    pub(crate) fn locate(
+        &self,
+        file_system: &FileSystem,
+        location: &Path,
+        create: bool,
+    ) -> Result<PathBuf> {
         let (directory, name) =
             location.as_ref().rsplit_once('/').unwrap_or(("", location.as_ref()));
         if name.is_empty() {
             return Err(illegal(location, "an object needs a name", create));
         }
-        let directory = self.directory(location, directory, create)?;
+        let directory = self.directory(file_system, location, directory, create)?;
         let object = directory.join(format!("{name}{OBJECT}"));
         let is_file = |path| fs::symlink_metadata(path).is_ok_and(|meta| !meta.is_dir());
-        let obstacle = match found(fs::symlink_metadata(&object)) {
-            Ok(Some(meta)) if meta.is_symlink() => self.follow(&object).map(|_| object)?,
-            Ok(Some(meta)) if !meta.is_dir() => object,
+        let obstacle = match file_system.look_up(&object).map_err(|it| file_error(&object, it))? {
+            Some(meta) if meta.is_symlink() => self.follow(&object).map(|_| object)?,
+            Some(meta) if !meta.is_dir() => object,
+            Some(_) => return refuse_mount_point(&object).map(|()| object),
             // The object would hide a file with the same name.
-            Ok(None) if create && is_file(directory.join(name)) => directory.join(name),
-            _ => return Ok(object),
+            None if create && is_file(directory.join(name)) => directory.join(name),
+            None => return Ok(object),
         };
         Err(DirectoryError::Obstacle(obstacle).into())
     }
@@ -89,6 +101,7 @@ impl Root {
     /// The real path of `directory`, which is a parent of `location`.
     pub(crate) fn directory(
         &self,
+        file_system: &FileSystem,
         location: &Path,
         directory: &str,
         create: bool,
@@ -98,26 +111,55 @@ impl Root {
         for name in directory.split('/').filter(|name| !name.is_empty()) {
             let next = real.join(name);
             let failed = |error| file_error(&next, error);
-            let meta = match found(fs::symlink_metadata(&next)).map_err(failed)? {
+            let meta = match file_system.look_up(&next).map_err(failed)? {
                 Some(meta) => meta,
                 // The creator of an object in it makes it durable.
-                None if create => create_directory(&next).map_err(failed)?,
+                None if create => create_directory(file_system, &next).map_err(failed)?,
                 None => return Err(not_found(location, format!("{next:?} does not exist"))),
             };
             real = if meta.is_symlink() { self.follow(&next)? } else { next };
-            if !real.is_dir() {
+            let is_directory = if meta.is_symlink() { real.is_dir() } else { meta.is_dir() };
+            if !is_directory {
                 let reason = format!("{real:?} is not a directory, so nothing can be below it");
                 return Err(illegal(location, &reason, create));
+            }
+            // `follow` has looked at the target of a link, which may be the root.
+            if !meta.is_symlink() {
+                refuse_mount_point(&real)?;
             }
         }
         Ok(real)
     }
 
-    /// The target of a link, which must be inside the root.
-    fn follow(&self, link: &FilePath) -> Result<PathBuf, DirectoryError> {
-        let target = fs::canonicalize(link).ok().filter(|target| target.starts_with(&self.0));
-        target.ok_or_else(|| DirectoryError::OutsideRoot(link.to_owned()))
+    /// The path of `location` below the root, with its directories that are links replaced by their targets.
+    pub(crate) fn resolve(&self, location: &Path) -> Result<PathBuf> {
+        let mut real = self.0.clone();
+        for part in location.parts() {
+            // At this point, `real` is known to be a directory above the object.
+            if real.is_symlink() {
+                real = self.follow(&real)?;
+            }
+            real.push(part.as_ref());
+        }
+        Ok(real.strip_prefix(&self.0).unwrap_or(&real).to_owned())
     }
+
+    /// The target of a link, which must be inside the root.
+    fn follow(&self, link: &FilePath) -> Result<PathBuf> {
+        let target = fs::canonicalize(link).ok().filter(|target| target.starts_with(&self.0));
+        let target = target.ok_or_else(|| DirectoryError::OutsideRoot(link.to_owned()))?;
+        target.ancestors().take_while(|path| *path != self.0).try_for_each(refuse_mount_point)?;
+        Ok(target)
+    }
+}
+
+/// What we know of the root's file system need not be true of another. And if two stores had the same folder
+/// mounted, they would share some of their objects, but not others to which those refer.
+fn refuse_mount_point(path: &FilePath) -> Result<()> {
+    if is_mount_point(path) {
+        return Err(DirectoryError::MountPoint(path.to_owned()).into());
+    }
+    Ok(())
 }
 
 /// A failed operation on a file.
@@ -182,6 +224,12 @@ pub(crate) fn file_error(path: &FilePath, source: io::Error) -> Error {
         }
         _ => Error::Generic { store: STORE, source },
     }
+}
+
+/// Whether `error` comes from an operation that did not find its file or directory.
+pub(crate) fn is_missing_file(error: &Error) -> bool {
+    let Error::Generic { source, .. } = error else { return false };
+    source.downcast_ref().is_some_and(|it: &FileError| it.source.kind() == io::ErrorKind::NotFound)
 }
 
 /// `None` if the operation did not find its file.

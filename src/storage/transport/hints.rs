@@ -109,6 +109,9 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
         DirectoryError::MountedBucket(..) => {
             explained(UnfitStore, "use the bucket directly, by its s3://, gs:// or az:// URL")
         }
+        DirectoryError::MountPoint(_) => {
+            explained(OutsideRoot, "keep the whole store on one mount, in a directory inside it")
+        }
         DirectoryError::OutsideRoot(_) => {
             explained(OutsideRoot, "remove the link, or name the real directory")
         }

@@ -352,6 +352,26 @@ async fn links_out_of_the_root_are_refused() {
 }
 
 #[tokio::test]
+async fn writes_survive_the_removal_of_their_empty_folders() {
+    let (directory, store) = store();
+    let (top, path) = (Path::from("top"), Path::from("top/a/b/x"));
+
+    for _ in 0..200 {
+        // Each runs on a thread of the store, so the removal meets the write at varying points.
+        let (put, removed) =
+            futures::join!(store.put(&path, "x".into()), store.remove_empty_folders(&top, None));
+        put.unwrap();
+        removed.unwrap();
+        assert_eq!(read(&store, &path).await.0, "x");
+
+        store.delete(&path).await.unwrap();
+    }
+
+    store.remove_empty_folders(&top, None).await.unwrap();
+    assert_eq!(files(&directory.path().join("top")), [""; 0]);
+}
+
+#[tokio::test]
 async fn names_map_to_files_and_lists_follow_prefixes() {
     let (directory, store) = store();
     for name in ["a/b", "a/b c~d%e", "a/ü", "ab", "a/d/.hidden", "a/d/e"] {
