@@ -257,6 +257,7 @@ impl Store {
         let diagnose = async move {
             let mut diagnosis = store.diagnose(Depth::Report).await;
             store.diagnose_deletion(&mut diagnosis).await;
+            store.diagnose_replica(&mut diagnosis).await;
             Ok(diagnosis)
         };
         self.client.call(Box::pin(diagnose)).await
@@ -330,7 +331,7 @@ impl Store {
     /// a [`Quorum`](crate::Quorum) by itself.
     ///
     /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
-    /// seconds and some 300 requests. If the store fails it, no record is deleted, and
+    /// seconds and some 350 requests. If the store fails it, no record is deleted, and
     /// [`PruneReport::unfit`] says so. That is always the case for a
     /// [store of your own](Self::from_object_store). The run then costs a listing, a read of each
     /// old record, and the deletions. Its memory does not grow with the number of names.

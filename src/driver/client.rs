@@ -51,7 +51,8 @@ impl Client {
         let store = Arc::new(store);
         let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
 
-        if store.uses_check_cache() {
+        // A store that is verified from the start is never checked.
+        if !store.is_verified() {
             // A refresh must never delay the end of a program, so a shutdown drops it. So does the
             // drop of the services, which closes the channel.
             let store = Arc::clone(&store);
@@ -60,7 +61,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     _ = closing.wait_for(|closing| *closing) => {}
-                    () = store.refresh_check_when_stale() => {}
+                    () = store.keep_checked() => {}
                 }
             });
         }

@@ -156,7 +156,10 @@ async fn deleted_tickets(
         .collect();
 
     let id_if_deleted = |ticket: SessionAddress| async move {
-        let read = read_record(store, &key::session_key(&store.prefix, key, &ticket)).await?;
+        // A proxy's 404 would make a held lock look free (hazard H67).
+        let expect_present = true;
+        let key = key::session_key(&store.prefix, key, &ticket);
+        let read = store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
         Ok(if read.version.is_none() { Some(ticket.id) } else { None })
     };
     let reads = stream::iter(unlisted).map(id_if_deleted).buffered(READ_AHEAD);

@@ -480,7 +480,9 @@ impl RecordAccess for RecordHandle {
     }
 
     async fn load(&self) -> Result<Snapshot> {
-        self.read(Update::DEFAULT).await
+        // A session that is absent counts as ended, so a proxy's 404 must not pass (hazard H67).
+        let expect_present = key::kind_of(self.key()) == Kind::Session;
+        self.read(Update { expect_present, ..Update::DEFAULT }).await
     }
 
     async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {

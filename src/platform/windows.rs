@@ -129,6 +129,18 @@ impl DirectoryStore {
         match *self {}
     }
 
+    pub(crate) async fn resolve(&self, _key: &Path) -> object_store::Result<std::path::PathBuf> {
+        match *self {}
+    }
+
+    pub(crate) async fn remove_empty_folders(
+        &self,
+        _folder: &Path,
+        _unchanged_since: Option<std::time::SystemTime>,
+    ) -> object_store::Result<()> {
+        match *self {}
+    }
+
     pub(crate) fn list_pages(
         &self,
         _folder: &Path,

@@ -158,6 +158,9 @@ pub(super) async fn resume(
     let entry = record.entry(holder).expect("a renewal keeps its entry");
     metrics::counter!("leaselock_renewals_total").increment(1);
 
+    // If the bucket has begun to ignore conditions, our renewal may have overwritten a takeover.
+    client.store.ensure_unchanged().await?;
+
     let config = config_for(options, entry)?;
     // A shutdown that has begun would miss the new guard.
     client.ensure_open()?;

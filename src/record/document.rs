@@ -16,7 +16,6 @@
 use std::borrow::Cow;
 
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::record::arrival::Arrival;
 use crate::record::error::{RecordError, out_of_range, unexpected};
@@ -72,12 +71,12 @@ pub struct Record {
     /// under that session, and they stay until its next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub breaks: Vec<PendingBreak>,
-    /// How many parts the lock's name had for the writer, such as 2 for `payments/42`.
+    /// How the writer has reached this record from its prefix, such as `payments/42.lock`.
     ///
-    /// A reader that counts otherwise has another prefix, and would look for the record's sessions
-    /// in the wrong place (hazard H56). Only `storage` sets and checks this field.
+    /// A reader that has come another way would look for the record's sessions in the wrong folder
+    /// (hazard H56). Only `storage` sets and checks this field.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) name_parts: Option<u64>,
+    pub(crate) place: Option<Box<str>>,
     /// The last holds, oldest first.
     pub history: Vec<SharedHistoryEntry>,
     #[serde(flatten)]
@@ -99,7 +98,7 @@ impl Record {
             arrived: Vec::new(),
             wanted_since: None,
             breaks: Vec::new(),
-            name_parts: None,
+            place: None,
             history: Vec::new(),
             unknown: UnknownFields::new(),
         }
@@ -475,7 +474,7 @@ impl Record {
         let breaks = fields.optional("breaks", |fields, key| {
             fields.list(key, usize::MAX, "a list", PendingBreak::decode)
         })?;
-        let name_parts = fields.lenient("name_parts", Value::as_u64);
+        let place = fields.optional("place", |fields, key| fields.text(key, usize::MAX))?;
         let history = fields.list("history", MAX_HISTORY, "at most 16 entries", |hold| {
             HistoryEntry::decode(hold).map(SharedHistoryEntry::from)
         })?;
@@ -492,7 +491,7 @@ impl Record {
             arrived,
             wanted_since,
             breaks: breaks.unwrap_or_default(),
-            name_parts,
+            place: place.map(String::into_boxed_str),
             history,
             unknown: fields.into_unknown(),
         })

@@ -23,17 +23,20 @@ impl RecordError {
         Self { path: path.into(), fault: fault.into(), may_be_newer: false }
     }
 
-    /// An error for a record whose writer opened the store with another prefix (hazard H56).
+    /// An error for a record that its writer has reached as `written`, and we as `own` (hazard H56).
     ///
-    /// The lock's name had `written` parts for that writer, and has `own` parts for us. The record
-    /// is valid for its users, so it gets the same protection as one of a newer version.
-    pub(crate) fn other_prefix(written: u64, own: u64) -> Self {
+    /// The record is valid for its users, so it gets the same protection as one of a newer version.
+    pub(crate) fn other_place(written: &str, own: &str) -> Self {
         let fault = format!(
-            "its users call it by a name of {written} parts and this process by one of {own}, so \
-             their stores have different prefixes: open the store with the same URL and prefix \
-             everywhere"
+            "its users reach it as {written:?} and this process as {own:?}, through another prefix, \
+             link or spelling"
         );
-        Self { may_be_newer: true, ..Self::new("name_parts", fault) }
+        Self { may_be_newer: true, ..Self::new("place", fault) }
+    }
+
+    /// Whether the record is sound, but [was written in another place](Self::other_place).
+    pub(crate) fn is_other_place(&self) -> bool {
+        self.may_be_newer && self.path == "place"
     }
 
     /// An error for a document of `size` bytes, where `limit` are allowed.

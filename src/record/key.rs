@@ -61,8 +61,14 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
 /// The folder's name keeps the `.lock` of the key. No segment before a slash may end in that, so
 /// the folder of one lock never lies inside that of another.
 pub(crate) fn ticket_folder(prefix: &Path, key: &Path) -> Path {
+    let queues = queues_root(prefix);
     let below_prefix = key.prefix_match(prefix).into_iter().flatten();
-    prefix.parts().chain([SCRATCH, "queue"].map(PathPart::from)).chain(below_prefix).collect()
+    queues.parts().chain(below_prefix).collect()
+}
+
+/// The folder of all [folders of tickets](ticket_folder).
+pub(crate) fn queues_root(prefix: &Path) -> Path {
+    own_folder(prefix).join("queue")
 }
 
 /// The key of a session that the record at `lock` names, or that waits in its queue.

@@ -17,15 +17,18 @@
 //! processes can skip it. Processes that need a check at the same time let the one that gets the
 //! [claim](check_claim) run it. A cached pass of any age counts, because a job that has worked for a
 //! month must not suddenly wait for a check that it has no time for. Once the pass is stale, one
-//! process *refreshes* it in the background. [`CheckState`] follows how far we rely on which:
+//! process *refreshes* it in the background.
+//!
+//! A bucket can change while we use it. Ceph, for one, ignores conditions once versioning is turned
+//! on. So we compare each acknowledged write with the bucket that has passed, and admit no holder
+//! after a difference until it has passed again (hazard H52). [`CheckState`] follows all this:
 //!
 //! ```text
-//! Unchecked ── line in the cache ──► Cached ── first write disagrees ──► Contradicted
-//!     │                                │ first write agrees                   │
-//!     └───── full check passes ───► Verified ◄────── full check passes ───────┘
-//!                                    │    ▲
-//!                      refresh fails ▼    │ full check passes
-//!                                    Revoked
+//!                                     ── a write differs ──►
+//! Unchecked ── a pass ──► Verified                            Contradicted
+//!                          │    ▲     ◄───── a new pass ─────
+//!            refresh fails ▼    │ a new pass
+//!                          Revoked
 //! ```
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,6 +51,12 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// usually acquired by then, and does not compete with the races. A process that ends sooner could
 /// not have finished the refresh, and would only have left scratch objects.
 const REFRESH_DELAY: Duration = Duration::from_secs(1);
+/// How often the check of a bucket that has changed is repeated in the background, until it passes.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// After this many passes in a row that have found another versioning than the write which caused
+/// them, we stop comparing. The versioning then depends on the key, as MinIO allows, and each lock
+/// would otherwise cost a check.
+const MAX_NEEDLESS_CHECKS: u32 = 2;
 
 /// What this process knows about the abilities of one store.
 #[derive(Debug, Default)]
@@ -62,6 +71,8 @@ pub(super) struct Capabilities {
     check_turn: tokio::sync::Mutex<()>,
     /// Wakes [`refresh_when_stale`](Self::refresh_when_stale).
     found_stale_pass: Notify,
+    /// Wakes [`recheck_when_changed`](Self::recheck_when_changed).
+    found_change: Notify,
 }
 
 impl Capabilities {
@@ -74,26 +85,26 @@ impl Capabilities {
     /// For a store that needs no check at all: a local one, or one for which the user vouches.
     pub(super) fn trusted() -> Self {
         let knowledge =
-            Knowledge { state: CheckState::Verified, dialect: None, keeps_metadata: true };
+            Knowledge { state: CheckState::Trusted, keeps_metadata: true, ..Knowledge::default() };
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
     }
 
     /// For a store that needs the metadata check only. Its clock cannot sleep, as the other checks
     /// require, so the user vouches for its conditions.
     pub(super) fn trusted_except_for_metadata() -> Self {
-        let knowledge =
-            Knowledge { state: CheckState::Verified, dialect: None, keeps_metadata: false };
+        let knowledge = Knowledge { state: CheckState::Trusted, ..Knowledge::default() };
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
-    }
-
-    pub(super) fn uses_cache(&self) -> bool {
-        self.uses_cache
     }
 
     /// Whether a write that admits a holder may be sent without a check. If it is false, the store
     /// may be one that ignores conditions, and such a write could give a lock two holders.
     pub(super) fn is_verified(&self) -> bool {
         self.knowledge.lock().is_verified()
+    }
+
+    /// Whether the bucket has changed since its pass, and has not passed again.
+    pub(super) fn is_contradicted(&self) -> bool {
+        matches!(self.knowledge.lock().state, CheckState::Contradicted { .. })
     }
 
     /// Whether a fenced object may be written without a check. A store that drops metadata would
@@ -170,9 +181,30 @@ impl Capabilities {
         result
     }
 
-    /// Waits until we rely on a stale pass, and then until some process has refreshed it. No write
-    /// waits for this.
-    pub(super) async fn refresh_when_stale(&self, transport: &Transport) {
+    /// Runs the checks for which no write waits. This never returns.
+    pub(super) async fn keep_checked(&self, transport: &Transport) {
+        let refresh = self.refresh_when_stale(transport);
+        futures::future::join(refresh, self.recheck_when_changed(transport)).await;
+    }
+
+    /// Checks a bucket that has changed. An acquisition does that too, but a process that only
+    /// renews its leases would otherwise never learn of a failure, nor withdraw the cached pass.
+    async fn recheck_when_changed(&self, transport: &Transport) {
+        loop {
+            self.found_change.notified().await;
+            transport.pause_until(transport.now().plus(REFRESH_DELAY)).await;
+
+            while let Err(error) = Box::pin(self.ensure_verified(transport)).await {
+                if error.kind() == ErrorKind::UnfitStore {
+                    alert_failure(&error);
+                }
+                transport.pause_until(transport.now().plus(RECHECK_INTERVAL)).await;
+            }
+        }
+    }
+
+    /// Waits until we rely on a stale pass, and then until some process has refreshed it.
+    async fn refresh_when_stale(&self, transport: &Transport) {
         self.found_stale_pass.notified().await;
         transport.pause_until(transport.now().plus(REFRESH_DELAY)).await;
 
@@ -200,7 +232,7 @@ impl Capabilities {
             Ok(()) => {}
             Err(error) if is_unfit => {
                 self.knowledge.lock().state = CheckState::Revoked;
-                tracing::error!(target: ALERT_TARGET, "the store no longer passes its check: {error}");
+                alert_failure(&error);
             }
             // The old pass stays. So does the claim, which makes others wait for the interval too.
             Err(error) => {
@@ -275,27 +307,18 @@ impl Capabilities {
         result
     }
 
-    /// Compares a write that the store has applied with the cached result on which we relied, and
-    /// runs the full check after all if they disagree.
+    /// Compares the `version` of a write that the store has just applied, and the server that has
+    /// answered, with the bucket that has passed. If they differ, it is no longer verified.
     ///
-    /// Somebody may have turned on versioning since the check. Ceph then ignores conditions, and
-    /// the only sign of it is that writes return a version number (hazard H52).
-    ///
-    /// # Errors
-    /// That check did not pass, so the write does not prove that it has won against all rivals.
-    pub(super) async fn on_record_written(
-        &self,
-        transport: &Transport,
-        written: &Version,
-    ) -> Result<()> {
-        let state = self.knowledge.lock().on_record_written(written.shows_versioning());
-        // In all other states there is nothing to correct: the write agrees with the cache, or no
-        // cached result has let us skip the full check. The state stays `Contradicted` until a
-        // check passes, so each later write of a record tries again.
-        if matches!(state, CheckState::Contradicted { .. }) {
-            self.ensure_verified(transport).await?;
+    /// The write itself stands, because a renewal or a release must not wait for a check. Whoever
+    /// makes a guard from it asks [`is_verified`](Self::is_verified) first.
+    pub(super) fn on_recent_write(&self, transport: &Transport, version: &Version) {
+        let is_new_server = transport.take_new_server();
+        let has_changed = self.knowledge.lock().on_write(version.shows_versioning(), is_new_server);
+        if has_changed {
+            tracing::info!("the bucket's versioning or its server has changed since its check");
+            self.found_change.notify_one();
         }
-        Ok(())
     }
 
     /// Runs a check whatever we know already, and remembers its result.
@@ -312,13 +335,14 @@ impl Capabilities {
         if depth == Depth::Full {
             tracing::info!("checking whether the store can hold locks");
         }
+        let began_in = self.knowledge.lock().state;
         let (diagnosis, origin) = diagnosis::run(transport, depth).await;
 
         // A check that could not read a single object has not found out whom it was talking to, so
         // there is no line of the cache that it could change. Nor can it have passed, so this
         // process has nothing to remember either.
         if let Some(origin) = &origin {
-            Box::pin(self.on_check_finished(transport, origin, &diagnosis, depth)).await;
+            Box::pin(self.on_check_finished(transport, origin, &diagnosis, depth, began_in)).await;
         }
         (diagnosis, origin)
     }
@@ -348,6 +372,7 @@ impl Capabilities {
         origin: &str,
         diagnosis: &Diagnosis,
         depth: Depth,
+        began_in: CheckState,
     ) {
         // False may only mean that this check has not tried metadata, so it must not erase what we
         // know.
@@ -374,8 +399,9 @@ impl Capabilities {
             // the next one would have to check again.
             let update = CacheUpdate::Insert(diagnosis.dialect);
             self.update_cache(transport, origin, update, diagnosis.dialect).await;
-            self.knowledge.lock().state = CheckState::Verified;
+            self.knowledge.lock().on_pass(diagnosis.dialect.has_versions, began_in);
         } else if has_failed {
+            self.knowledge.lock().needless_checks = 0;
             self.update_cache(transport, origin, CacheUpdate::Remove, diagnosis.dialect).await;
         }
     }
@@ -414,6 +440,11 @@ impl Capabilities {
             }
         }
     }
+}
+
+/// Reports the failure of a check in the background, whose `error` no call returns.
+fn alert_failure(error: &Error) {
+    tracing::error!(target: ALERT_TARGET, "the store no longer passes its check: {error}");
 }
 
 /// Turns the first step that speaks against the store into an error.
@@ -465,6 +496,8 @@ struct Knowledge {
     dialect: Option<Dialect>,
     /// False until we know that the store keeps metadata.
     keeps_metadata: bool,
+    /// See [`MAX_NEEDLESS_CHECKS`].
+    needless_checks: u32,
 }
 
 /// Whether the store has passed the full check.
@@ -472,14 +505,13 @@ struct Knowledge {
 enum CheckState {
     #[default]
     Unchecked,
-    /// The cache says so, and we admit holders on the strength of that. Only a write can show
-    /// whether the bucket's versioning is still the same.
-    Cached { has_versions: bool },
-    /// A write has shown that the bucket's versioning has changed since the cached pass. Only a
-    /// check of the bucket as it is now, with or without versions, will do.
+    /// It has passed with this versioning, here or by the cache's account.
+    Verified { has_versions: bool },
+    /// A write has shown that the bucket has changed since its pass, and now has this versioning.
+    /// Only a check of the bucket as it is now will do.
     Contradicted { has_versions: bool },
-    /// It has passed or needs no check.
-    Verified,
+    /// It needs no check, and its writes are compared with nothing.
+    Trusted,
     /// It has failed a refresh, so no new holder is admitted until it passes again. Leases are still
     /// renewed and released: to drop them would only invite a second holder sooner.
     Revoked,
@@ -490,7 +522,7 @@ impl Knowledge {
     /// would have to run the full check. `Contradicted` does not, since that pass no longer
     /// describes the bucket.
     fn is_verified(&self) -> bool {
-        matches!(self.state, CheckState::Cached { .. } | CheckState::Verified)
+        matches!(self.state, CheckState::Verified { .. } | CheckState::Trusted)
     }
 
     /// Whether a write that admits no holder may be sent. A known dialect means that some check of
@@ -509,27 +541,41 @@ impl Knowledge {
             CheckState::Contradicted { has_versions } => dialect.has_versions == has_versions,
             CheckState::Revoked => matches!(hit, CacheHit::Fresh(_)),
             // Another task has learned as much while the read was in flight.
-            CheckState::Cached { .. } | CheckState::Verified => false,
+            CheckState::Verified { .. } | CheckState::Trusted => false,
         };
         if is_believed {
             self.dialect = Some(dialect);
             self.keeps_metadata |= dialect.keeps_metadata;
-            self.state = CheckState::Cached { has_versions: dialect.has_versions };
+            self.state = CheckState::Verified { has_versions: dialect.has_versions };
         }
     }
 
-    /// Confirms or contradicts a cached result by a write, and returns the new state.
-    fn on_record_written(&mut self, shows_versioning: bool) -> CheckState {
-        // Only a cached result is in doubt. If the bucket's versioning has changed since that
-        // check, the server may now treat conditions differently.
-        if let CheckState::Cached { has_versions } = self.state {
-            self.state = if has_versions == shows_versioning {
-                CheckState::Verified
-            } else {
-                CheckState::Contradicted { has_versions: shows_versioning }
-            };
+    /// Takes in a pass of our own, by a check that began while we were in the state `began_in`.
+    fn on_pass(&mut self, has_versions: bool, began_in: CheckState) {
+        match self.state {
+            CheckState::Trusted => return,
+            // The bucket has changed during this check, which may have tested it as it was before.
+            CheckState::Contradicted { .. } if self.state != began_in => return,
+            CheckState::Contradicted { has_versions: shown } if shown != has_versions => {
+                self.needless_checks += 1;
+            }
+            _ => self.needless_checks = 0,
         }
-        self.state
+        self.state = if self.needless_checks < MAX_NEEDLESS_CHECKS {
+            CheckState::Verified { has_versions }
+        } else {
+            CheckState::Trusted
+        };
+    }
+
+    /// Takes in what a write has shown, and returns whether that contradicts the pass.
+    fn on_write(&mut self, shows_versioning: bool, is_new_server: bool) -> bool {
+        let CheckState::Verified { has_versions } = self.state else { return false };
+        let has_changed = has_versions != shows_versioning || is_new_server;
+        if has_changed {
+            self.state = CheckState::Contradicted { has_versions: shows_versioning };
+        }
+        has_changed
     }
 }
 
@@ -542,13 +588,19 @@ mod tests {
         Dialect { has_versions: false, bare_e_tags: false, keeps_metadata: true };
 
     #[test]
-    fn fresh_cached_result_is_confirmed_by_the_first_write() {
+    fn check_that_began_before_a_change_does_not_count_for_it() {
         let mut knowledge = Knowledge::default();
         knowledge.on_cache_hit(CacheHit::Fresh(UNVERSIONED));
         assert!(knowledge.is_verified() && knowledge.keeps_metadata);
+        let before = knowledge.state;
 
-        let shows_versioning = false;
-        assert_eq!(knowledge.on_record_written(shows_versioning), CheckState::Verified);
+        assert!(!knowledge.on_write(false, false));
+        assert!(knowledge.on_write(true, false));
+        knowledge.on_pass(false, before);
+        assert!(!knowledge.is_verified());
+
+        knowledge.on_pass(true, knowledge.state);
+        assert_eq!(knowledge.state, CheckState::Verified { has_versions: true });
     }
 
     #[test]
@@ -569,8 +621,8 @@ mod tests {
         knowledge.on_cache_hit(CacheHit::Fresh(UNVERSIONED));
 
         let shows_versioning = true;
-        let state = knowledge.on_record_written(shows_versioning);
-        assert_eq!(state, CheckState::Contradicted { has_versions: true });
+        knowledge.on_write(shows_versioning, false);
+        assert_eq!(knowledge.state, CheckState::Contradicted { has_versions: true });
 
         knowledge.on_cache_hit(CacheHit::Fresh(UNVERSIONED));
         assert!(!knowledge.is_verified());

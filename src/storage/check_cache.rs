@@ -28,7 +28,7 @@ use crate::storage::transport::error::RequestError;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use crate::storage::version::Version;
 
-/// The `tracing` target of the events which say that the saved pass deserves no more trust. No call
+/// The `tracing` target of the events which say that the store may not deserve our trust. No call
 /// returns these as errors, so the command prints them even without `-v`, and relies on this name.
 pub(super) const ALERT_TARGET: &str = "leaselock::store_check";
 

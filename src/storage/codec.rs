@@ -1,56 +1,74 @@
 //! Turns records into the bodies of objects and back, and refuses those that would be unsafe.
 //!
-//! The JSON itself belongs to `record/`. This file adds the one field that depends on where a
-//! process has opened the store, `name_parts`.
+//! The JSON itself belongs to `record/`. This file adds the one field that depends on how a process
+//! reaches the record, its `place`.
 //!
-//! The lock `a/x` below the prefix `p` and the lock `x` below the prefix `p/a` have the same key,
-//! and so the same record. Each process keeps its sessions below its own prefix, though. A
-//! contender with the other prefix would look for the holder's session in the wrong place, conclude
-//! from its absence that it has ended, and acquire the lock beside the holder. So a record that
-//! names sessions also says how many parts its writer's name of the lock has, and a reader that
-//! counts otherwise refuses it (hazard H56). So does a closed latch, whose arrival objects are below
-//! the prefix too.
+//! One record can have several names. The lock `a/x` below the prefix `p` is the lock `x` below the
+//! prefix `p/a`, and in a directory, a link can make `current/x` the same as `v2/x`. But a process
+//! keeps its sessions below its own prefix, and its tickets under its own name for the lock. A
+//! contender that has come another way would look for the holder's session in the wrong folder,
+//! conclude from its absence that it has ended, and acquire the lock beside the holder. So a record
+//! that names sessions also says how its writer has reached it, and other readers refuse it (hazard
+//! H56). So does a closed latch, whose arrival objects are below the prefix too.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
 
 use crate::record::{Record, RecordError, key};
+use crate::runtime::clock;
+use crate::storage::backend::Backend;
+use crate::storage::transport::Transport;
+use crate::storage::transport::error::RequestError;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
-/// Decodes the record at `key`, for a process that has opened the store at `prefix`.
+/// Decodes the record at `key`. The inner error says that the body is corrupt, or names sessions
+/// that we would not find.
 ///
 /// # Errors
-/// The body is corrupt, or names sessions below another prefix.
-pub(super) fn decode(prefix: &Path, key: &Path, body: &[u8]) -> Result<Record, RecordError> {
-    let mut record = Record::decode_of(key::kind_of(key), body)?;
+/// Our own place could not be found out within `timeout`.
+pub(super) async fn decode(
+    transport: &Transport,
+    key: &Path,
+    body: &[u8],
+    timeout: Duration,
+) -> Result<Result<Record, RecordError>> {
+    let mut record = match Record::decode_of(key::kind_of(key), body) {
+        Ok(record) => record,
+        Err(error) => return Ok(Err(error)),
+    };
 
-    // A record without the field names no sessions, and means the same below any prefix. We take
-    // the field out, so that it does not outlive the sessions for which it was written.
-    if let Some(writers_parts) = record.name_parts.take() {
-        let our_parts = name_parts(prefix, key);
-        // We would not find the writer's sessions, take them for ended, and acquire beside a live
-        // holder.
-        if writers_parts != our_parts {
-            return Err(RecordError::other_prefix(writers_parts, our_parts));
+    // A record without the field names no sessions, and means the same in any place. We take the
+    // field out, so that it does not outlive the sessions for which it was written.
+    if let Some(writers_place) = record.place.take() {
+        let our_place = Box::pin(place(transport, key, timeout)).await?;
+        if *writers_place != our_place {
+            return Ok(Err(RecordError::other_place(&writers_place, &our_place)));
         }
     }
-    Ok(record)
+    Ok(Ok(record))
 }
 
-/// Encodes the record for `key`, in a process that has opened the store at `prefix`.
+/// Encodes the record for `key`.
 ///
 /// # Errors
 /// Readers would refuse the result. A record that nobody can read counts as held, so writing it
-/// would block the lock.
-pub(super) fn encode(prefix: &Path, key: &Path, record: &Record) -> Result<Bytes> {
+/// would block the lock. Or our place could not be found out within `timeout`.
+pub(super) async fn encode(
+    transport: &Transport,
+    key: &Path,
+    record: &Record,
+    timeout: Duration,
+) -> Result<Bytes> {
     let mut record = Cow::Borrowed(record);
     // With the field in every record, processes with another prefix would be refused even where
     // they can safely share the lock.
     if record.depends_on_prefix() {
-        record.to_mut().name_parts = Some(name_parts(prefix, key));
+        let our_place = Box::pin(place(transport, key, timeout)).await?;
+        record.to_mut().place = Some(our_place.into());
     }
 
     check_counter(key, record.token)?;
@@ -90,21 +108,28 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
     Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
 }
 
-/// How many parts of `key`, between slashes, lie below `prefix`. Our keys always lie below it, so
-/// the zero is only a fallback. Two processes that count differently for one key have different
-/// prefixes, and would look for each other's sessions in the wrong folder.
-fn name_parts(prefix: &Path, key: &Path) -> u64 {
-    key.prefix_match(prefix).map_or(0, |below| below.count() as u64)
-}
+/// How this process reaches the record at `key`: the part of the key below its prefix, and where
+/// that leads if a link is on the way. Two processes with the same place have the same prefix and
+/// the same name for the lock, and so find each other's sessions and tickets.
+///
+/// The name alone would not do. With a link from `v2` to `inner/v2`, the name `v2/x` means one
+/// record in a directory and in its subdirectory `inner`, although these are two stores.
+async fn place(transport: &Transport, key: &Path, timeout: Duration) -> Result<String> {
+    let below_prefix: Path = key.prefix_match(transport.prefix()).into_iter().flatten().collect();
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nested_prefixes_count_the_parts_of_one_key_differently() {
-        let key = Path::from("p/a/x.lock");
-        assert_eq!(name_parts(&Path::from("p"), &key), 2);
-        assert_eq!(name_parts(&Path::from("p/a"), &key), 1);
+    // Only a folder can be a link.
+    if let Backend::Directory(directory) = transport.backend()
+        && key.as_ref().contains('/')
+    {
+        let real = match clock::timeout(&**transport.clock(), timeout, directory.resolve(key)).await
+        {
+            Ok(resolved) => resolved.map_err(RequestError::classify_unobserved),
+            Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
+        };
+        let real = real.map_err(|error| error.into_error(key))?;
+        if real.as_os_str() != key.as_ref() {
+            return Ok(format!("{below_prefix} -> {}", real.display()));
+        }
     }
+    Ok(below_prefix.into())
 }

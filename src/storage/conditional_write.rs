@@ -59,6 +59,9 @@ impl ConditionalWrite<'_> {
         let result =
             transport.put(self.key, self.body.clone(), mode, attributes, policy.request).await;
 
+        if let Ok(version) = &result {
+            capabilities.on_recent_write(transport, version);
+        }
         match &result {
             // Most objects are not paced, and their writes need not take the pacer's lock again.
             Ok(_) if earliest.is_some() => pacer.on_accepted(self.key, sent),

@@ -11,7 +11,9 @@ use object_store::PutMode;
 use object_store::path::Path;
 
 use crate::record::key;
+use crate::runtime::clock;
 use crate::storage::RecordStore;
+use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::DeleteTarget;
 use crate::storage::outcome::{Read, RetryPolicy};
 use crate::storage::retry::Retries;
@@ -66,7 +68,7 @@ impl RecordStore {
             Err(RequestError::NotFound { .. }) => return Ok(None),
             Err(error) => return Err(error.into_error(key)),
         };
-        let read = self.interpret_object(key, None, &object, self.transport.now())?;
+        let read = self.interpret_object(key, None, &object, self.transport.now(), timeout).await?;
 
         let version = Version::from_meta(&object.meta).into();
         let PutMode::Update(version) = self.capabilities.dialect().condition(Some(version)) else {
@@ -108,6 +110,24 @@ impl RecordStore {
             return Err(Error::new(ErrorKind::Internal, message));
         }
         self.with_retries(|timeout| self.transport.delete(key, timeout)).await
+    }
+
+    /// Removes the empty folders that a directory keeps of arrival objects, and those of queues
+    /// that have not been used for `age`. They do no harm, so a failure is only logged, and a later
+    /// call continues where this one has run out of time.
+    pub(crate) async fn remove_empty_folders(&self, age: Duration) {
+        let Backend::Directory(directory) = self.transport.backend() else { return };
+        // A queue is used again, and a share may not notice at once that its folder has gone.
+        let idle_since = self.clock.now().wall.minus(age).into();
+
+        for (folder, unchanged_since) in [
+            (key::arrivals_root(&self.prefix), None),
+            (key::queues_root(&self.prefix), Some(idle_since)),
+        ] {
+            let removal = directory.remove_empty_folders(&folder, unchanged_since);
+            let result = clock::timeout(&*self.clock, REQUEST_TIMEOUT, removal).await;
+            tracing::debug!(%folder, ?result, "removed empty folders");
+        }
     }
 
     /// The limits for the attempts of one request that begins now.

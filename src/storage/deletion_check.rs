@@ -57,7 +57,7 @@ enum Race {
 }
 
 impl RecordStore {
-    /// Checks the conditional delete, with about 300 requests for scratch objects.
+    /// Checks the conditional delete, with about 350 requests for scratch objects.
     ///
     /// # Errors
     /// The store denies a request, gives too few clear answers, or cannot even hold locks.
@@ -131,13 +131,13 @@ impl RecordStore {
         let (_, version) = self.create_scratch(&key).await?;
         let update =
             |missing: Path| async move { self.write_scratch(&missing, Some(&version)).await };
-        self.with_scratch_key(update).await
+        Ok(self.with_scratch_key(update).await?.is_some())
     }
 
     /// Deletes a stale and then the current version, and updates the deleted object.
     async fn delete_in_sequence(&self, key: Path) -> Result<()> {
         let (stale, version) = self.create_scratch(&key).await?;
-        if !self.write_scratch(&key, Some(&version)).await? {
+        if self.write_scratch(&key, Some(&version)).await?.is_none() {
             return Err(fault("an update of the current version is refused"));
         }
         let (current, version) = self.read_scratch(&key).await?;
@@ -148,12 +148,14 @@ impl RecordStore {
         }
 
         self.delete_if_unchanged(&current.target).await?;
-        if self.read_candidate(&key).await?.is_some() {
+        // An object with another version comes from a late copy of the creation.
+        let left = self.read_candidate(&key).await?.and_then(|left| left.read.version);
+        if left.is_some_and(|left| left.is(&version)) {
             return Err(fault("a delete of the current version leaves the object"));
         }
 
         // Whoever had read the record before its deletion would bring it back with its old counter.
-        if self.write_scratch(&key, Some(&version)).await? {
+        if self.write_scratch(&key, Some(&version)).await?.is_some() {
             return Err(fault("an update of a deleted object creates it again"));
         }
         Ok(())
@@ -162,7 +164,22 @@ impl RecordStore {
     /// Creates an object, lets it `rest`, and sends an update and a delete of it together. At most one
     /// may succeed.
     async fn race(&self, key: Path, rest: Duration) -> Result<Race> {
-        let (contested, version) = self.create_scratch(&key).await?;
+        let created = self.write_scratch(&key, None).await?;
+
+        // A late copy of the creation could bring the first version back between the delete and the
+        // update, and a sound store would then apply both. So we race for the second version.
+        if let Some(first) = created
+            && self.transport.backend().may_repeat_versions()
+        {
+            self.pause(rest).await;
+            match self.write_scratch(&key, Some(&first)).await {
+                Ok(_) => {}
+                // The store may be throttling this object.
+                Err(error) if error.kind() == ErrorKind::Unavailable => return Ok(Race::Unclear),
+                Err(error) => return Err(error),
+            }
+        }
+        let (contested, version) = self.read_scratch(&key).await?;
         self.pause(rest).await;
         let policy = RetryPolicy { attempts: 1, ..self.patient_policy() };
 
@@ -221,12 +238,16 @@ impl RecordStore {
         Ok((found, version))
     }
 
-    /// Writes a scratch object just as records are written, and returns whether that was applied.
-    async fn write_scratch(&self, key: &Path, expected: Option<&Version>) -> Result<bool> {
+    /// Writes a scratch object just as records are written, and returns its version if that was applied.
+    async fn write_scratch(
+        &self,
+        key: &Path,
+        expected: Option<&Version>,
+    ) -> Result<Option<Version>> {
         let record = self.scratch_record();
         match self.compare_and_swap(key, expected, &record, self.patient_policy()).await {
-            WriteOutcome::Applied(_) => Ok(true),
-            WriteOutcome::Conflict(_) => Ok(false),
+            WriteOutcome::Applied(version) => Ok(Some(version)),
+            WriteOutcome::Conflict(_) => Ok(None),
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
         }
     }

@@ -12,12 +12,13 @@
 //! response may come from a login page instead of the store. This file sorts such cases into the
 //! few results that callers can rely on, [`Read`] and [`WriteOutcome`].
 //!
-//! `RecordStore` itself only remembers whether updates can create objects. Three parts have the rest
+//! `RecordStore` itself only remembers whether updates can create objects. Four parts have the rest
 //! of its changing state:
 //!
 //! - [`Transport`] sends single requests, chooses their timeouts and classifies their errors.
 //! - [`Capabilities`] knows whether the store has been verified to honour conditional writes.
 //! - [`StoreClock`] tells the time by the store's clock.
+//! - [`ReplicaWatch`] warns if the bucket is a replica of another.
 //!
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
 //! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
@@ -48,6 +49,7 @@ mod options;
 mod outcome;
 mod providers;
 mod records;
+mod replica;
 mod retry;
 #[cfg(feature = "__http")]
 mod shared_clients;
@@ -81,6 +83,7 @@ use crate::storage::identity::StoreIdentity;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
 pub use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
 pub(crate) use crate::storage::records::ListedRecord;
+use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
 pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
@@ -108,6 +111,7 @@ pub(crate) struct RecordStore {
     transport: Transport,
     capabilities: Capabilities,
     store_clock: StoreClock,
+    replica: ReplicaWatch,
     /// Whether the store takes the update of a missing object for a creation, once we have had to
     /// find that out.
     updates_create: OnceCell<bool>,
@@ -127,6 +131,7 @@ impl RecordStore {
             transport,
             capabilities,
             store_clock: StoreClock::default(),
+            replica: ReplicaWatch::default(),
             updates_create: OnceCell::new(),
         }
     }
@@ -164,7 +169,7 @@ impl RecordStore {
         let received = self.clock.now().boot;
 
         match result {
-            Ok(object) => self.interpret_object(key, cached, &object, received),
+            Ok(object) => self.interpret_object(key, cached, &object, received, timeout).await,
             // The usual answer to a poll: the record still has the version `cached`.
             Err(RequestError::NotModified { now }) if cached.is_some() => {
                 Ok(Read::unchanged(received, now))
@@ -189,15 +194,23 @@ impl RecordStore {
     }
 
     /// Turns the object that a read has returned into a record, or into a report of corruption.
-    fn interpret_object(
+    async fn interpret_object(
         &self,
         key: &Path,
         cached: Option<&Version>,
         object: &FetchedObject,
         received: BootTime,
+        timeout: Duration,
     ) -> Result<Read> {
         let version = Version::from_meta(&object.meta);
         let last_modified = last_modified(&object.meta);
+
+        self.replica.on_read(key, object);
+        // A waiter can be admitted without a write of its own, so its polls have to notice a change
+        // too. A single read would not tell, because its object may be from an earlier time.
+        if version.shows_versioning() && cached.is_some_and(|cached| !cached.shows_versioning()) {
+            self.capabilities.on_recent_write(&self.transport, &version);
+        }
 
         // Some servers ignore `If-None-Match`, and send the same version again with status 200.
         // Without this test, each poll of such a server would look like a write by somebody else.
@@ -208,7 +221,7 @@ impl RecordStore {
         // The transport leaves out a body that is too large for a record, and that counts as
         // corrupt.
         let decoded = match &object.body {
-            Some(body) => codec::decode(&self.prefix, key, body),
+            Some(body) => codec::decode(&self.transport, key, body, timeout).await?,
             None => Err(RecordError::oversized(object.meta.size, key::kind_of(key).max_bytes())),
         };
         let read =
@@ -262,7 +275,7 @@ impl RecordStore {
         record: &Record,
         policy: RetryPolicy,
     ) -> WriteOutcome {
-        let body = match codec::encode(&self.prefix, key, record) {
+        let body = match codec::encode(&self.transport, key, record, policy.request).await {
             Ok(body) => body,
             // The record is too large or otherwise unreadable, or its tokens are used up. Nothing
             // was sent, so the failure is certain.
@@ -271,23 +284,11 @@ impl RecordStore {
         let write =
             ConditionalWrite { key, expected, body, attributes: uncached("application/json") };
 
-        let outcome = match write.send(&self.transport, &self.capabilities, policy).await {
+        match write.send(&self.transport, &self.capabilities, policy).await {
             Ok(version) => WriteOutcome::Applied(version),
             // Boxed, so that the rare path does not enlarge the future of every write.
             Err(error) => Box::pin(self.read_back(&write, record.nonce, error, policy)).await,
-        };
-
-        // We may have skipped the check of the store because of a cached result, and only a write
-        // shows whether that result still describes this bucket. If it does not, this call runs a
-        // new check, and if that does not pass, a rival's write may have been accepted too (hazard
-        // H52). `Applied` would then let the caller trust its lease, and `Failed` would leave its
-        // entry behind, so we report `Unknown`.
-        if let WriteOutcome::Applied(version) = &outcome
-            && let Err(error) = self.capabilities.on_record_written(&self.transport, version).await
-        {
-            return WriteOutcome::Unknown(error);
         }
-        outcome
     }
 
     /// Finds the outcome of a record's write whose first attempt ended in `error`.
@@ -364,7 +365,16 @@ impl RecordStore {
         policy: RetryPolicy,
     ) -> WriteOutcome<ConflictingObject> {
         let write = ObjectWrite { path, expected, new, may_pad };
-        write.compare_and_swap(&self.transport, &self.capabilities, policy).await
+        let outcome = write.compare_and_swap(&self.transport, &self.capabilities, policy).await;
+
+        // This very write may have shown that the bucket has changed since its check. Unless it
+        // passes again, the write may have replaced that of a later holder.
+        if matches!(outcome, WriteOutcome::Applied(_))
+            && let Err(error) = self.ensure_unchanged().await
+        {
+            return WriteOutcome::Unknown(error);
+        }
+        outcome
     }
 
     // Tickets, which make up the queue of a lock.
@@ -503,15 +513,18 @@ impl RecordStore {
         self.capabilities.ensure_verified(&self.transport).await
     }
 
-    /// Whether this store reads and writes the check cache.
-    pub(crate) fn uses_check_cache(&self) -> bool {
-        self.capabilities.uses_cache()
+    /// Checks the store again if a write has shown that it has changed since its pass (hazard H52).
+    pub(crate) async fn ensure_unchanged(&self) -> Result<()> {
+        if self.capabilities.is_contradicted() {
+            Box::pin(self.ensure_verified()).await?;
+        }
+        Ok(())
     }
 
-    /// Waits until this process relies on a stale result in the check cache, which may be never,
-    /// and then sees to its refresh. Drop the future when the store is no longer used.
-    pub(crate) async fn refresh_check_when_stale(&self) {
-        self.capabilities.refresh_when_stale(&self.transport).await;
+    /// Repeats the check of the store whenever its pass has become stale or doubtful. This never
+    /// returns, so drop the future when the store is no longer used.
+    pub(crate) async fn keep_checked(&self) {
+        self.capabilities.keep_checked(&self.transport).await;
     }
 
     /// Runs the short check, unless that has been done. Call it before any other write of a record.
@@ -545,6 +558,11 @@ impl RecordStore {
     /// removes the cached result, but a process that has verified the store goes on using it.
     pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
         self.capabilities.diagnose(&self.transport, depth).await
+    }
+
+    /// Adds a warning to `diagnosis` if the bucket's records turn out to be replicas.
+    pub(crate) async fn diagnose_replica(&self, diagnosis: &mut Diagnosis) {
+        self.replica.diagnose(&self.transport, diagnosis).await;
     }
 
     /// Waits at most `timeout` for another process with the same `name`, and races against it. Both

@@ -100,6 +100,10 @@ impl<'a> Retries<'a> {
                 let precondition_holds = match recognise(&current) {
                     Found::OurWrite(version) => {
                         count_ambiguous_write("won");
+                        // Some stores leave the number out of reads, so its absence says nothing.
+                        if version.shows_versioning() {
+                            capabilities.on_recent_write(self.transport, version);
+                        }
                         return WriteOutcome::Applied(version.clone());
                     }
                     Found::OtherWrite(version) => {

@@ -17,6 +17,7 @@ mod blocking;
 mod breaks;
 mod budget;
 mod busy_and_debug;
+mod changed_bucket;
 mod check_cache;
 mod check_crowds;
 mod conformance;

@@ -236,6 +236,16 @@ async fn h63_store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record
 }
 
 #[tokio::test]
+async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
+    let bucket = Bucket::new();
+    bucket.state().repeats_creations = true;
+
+    let report = prune(&bucket, everything()).await;
+
+    assert!(report.unfit.is_none(), "{report:?}");
+}
+
+#[tokio::test]
 async fn store_of_the_callers_own_keeps_its_records() {
     let store = Store::from_object_store(Arc::new(InMemory::new())).check_preconditions(false);
     let report = store.open().await.expect("opens").prune("", &options()).await.expect("reports");

@@ -309,7 +309,7 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
         for contender in [second.clone(), second.clone().fair()] {
             let error = contender.try_acquire().await.expect_err("is held");
             assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-            assert!(format!("{error:#}").contains("different prefixes"), "{error:#}");
+            assert!(format!("{error:#}").contains("another prefix"), "{error:#}");
         }
         guard.confirm().await.expect("was not touched");
         guard.release().await.expect("releases");
@@ -328,4 +328,51 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
     assert!(readers[5].watch().is_under_session());
     let error = inner.rwlock("table").try_write().await.expect_err("is held");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn h56_links_never_give_one_record_two_holders() {
+    use leaselock_test_support::clock::eventually_async;
+
+    let root = tempfile::tempdir().expect("is created");
+    std::fs::create_dir_all(root.path().join("inner/v2")).expect("is created");
+    for (link, target) in [("v2", "inner/v2"), ("current", "v2"), ("inner/v1", "v2")] {
+        std::os::unix::fs::symlink(target, root.path().join(link)).expect("is created");
+    }
+    let lock = async |(folder, name): (&str, &str)| {
+        let url = format!("file://{}/{folder}", root.path().display());
+        leaselock::open(&url).await.expect("opens").lock(name).fair()
+    };
+
+    for (one, other) in [
+        (("inner", "v2/x"), ("inner", "v1/x")),
+        (("", "v2/x"), ("", "current/x")),
+        // Even the names are equal here, but each store has its own tickets.
+        (("", "v2/x"), ("inner", "v2/x")),
+    ] {
+        for (holder, contender) in [(one, other), (other, one)] {
+            let (first, waiter) = (lock(holder).await, lock(holder).await);
+            let contender = lock(contender).await;
+
+            let guard = first.acquire().await.expect("is free");
+            assert_eq!(contender.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
+            let waiting = tokio::spawn(async move { waiter.acquire().await });
+            let is_wanted = async || {
+                guard.renew().await.expect("renews");
+                guard.watch().status().wanted_since.is_some()
+            };
+            eventually_async("the waiter has a ticket", is_wanted).await;
+            guard.release().await.expect("releases");
+            let guard = waiting.await.expect("does not panic").expect("is admitted");
+            let holders = first.inspect().await.expect("reads").holders;
+            assert!(holders[0].session.is_some(), "the holder is under its ticket");
+
+            let error = contender.try_acquire().await.expect_err("is held");
+            assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+            assert!(error.hint().is_some_and(|hint| hint.contains("same name")), "{error:?}");
+            assert_eq!(first.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
+            guard.release().await.expect("releases");
+        }
+    }
 }

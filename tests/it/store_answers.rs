@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::{Error, ErrorKind, Store};
+use leaselock::{Break, Error, ErrorKind, Store};
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::proxy::{Fault, FaultProxy};
+use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use leaselock_test_support::test_store::TestStore;
 use object_store::{Attribute, Attributes, PutOptions};
 
@@ -277,5 +277,40 @@ async fn lock_may_be_named_like_an_answer() {
     let store = open("memory:///").await;
     for name in ["Object is WORM protected", "x (code: NoSuchBucket)"] {
         let _guard = store.lock(name).acquire().await.expect(name);
+    }
+}
+
+#[tokio::test]
+async fn h67_only_the_stores_own_404_ends_a_session() {
+    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let session = test_store.open().await.session().open().await.expect("opens");
+    let (cache, url) = test_store.url().expect("has a URL").proxied();
+    let (front, url) = FaultProxy::in_front_of(&url);
+
+    for (name, is_cached) in [("behind-a-login-page", false), ("behind-a-cache", true)] {
+        let guard = session.lock(name).acquire().await.expect("acquires");
+        let age = if is_cached { "7" } else { "0" };
+        let answer = if is_cached { Fault::Code(404, "NoSuchKey") } else { Fault::Page(404) };
+        let for_sessions = |fault: Fault| {
+            move |it: &RequestView| {
+                if it.path.ends_with(".session") { fault.clone() } else { Fault::Pass }
+            }
+        };
+        cache.plan(for_sessions(answer));
+        front.plan(for_sessions(Fault::AddResponseHeader("age", age.into())));
+
+        // The calls would go on retrying, so we end them when they have asked a few times.
+        let lock = open(&url).await.lock(name);
+        let calls = async {
+            lock.break_lease(Break::force()).await.expect_err("cannot tell the holder");
+            lock.acquire().await.expect_err("cannot tell whether the holder lives");
+        };
+        cache.clear_log();
+        let has_asked_again = || faults(&cache, "Page") + faults(&cache, "Code") >= 3;
+        tokio::select! {
+            () = calls => {}
+            () = eventually("the session is read again", has_asked_again) => {}
+        }
+        guard.confirm().await.expect(name);
     }
 }

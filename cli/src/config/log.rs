@@ -12,8 +12,8 @@ use crate::output::format;
 use crate::output::redact;
 use crate::output::stderr;
 
-/// The target of the library's events about a store that has failed the repeat of its check, or
-/// whose check is long overdue. The job goes on in both cases, so nothing else would tell the user.
+/// The target of the library's events about a store that has failed the repeat of its check, whose
+/// check is long overdue, or that is a replica. The job goes on, so nothing else would tell the user.
 const STORE_CHECK_TARGET: &str = "leaselock::store_check";
 
 /// Starts the log if it is asked for, or else only the alerts.

@@ -185,3 +185,43 @@ async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
     assert_eq!(printed.matches("leaselock: the store was last checked").count(), 1, "{printed}");
     assert!(printed.contains("leaselock: the store no longer passes its check"), "{printed}");
 }
+
+#[test]
+fn replica_gets_a_warning_and_no_refusal() {
+    let Some(url) = emulator() else { return };
+    let (proxy, url) = url.proxied();
+    let sandbox = Sandbox::new();
+    let run = || finish(leaselock(&url, sandbox.files()).args(["-q", "run", "x", "--", "true"]));
+    let answer_with = |header, value: &'static str| {
+        proxy.plan(move |request| {
+            if request.is_get() && request.path.ends_with("/x.lock") {
+                Fault::AddResponseHeader(header, value.into())
+            } else {
+                Fault::Pass
+            }
+        });
+    };
+
+    // This is what the objects of the original say.
+    answer_with("x-amz-replication-status", "COMPLETED");
+    assert_code(&run(), 0);
+    assert_eq!(stderr(&run()), "");
+
+    for (header, value) in [
+        ("x-amz-replication-status", "REPLICA"),
+        ("x-rgw-replicated-from", "zone"),
+        ("x-ms-or-policy-id", "policy"),
+    ] {
+        answer_with(header, value);
+        let output = run();
+        assert_code(&output, 0);
+        let message = stderr(&output);
+        assert_eq!(message.matches("is a replica").count(), 1, "{header}: {message}");
+        assert!(message.contains("quorum") && message.contains("failover"), "{message}");
+    }
+
+    let output = finish(leaselock(&url, sandbox.files()).arg("doctor"));
+    assert_code(&output, 0);
+    let text = stdout(&output);
+    assert!(text.contains("! be the original") && text.contains("quorum"), "{text}");
+}

@@ -418,9 +418,8 @@ impl PendingAcquire {
             return false;
         }
 
-        // We may have trusted a cached check of the store, and this very write may have shown that
-        // the bucket has changed since. No guard is made until the store has passed a new one
-        // (hazard H52).
+        // This very write may have shown that the bucket has changed since its check. No guard is
+        // made until the store has passed a new one (hazard H52).
         cx.env.store().is_verified
     }
 

@@ -741,6 +741,11 @@ impl HeldLease {
     pub(in crate::machine) fn batch_for_handoff(&self, cx: &Context<'_>) -> Option<HandoffBatch> {
         let batch = **self.batch.as_ref()?;
 
+        // A store that may have begun to ignore conditions gives out no further guard (hazard H52).
+        if !cx.env.store().is_verified {
+            return None;
+        }
+
         let needs_no_write = match self.release.as_ref()?.kind() {
             ReleaseKind::Release => true,
             // A hand-off writes nothing, so neither the history nor the next guard would learn

@@ -92,6 +92,9 @@ impl Walk {
         if is_whole_store && self.are_old_latches_gone() {
             self.sweep_arrivals().await?;
         }
+        if is_whole_store {
+            self.pruner.remove_empty_folders().await;
+        }
         Ok(())
     }
 

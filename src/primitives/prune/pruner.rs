@@ -359,6 +359,13 @@ impl Pruner {
         Ok(())
     }
 
+    /// Removes the library's own folders that are empty, if the store has real ones.
+    pub(super) async fn remove_empty_folders(&self) {
+        if !self.is_dry_run {
+            self.store().remove_empty_folders(self.rules.older_than).await;
+        }
+    }
+
     async fn delete_own_object(&self, key: &Path) -> Result<()> {
         if self.is_dry_run { Ok(()) } else { self.store().delete_own_object(key).await }
     }

@@ -582,6 +582,12 @@ impl WorkerTask {
             return;
         }
 
+        // The store may have begun to ignore conditions, so that two members have got one shard. A
+        // later update delivers ours, once it has passed a new check (hazard H52).
+        if !self.client.store.is_verified() {
+            return;
+        }
+
         for (number, token) in assigned {
             if !self.shards.holds(number)
                 && let Some(guard) = self.new_guard(number, token)

@@ -232,6 +232,8 @@ impl ObservingClient {
             shape,
             usual: Arc::clone(usual),
             is_html_page,
+            is_from_cache: is_from_cache(headers),
+            is_replica: is_replica(headers),
             server: text(SERVER).unwrap_or_default().to_owned(),
             uri: request.uri().clone(),
             requires_valid_certificate: self.requires_valid_certificate,
@@ -320,11 +322,23 @@ fn is_request_id(name: &HeaderName) -> bool {
 /// could be lower than an earlier one (hazard H24). An age of zero means that the cache has only
 /// just got the response from the store.
 pub fn date_of(headers: &HeaderMap) -> Option<WallTime> {
-    if headers.get(AGE).is_some_and(|age| age != "0") {
+    if is_from_cache(headers) {
         return None;
     }
     let text = headers.get(DATE)?.to_str().ok()?;
     httpdate::parse_http_date(text).ok().map(WallTime::from)
+}
+
+fn is_from_cache(headers: &HeaderMap) -> bool {
+    headers.get(AGE).is_some_and(|age| age != "0")
+}
+
+/// Whether the headers of an object mark it as a replica. The first is that of S3 and MinIO, whose
+/// other values mark the original. The second is Ceph's, and the third Azure's.
+fn is_replica(headers: &HeaderMap) -> bool {
+    headers.get("x-amz-replication-status").is_some_and(|status| status == "REPLICA")
+        || headers.contains_key("x-rgw-replicated-from")
+        || headers.contains_key("x-ms-or-policy-id")
 }
 
 #[cfg(test)]

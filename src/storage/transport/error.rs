@@ -120,7 +120,10 @@ impl RequestError {
             E::NotFound { .. } => {
                 return Self::NotFound {
                     now,
-                    is_suspect: response.is_some_and(|response| !response.looks_authentic()),
+                    // A cache may have kept its 404 from before the object was created (hazard H67).
+                    is_suspect: response.is_some_and(|response| {
+                        !response.looks_authentic() || response.is_from_cache
+                    }),
                     is_from_minio: response.is_some_and(|response| response.server == "MinIO"),
                 };
             }
@@ -214,7 +217,7 @@ impl RequestError {
     /// Classifies the error of a listing or a deletion. These carry no [`Exchange`], so the text of
     /// the error is all that can tell a permanent failure from an outage. The result does not say
     /// whether a deletion was applied: after any error, the object may or may not exist.
-    pub(super) fn classify_unobserved(error: object_store::Error) -> Self {
+    pub(in crate::storage) fn classify_unobserved(error: object_store::Error) -> Self {
         // `object_store` reports most of these failures as generic errors. A missing bucket or a
         // denial would then look like an outage, and callers would keep waiting for its end.
         let is_denial = matches!(ErrorText::of(&error).status(), Some(401 | 403))

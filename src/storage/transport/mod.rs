@@ -27,6 +27,7 @@ pub(super) mod response;
 pub(super) mod rtt;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,6 +65,8 @@ const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a listing waits for its next page. A page is large, and a timeout ends the listing, so
 /// it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many `Server` headers we tell apart. A store that has more puts something else into them.
+const MAX_SERVERS: usize = 8;
 
 /// The way to one store, and what we have learned about its speed.
 #[derive(Debug)]
@@ -83,6 +86,10 @@ pub(super) struct Transport {
     read_rtt: Mutex<RttEstimator>,
     write_rtt: Mutex<RttEstimator>,
     pacer: Pacer,
+    /// The `Server` headers of acknowledged writes, each once.
+    servers: Mutex<Vec<String>>,
+    /// See [`take_new_server`](Self::take_new_server).
+    has_new_server: AtomicBool,
     /// `None` for memory, which needs no file descriptors, and for the caller's own store, whose
     /// connections are the caller's to bound. Listings share it, because they outlive a borrow.
     queue: Option<Arc<RequestQueue>>,
@@ -175,6 +182,8 @@ impl Transport {
             read_rtt: Mutex::default(),
             write_rtt: Mutex::default(),
             pacer: Pacer::default(),
+            servers: Mutex::default(),
+            has_new_server: AtomicBool::new(false),
         }
     }
 
@@ -285,8 +294,26 @@ impl Transport {
             // Either it looked right, or the write is really there. From now on, a response with
             // these headers costs no read.
             response.learn_as_authentic();
+            self.on_server_seen(response.server);
         }
         Ok(version)
+    }
+
+    fn on_server_seen(&self, server: String) {
+        let mut servers = self.servers.lock();
+        if servers.contains(&server) || servers.len() >= MAX_SERVERS {
+            return;
+        }
+        if !servers.is_empty() {
+            self.has_new_server.store(true, Ordering::Relaxed);
+        }
+        servers.push(server);
+    }
+
+    /// Whether, since the last call, a write was acknowledged by another kind of server than all
+    /// earlier ones. Servers that take turns behind a load balancer thus count only once.
+    pub(super) fn take_new_server(&self) -> bool {
+        self.has_new_server.swap(false, Ordering::Relaxed)
     }
 
     /// Prepares for the read-back that follows a write which has timed out.

@@ -91,6 +91,10 @@ pub(in crate::storage) struct ObservedResponse {
     pub(in crate::storage) usual: Arc<UsualShape>,
     /// Whether it is a web page without the request id that a store would add.
     pub(in crate::storage) is_html_page: bool,
+    /// Whether a cache has answered, and says so.
+    pub(in crate::storage) is_from_cache: bool,
+    /// Whether it says that replication has brought its object from another bucket.
+    pub(in crate::storage) is_replica: bool,
     /// Its `Server` header, which may be empty.
     pub(in crate::storage) server: String,
     /// The address of its request.

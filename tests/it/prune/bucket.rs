@@ -28,11 +28,16 @@ pub(super) struct State {
     writes: u64,
     /// The version of each object at its last read.
     last_read: BTreeMap<String, String>,
+    /// Each object as it was created, while `repeats_creations` is set.
+    created: BTreeMap<String, StoredObject>,
 
     /// Deletes compare their condition with `last_read`. That is right in sequence, but not in a race.
     pub(super) has_racy_deletes: bool,
     /// The update of a missing object creates it, as in older MinIO.
     pub(super) updates_create: bool,
+    /// A late copy of each scratch object's creation arrives right after its conditional delete. It
+    /// brings back the first version, as on S3, where that is a digest of the body.
+    pub(super) repeats_creations: bool,
     /// Conditional deletes of records wait while this is set.
     pub(super) holds_deletes: bool,
     /// How many conditional deletes of records have arrived.
@@ -96,6 +101,11 @@ impl ConditionalStore for Bucket {
         body: Bytes,
         metadata: HashMap<String, String>,
     ) -> Result<Option<String>, BoxError> {
+        // This lets the delete of a race arrive before its update.
+        if self.state().repeats_creations {
+            tokio::task::yield_now().await;
+        }
+
         let mut state = self.state();
         let current = state.objects.get(key).map(|object| object.version.as_str());
         let is_accepted = current == expected || (current.is_none() && state.updates_create);
@@ -107,6 +117,9 @@ impl ConditionalStore for Bucket {
         let version = state.writes.to_string();
         let last_modified = self.clock.now().wall.into();
         let object = StoredObject { body, metadata, version: version.clone(), last_modified };
+        if state.repeats_creations && expected.is_none() {
+            state.created.insert(key.to_owned(), object.clone());
+        }
         state.objects.insert(key.to_owned(), object);
         Ok(Some(version))
     }
@@ -143,6 +156,9 @@ impl ConditionalDelete for Bucket {
             return Err(Error::Precondition { path: key.to_owned(), source: "changed".into() });
         }
         state.objects.remove(key);
+        if let Some(first) = state.created.remove(key) {
+            state.objects.insert(key.to_owned(), first);
+        }
         Ok(())
     }
 }

@@ -265,3 +265,39 @@ async fn server_that_knows_no_conditional_delete_is_unfit() {
     assert!(report.unfit.is_some());
     assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 1)]));
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn empty_folders_of_arrivals_and_old_queues_go() {
+    use leaselock_test_support::clock::eventually;
+
+    let root = tempfile::tempdir().expect("is created");
+    let store = leaselock::open(&format!("file://{}", root.path().display())).await.expect("opens");
+    let own = root.path().join(".leaselock");
+    let inside = |folder: &std::path::Path| -> Vec<_> {
+        let entries = std::fs::read_dir(folder).expect("exists");
+        entries.map(|entry| entry.expect("is listed").path()).collect()
+    };
+
+    for round in 0..3 {
+        store.latch(format!("round/{round}"), 1).arrive("a").await.expect("arrives");
+    }
+    let are_empty = || inside(&own.join("arrivals")).iter().all(|it| inside(it).is_empty());
+    eventually("the arrival objects are deleted", are_empty).await;
+    store.latch("closed", 2).arrive("a").await.expect("arrives");
+
+    std::fs::create_dir_all(own.join("queue/etl/old.lock")).expect("is created");
+    std::fs::create_dir_all(own.join("queue/recent.lock")).expect("is created");
+    for folder in ["queue/etl/old.lock", "queue/etl"] {
+        let folder = std::fs::File::open(own.join(folder)).expect("opens");
+        folder.set_modified(SystemTime::now() - DAY).expect("is set");
+    }
+
+    store.prune("", &options().dry_run(true)).await.expect("prunes");
+    assert_eq!(inside(&own.join("arrivals")).len(), 4);
+
+    store.prune("", &options().latches(true)).await.expect("prunes");
+    assert_eq!(inside(&own.join("arrivals")).len(), 1);
+    assert_eq!(inside(&own.join("queue")), [own.join("queue/recent.lock")]);
+    assert!(store.latch("closed", 2).arrive("b").await.expect("arrives").is_open);
+}

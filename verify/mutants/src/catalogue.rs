@@ -785,4 +785,10 @@ pub(crate) const ALL: &[Mutant] = &[
             "self.others.range(own..)",
         )],
     ),
+    tested(
+        "link-is-no-other-place",
+        "a record says under which name it was written, but not where that name leads",
+        "spellings::h56_links_never_give_one_record_two_holders",
+        &[edit("src/storage/codec.rs", "if real.as_os_str() != key.as_ref() {", "if false {")],
+    ),
 ];

@@ -1,0 +1,76 @@
+//! Warns if the bucket is a replica of another (hazard H68).
+//!
+//! Replication lags behind, and each bucket judges conditional writes by itself. If some hosts use
+//! the original and others the replica, a lock can therefore have a holder in each, with the same
+//! token. We only warn, because after a failover the replica rightly is the only store, and still
+//! has objects that were replicated.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::{StreamExt, future};
+use object_store::ObjectMeta;
+use object_store::path::Path;
+
+use crate::record::{Kind, key};
+use crate::storage::backend::Backend;
+use crate::storage::check_cache::ALERT_TARGET;
+use crate::storage::diagnosis::Diagnosis;
+use crate::storage::transport::rtt::MIN_TIMEOUT;
+use crate::storage::transport::{FetchedObject, Transport};
+
+const CONSEQUENCE: &str = "two holders with the same token, if other hosts use the original. To \
+     survive the loss of a region, use a quorum of independent buckets. After a failover, follow \
+     \"The bucket was restored\" in OPERATIONS.md";
+
+/// How many objects a diagnosis lists at most. The prefix may also have millions of the user's own.
+const MAX_LISTED: usize = 1000;
+/// How many records it reads at most. One that was last written in this bucket shows nothing.
+const MAX_READ: usize = 16;
+
+/// Remembers whether a record has been a replica, so that each store warns only once.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaWatch {
+    has_warned: AtomicBool,
+}
+
+impl ReplicaWatch {
+    /// Looks at the record that a read of `key` has returned.
+    pub(super) fn on_read(&self, key: &Path, record: &FetchedObject) {
+        if is_replica(record) && !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                target: ALERT_TARGET,
+                "{key} is a replica from another bucket, which can mean {CONSEQUENCE}"
+            );
+        }
+    }
+
+    /// Reads some records, because the scratch objects of a check are never replicas. A failure is
+    /// ignored, since other steps report it.
+    pub(super) async fn diagnose(&self, transport: &Transport, diagnosis: &mut Diagnosis) {
+        if !diagnosis.is_fit() || !matches!(transport.backend(), Backend::Cloud { .. }) {
+            return;
+        }
+        let began = transport.now();
+        let is_record = |listed: &ObjectMeta| {
+            let name = |kind| key::record_name(kind, transport.prefix(), &listed.location);
+            name(Kind::Lock).or_else(|| name(Kind::Once)).is_some()
+        };
+        let listing = transport.list(transport.prefix()).take(MAX_LISTED);
+        let records = listing.filter_map(|listed| future::ready(listed.ok().filter(is_record)));
+        let records: Vec<ObjectMeta> = records.take(MAX_READ).collect().await;
+
+        for ObjectMeta { location, .. } in records {
+            let read = transport.get(&location, None, 0, MIN_TIMEOUT).await;
+            if read.is_ok_and(|record| is_replica(&record)) {
+                let seen = format!("{location} is a replica from another bucket");
+                let took = transport.now().since(began);
+                diagnosis.add_warning("be the original bucket", seen, CONSEQUENCE, took);
+                return;
+            }
+        }
+    }
+}
+
+fn is_replica(object: &FetchedObject) -> bool {
+    object.response.as_ref().is_some_and(|response| response.is_replica)
+}

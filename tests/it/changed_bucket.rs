@@ -1,0 +1,203 @@
+//! A bucket that stops being the one that was checked, while processes are using it (hazard H52).
+
+use std::time::Duration;
+
+use leaselock::{ErrorKind, LockGuard, Store};
+use leaselock_test_support::clock::{eventually, eventually_async};
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::{Fault, FaultProxy};
+use leaselock_test_support::test_store::TestStore;
+
+/// A bucket behind two proxies, because each applies only one fault to a request.
+struct Bucket {
+    test_store: TestStore,
+    headers: FaultProxy,
+    conditions: FaultProxy,
+    url: String,
+}
+
+impl Bucket {
+    fn new() -> Option<Self> {
+        let test_store = TestStore::on(Backend::Ministack)?;
+        let (headers, url) = test_store.url().expect("has a URL").proxied();
+        let (conditions, url) = FaultProxy::in_front_of(&url);
+        Some(Self { test_store, headers, conditions, url })
+    }
+
+    /// A process that has used the lock `x`, and so relies on a pass.
+    async fn process(&self) -> Store {
+        let store = leaselock::open(&self.url).await.expect("opens");
+        use_lock(&store).await;
+        store
+    }
+
+    fn answer_with(&self, header: &'static str, value: &'static str) {
+        self.headers.plan(move |_| Fault::AddResponseHeader(header, value.into()));
+    }
+
+    /// Turns versioning on, after which Ceph 16 ignores conditions.
+    fn turn_versioning_on_like_ceph(&self) {
+        self.answer_with("x-amz-version-id", "1");
+        self.conditions.on_all_puts(Fault::StripPreconditions);
+    }
+
+    fn suspend_versioning(&self) {
+        self.answer_with("x-amz-version-id", "null");
+        self.conditions.pass();
+    }
+
+    async fn wait_until_the_pass_is_withdrawn(&self) {
+        let is_withdrawn = async || self.test_store.get(".leaselock/checked-1").await.is_empty();
+        eventually_async("the pass is withdrawn", is_withdrawn).await;
+    }
+
+    /// Whether the store is checked while `store` uses a lock.
+    async fn is_checked_by(&self, store: &Store) -> bool {
+        self.headers.clear_log();
+        use_lock(store).await;
+        eventually("no check is running", || !store.is_being_checked()).await;
+        self.headers.log().iter().any(|request| request.path.contains("/check-"))
+    }
+}
+
+async fn use_lock(store: &Store) {
+    store.lock("x").with(async |_| ()).await.expect("acquires");
+}
+
+#[track_caller]
+fn assert_unfit(result: leaselock::Result<LockGuard>) {
+    let error = result.expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
+}
+
+#[tokio::test]
+async fn h52_versioning_that_breaks_conditions_stops_running_processes() {
+    let Some(bucket) = Bucket::new() else { return };
+    // The first has checked the store itself, and the second has read its pass.
+    let processes = [bucket.process().await, bucket.process().await];
+
+    bucket.turn_versioning_on_like_ceph();
+    for store in &processes {
+        assert_unfit(store.lock("x").try_acquire().await);
+        assert_unfit(store.lock("y").try_acquire().await);
+        eventually("no check is running", || !store.is_being_checked()).await;
+    }
+
+    // Locks work again once the mistake is undone, and its repetition is noticed too.
+    for _ in 0..2 {
+        bucket.suspend_versioning();
+        use_lock(&processes[0]).await;
+
+        bucket.turn_versioning_on_like_ceph();
+        assert_unfit(processes[0].lock("y").try_acquire().await);
+        eventually("no check is running", || !processes[0].is_being_checked()).await;
+    }
+}
+
+#[tokio::test]
+async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
+    let Some(bucket) = Bucket::new() else { return };
+    let (first, second) = (bucket.process().await, bucket.process().await);
+
+    for (header, value) in
+        [("x-amz-version-id", "1"), ("x-amz-version-id", "null"), ("server", "another")]
+    {
+        bucket.answer_with(header, value);
+        assert!(bucket.is_checked_by(&first).await, "{header}: {value}");
+        assert!(!bucket.is_checked_by(&first).await, "{header}: {value}");
+        assert!(!bucket.is_checked_by(&second).await, "the new pass is in the cache");
+    }
+}
+
+#[tokio::test]
+async fn versioning_of_only_some_keys_does_not_cause_checks_for_ever() {
+    let Some(bucket) = Bucket::new() else { return };
+    let store = bucket.process().await;
+    bucket.headers.plan(|request| {
+        let version = if request.path.ends_with(".lock") { "1" } else { "null" };
+        Fault::AddResponseHeader("x-amz-version-id", version.into())
+    });
+
+    assert!(bucket.is_checked_by(&store).await);
+    use_lock(&store).await;
+    assert!(!bucket.is_checked_by(&store).await);
+}
+
+#[tokio::test]
+async fn h52_holder_keeps_its_lease_but_withdraws_the_pass_and_hands_nothing_off() {
+    let Some(bucket) = Bucket::new() else { return };
+    let store = bucket.process().await;
+    let lock = store.lock("x");
+    let next = || {
+        let lock = lock.clone();
+        tokio::spawn(async move { lock.acquire().await })
+    };
+    // These start together, so that the first reserves tokens for the other.
+    let (guard, waiter) = match futures::future::select(next(), next()).await {
+        futures::future::Either::Left(first) | futures::future::Either::Right(first) => first,
+    };
+    let guard = guard.expect("does not panic").expect("acquires");
+
+    bucket.turn_versioning_on_like_ceph();
+    guard.renew().await.expect("is still renewed");
+    bucket.wait_until_the_pass_is_withdrawn().await;
+
+    assert!(guard.is_held());
+    guard.release().await.expect("releases");
+    assert_unfit(waiter.await.expect("does not panic"));
+}
+
+#[tokio::test]
+async fn h52_waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
+    let Some(bucket) = Bucket::new() else { return };
+    let (holder, waiter) = (bucket.process().await, bucket.process().await);
+    // With this TTL nobody renews during the test.
+    let lock = |store: &Store| store.lock("x").fair().ttl(Duration::from_secs(60));
+    let guard = lock(&holder).acquire().await.expect("acquires");
+    let waiting = lock(&waiter);
+    let waiting = tokio::spawn(async move { waiting.acquire().await });
+    let has_marked = async || {
+        String::from_utf8_lossy(&bucket.test_store.get("x.lock").await).contains("wanted_since")
+    };
+    eventually_async("the waiter has marked the record", has_marked).await;
+    guard.renew().await.expect("shows the mark to the holder");
+
+    bucket.turn_versioning_on_like_ceph();
+    guard.release().await.expect("releases");
+
+    assert_unfit(waiting.await.expect("does not panic"));
+}
+
+#[tokio::test]
+async fn h52_fenced_write_that_shows_the_change_is_not_confirmed() {
+    let Some(bucket) = Bucket::new() else { return };
+    let objects = bucket.process().await.objects();
+    objects.put_new("first", "1").await.expect("writes");
+
+    bucket.turn_versioning_on_like_ceph();
+
+    let error = objects.put_new("first", "2").await.expect_err("may have replaced an object");
+    assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
+    let error = objects.put_new("second", "1").await.expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
+}
+
+#[tokio::test]
+async fn h52_no_shard_is_delivered_and_no_lease_resumed_after_the_change() {
+    let Some(bucket) = Bucket::new() else { return };
+    let (store, other) = (bucket.process().await, bucket.process().await);
+    let lock = other.lock("x").ttl(Duration::from_secs(600)).auto_renew(false);
+    let guard = lock.acquire().await.expect("acquires");
+    let holder = guard.detach().await.expect("detaches").holder;
+    // The only worker gets each shard back that it releases.
+    let mut worker = store.shards("group", 1).join().await.expect("joins");
+    worker.next().await.expect("has a shard").release().await.expect("releases");
+    let shard = worker.next().await.expect("has it again");
+
+    bucket.turn_versioning_on_like_ceph();
+    shard.release().await.expect("releases");
+    bucket.wait_until_the_pass_is_withdrawn().await;
+
+    assert!(worker.is_member() && worker.try_next().is_none());
+    assert_unfit(other.lock("x").resume(holder).await);
+}
