@@ -25,7 +25,7 @@ use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::listing::Listing;
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
-use crate::primitives::once::Once;
+use crate::primitives::once::{Once, UnrecordedSuccesses};
 use crate::primitives::prune::{self, PruneOptions, PruneProgress, PruneReport};
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
@@ -65,6 +65,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Store {
     pub(crate) client: Arc<Client>,
+    pub(crate) unrecorded: Arc<UnrecordedSuccesses>,
 }
 
 impl fmt::Debug for Store {
@@ -110,6 +111,10 @@ impl StoreLocation {
 }
 
 impl Store {
+    pub(crate) fn with_client(client: Client) -> Self {
+        Self { client: Arc::new(client), unrecorded: Arc::default() }
+    }
+
     /// Configures a store at `url`, in the form that [`open`] accepts.
     pub fn builder(url: impl Into<String>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Url(url.into()))
@@ -174,7 +179,7 @@ impl Store {
     /// Work that runs once under `key`. The key is like the name of a lock, but independent of the
     /// lock with that name. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
-        Once::new(self.client.target(Kind::Once, key))
+        Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
     }
 
     /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024.
@@ -392,6 +397,10 @@ impl Store {
     /// or drop those whose work is done first, and let workers of shards
     /// [leave](crate::ShardWorker::leave).
     ///
+    /// A run of [`once`](Self::once) is the exception, because the next caller would repeat work
+    /// that was cut off. It keeps its key and records its success as usual, so let it end before
+    /// the process exits. The shutdown waits only for a success that is being recorded.
+    ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.
     pub async fn shutdown(&self) -> ShutdownReport {
@@ -605,7 +614,7 @@ impl StoreBuilder {
 
         let allows_late_renewals = self.allows_late_renewals;
         let client = Client::new(store, url, tasks, Features { has_wakeups, allows_late_renewals });
-        Ok(Store { client: Arc::new(client) })
+        Ok(Store::with_client(client))
     }
 }
 

@@ -236,10 +236,11 @@ impl Client {
 
             // Sessions come last, because the locks under them would be lost instead of released.
             // They are no locks of the program, so the report does not count them.
-            self.services
-                .guards
-                .release_all(cause, |kind, _| kind != Kind::Session, &mut report)
-                .await;
+            //
+            // A run of `once` keeps its key. We cannot stop its work, and the next caller would
+            // repeat that.
+            let is_lock = |kind, _: &LeaseState| !matches!(kind, Kind::Session | Kind::Once);
+            self.services.guards.release_all(cause, is_lock, &mut report).await;
             self.release_all(|kind, _| kind == Kind::Session).await;
 
             // Guards that were dropped earlier and cancelled acquisitions may still be writing.

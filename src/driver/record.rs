@@ -425,6 +425,11 @@ impl RecordHandle {
         Ok(written.map(|(record, _sent)| Arc::unwrap_or_clone(record)))
     }
 
+    /// The latest version of the record that this process has seen, without a request.
+    pub(crate) fn last_seen(&self) -> Option<Arc<Record>> {
+        self.drive(Spawn::Background, |locked| locked.machine.snapshot().shared_record().cloned())?
+    }
+
     /// Reads the record through the machine, as an update that writes nothing. Unless `update`
     /// needs a fresh read, the machine may answer from its snapshot without a request. A corrupt
     /// record is no error here, and shows in the snapshot.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::protocol::once::Completion;
 use crate::record::{Explanation, Payload};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
@@ -76,21 +75,12 @@ pub enum ReleaseKind {
     /// The release of a lease that no work has used. The next holder skips this hold when it asks
     /// how the previous one ended.
     Abandon,
-    /// The end of work that runs once. The same write removes the entry and stores the result.
-    Finish(Box<Completion>),
 }
 
 impl ReleaseKind {
     /// The release after work about which there is this to say, if anything.
     pub(crate) fn after(explanation: Option<Explanation>) -> Self {
         explanation.map_or(Self::Release, |explanation| Self::Explained(Box::new(explanation)))
-    }
-
-    /// Whether this release stores the result of work that runs once. A guard reports the outcome
-    /// of such a release even after a break. If it reported the loss, work whose result is stored
-    /// might be run again (hazard H55).
-    pub(crate) fn records_result(&self) -> bool {
-        matches!(self, Self::Finish(_))
     }
 }
 

@@ -27,10 +27,9 @@ pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
 pub use crate::lease::backend::{LeaseOp, ReleaseKind};
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_held_error};
 pub(crate) use crate::lease::state::{lost, lost_or_ended};
-use crate::protocol::once::Completion;
 use crate::record::{Explanation, PastHolder, Payload};
 use crate::runtime::tasks::Spawn;
-use crate::types::error::{Error, ErrorKind, Result, shut_down};
+use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
@@ -315,9 +314,9 @@ impl LockGuard {
     /// before each poll of the work, so it takes no further step after the host has slept.
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session released the lock
-    ///   before that.
+    /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown or the end of its session released
+    ///   the lock before that.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
@@ -362,31 +361,13 @@ impl LockGuard {
         self.release_as(ReleaseKind::Abandon)
     }
 
-    /// Ends the lease of work that runs once, with the write that stores its result.
-    ///
-    /// # Errors
-    /// The result was not stored, or it is unknown whether it was.
-    pub(crate) async fn finish(self, completion: Completion) -> Result<()> {
-        // We own the guard, so if the lease is released, a shutdown or the closing of its session
-        // did that. That release gives up the entry without a result, and the backend would drop
-        // our command. We would then report `Unconfirmed`, although it is certain that the result
-        // is not stored.
-        let was_released = !self.state.is_live() && self.state.loss().is_none();
-        if was_released {
-            return Err(shut_down());
-        }
-
-        match self.release_as(ReleaseKind::Finish(Box::new(completion))).await? {
-            // For this kind of release, `Released` means that the result is stored, even after a
-            // break. After any other loss it is not, and another caller may run the work again.
-            ReleaseOutcome::Released => Ok(()),
-            ReleaseOutcome::Unconfirmed => {
-                // If the store does not confirm a result, the backend replies with an error. So
-                // this outcome means that it dropped the command without a reply.
-                let message = "the task that records the result of the work has ended early";
-                Err(Error::new(ErrorKind::Unconfirmed, message))
-            }
-        }
+    /// Ends the guard and its renewals without a write, so that the caller can replace its entry by
+    /// the result of work that runs once. Returns the reason if the lease had been lost.
+    pub(crate) fn leave_entry(self) -> Option<LossReason> {
+        self.state.begin_release();
+        // Otherwise the drop of a broken guard would release the entry.
+        self.state.acknowledge_break();
+        self.state.loss()
     }
 
     /// Ends the lease for this guard and submits its release at once, even if the returned future
@@ -417,7 +398,6 @@ impl LockGuard {
             None => true,
             Some(_) => self.state.acknowledge_break(),
         };
-        let records_result = kind.records_result();
         let (reply_to, reply) = oneshot::channel();
         if needs_release {
             let command = GuardCommand::Release(kind, Some(reply_to));
@@ -433,11 +413,8 @@ impl LockGuard {
                 (None, Some(outcome)) => outcome,
                 // The backend dropped the command, so we cannot tell whether the lock is free.
                 (None, None) => Ok(ReleaseOutcome::Unconfirmed),
-                // A broken run can still store its result, since its entry has kept other runs out.
-                // If we reported the loss instead, the work might be run again (hazard H55).
-                (Some(_), Some(outcome)) if records_result => outcome,
-                // Every other loss is reported, even if the release of a broken entry has
-                // succeeded. The caller must not conclude that it held the lock until now.
+                // A loss is reported even if the release of a broken entry has succeeded. The caller
+                // must not conclude that it held the lock until now.
                 (Some(reason), _) => Err(lost(&reason)),
             }
         }
@@ -496,6 +473,7 @@ mod tests {
     use super::*;
     use crate::lease::state::testing::{ManualClock, at, id};
     use crate::runtime::mutex::Mutex;
+    use crate::types::error::ErrorKind;
 
     /// A backend that keeps its commands for the test to look at.
     #[derive(Default)]

@@ -1,8 +1,8 @@
 //! Ends the lease of a process that a witness knows to be dead.
 //!
-//! A *witness* is someone who can vouch that a holder's work has stopped: the watchdog of
-//! `leaselock run`, or a run that has itself finished after losing its lease. Unlike a break, this
-//! does not wait for the holder, so all safety rests on that promise (hazard H42).
+//! A *witness* is someone who can vouch that a holder's work has stopped, such as the watchdog of
+//! `leaselock run`. Unlike a break, this does not wait for the holder, so all safety rests on that
+//! promise (hazard H42).
 
 use std::sync::{Arc, OnceLock};
 

@@ -11,9 +11,10 @@
 
 use std::time::Duration;
 
-use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
 use crate::record::{EndReason, OnceResult, PendingBreak, Record, StoredResult};
+use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
 
 /// What a successful run wants to record.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,32 +27,58 @@ pub struct Completion {
     pub retention: Option<Duration>,
 }
 
-/// Replaces the entry of a run by its result.
+/// What a record says about a run whose entry it no longer has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The entry was replaced by the run's result.
+    Recorded,
+    /// The entry was removed without a result, so no write of that run can be applied any more.
+    Removed,
+    /// The history has forgotten the run, or the record was deleted.
+    Unknown,
+}
+
+/// Replaces the entry `id` by its run's result.
 ///
-/// # Errors
-/// The run no longer holds the record. Another run may be working or may have finished, and callers
-/// would get two different results if this one were recorded too.
+/// Neither the end of the lease nor a pending break prevents that. While the entry is there, no
+/// other run has begun, and refusing the result would only make the next caller do the work again
+/// (hazard H55).
+///
+/// Returns `None` if the entry has gone. Another run may be working or may have finished, and
+/// callers would get two different results if this one were recorded too.
 pub fn finish(
     current: &Record,
-    own: OwnEntry,
+    id: HolderId,
     completion: &Completion,
     now: WallTime,
-) -> Result<Record, EntryLost> {
-    let is_broken = current.break_of(own.id).is_some();
-    let runner = match current.entry(own.id) {
-        // `confirm` would refuse a run that an operator has told to stop. But its work has
-        // returned, and while its entry is there no other run has begun. Refusing the result would
-        // only make the next caller do the work again (hazard H55).
-        Some(entry) if is_broken && entry.released_at.is_none() => entry,
-        _ => &current.holders[confirm(current, own)?],
-    };
+) -> Option<Record> {
+    let runner = current.entry(id)?;
 
     let Completion { result, fingerprint, retention } = completion.clone();
     let mut record = current.clone();
     record.done = Some(OnceResult::new(runner, result, fingerprint, retention, now));
     // This kind of record has at most one holder, which is the runner.
     record.move_holders_to_history(|_| Some(EndReason::Finished), now);
-    Ok(record)
+    Some(record)
+}
+
+/// Finds out what has become of the entry `id`, for which [`finish`] has returned `None`.
+pub fn standing(current: Option<&Record>, id: HolderId) -> Standing {
+    match current.and_then(|current| current.history_entry(id)) {
+        Some(hold) if hold.ended == EndReason::Finished => Standing::Recorded,
+        Some(_) => Standing::Removed,
+        None => Standing::Unknown,
+    }
+}
+
+/// Whether the run with `token`, or a later one, has had a result in the record.
+///
+/// If the key is free all the same, that result has expired or was erased, so somebody wants the
+/// work to run again. Recording the old success now would skip that run.
+pub(crate) fn is_superseded(current: &Record, token: FencingToken) -> bool {
+    let had_result =
+        |ended: &EndReason| matches!(ended, EndReason::Finished | EndReason::Forgotten);
+    current.history.iter().any(|hold| hold.token >= token && had_result(&hold.ended))
 }
 
 /// Erases the result, so that the work can run again.
@@ -68,7 +95,7 @@ pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record 
 mod tests {
     use super::*;
     use crate::protocol::expiry::{Evidence, StoreTime, takeover_delay};
-    use crate::protocol::lock::{AcquireDecision, Renewal, acquire, release, renew};
+    use crate::protocol::lock::{AcquireDecision, acquire, release};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, wall};
     use crate::record::{Kind, Payload};
 
@@ -99,7 +126,7 @@ mod tests {
 
     fn done_by(number: u128, retention: Option<Duration>) -> Record {
         let running = run_by(None, number);
-        finish(&running, own(number), &completion(retention), wall(7)).unwrap()
+        finish(&running, id(number), &completion(retention), wall(7)).unwrap()
     }
 
     /// The store's clock `age` after the record was written.
@@ -139,23 +166,35 @@ mod tests {
     fn only_the_current_holder_records_a_result() {
         let running = run_by(None, 1);
         let taken = acquired(decide(Some(&running), 2, takeover_delay(TTL), None));
-        let by = |record: &Record, number| finish(record, own(number), &completion(None), wall(9));
-        let taken_over = EntryLost::TakenOver(Some(taken.token));
-        assert_eq!(by(&taken, 1), Err(taken_over));
+        let by = |record: &Record, number| finish(record, id(number), &completion(None), wall(9));
+        assert_eq!(by(&taken, 1), None);
+        assert_eq!(standing(Some(&taken), id(1)), Standing::Removed);
         assert!(by(&taken, 2).unwrap().done.is_some());
         let failed = release(&running, own(1), None, wall(9)).unwrap();
-        assert_eq!(by(&failed, 1), Err(EntryLost::Released));
-        let cloned = renew(&running, own(1), Renewal::default(), wall(9)).unwrap();
-        assert_eq!(by(&cloned, 1), Err(EntryLost::Cloned));
+        assert_eq!(by(&failed, 1), None);
     }
 
     #[test]
     fn own_result_is_recognised_after_it_has_expired() {
         let record = done_by(1, Some(HOUR));
-        let finished = Err(EntryLost::Finished);
-        assert_eq!(finish(&record, own(1), &completion(None), wall(9)), finished);
+        assert_eq!(standing(Some(&record), id(1)), Standing::Recorded);
         let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
-        assert_eq!(finish(&again, own(1), &completion(None), wall(9)), finished);
+        assert_eq!(standing(Some(&again), id(1)), Standing::Recorded);
+    }
+
+    #[test]
+    fn run_without_a_trace_may_have_been_recorded() {
+        assert_eq!(standing(None, id(1)), Standing::Unknown);
+        assert_eq!(standing(Some(&done_by(2, None)), id(1)), Standing::Unknown);
+    }
+
+    #[test]
+    fn only_its_own_or_a_later_result_supersedes_a_success() {
+        let record = done_by(1, Some(HOUR));
+        let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
+
+        assert!(is_superseded(&again, record.token));
+        assert!(!is_superseded(&again, again.token));
     }
 
     #[test]
@@ -187,7 +226,7 @@ mod tests {
         let mut running = run_by(None, 1);
         running.add_break(&PendingBreak { id: id(1), by: None, reason: None });
 
-        let record = finish(&running, own(1), &completion(None), wall(9)).unwrap();
+        let record = finish(&running, id(1), &completion(None), wall(9)).unwrap();
 
         assert!(record.done.is_some());
         assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Finished);

@@ -115,7 +115,7 @@ impl FakeStore {
             let records = open::in_memory(connection.into_object_store(), options);
             let client =
                 Client::new(records, "memory:///".to_owned(), tasks.clone(), Features::default());
-            Store { client: Arc::new(client) }
+            Store::with_client(client)
         };
         let connection = Connection::new(clock.clone());
         let store = open_process(connection.clone());
@@ -129,9 +129,9 @@ impl FakeStore {
     /// it in tests that do not pause tokio's time, which has much the same effect.
     ///
     /// There are two such waits: one with a timeout for a lock that the
-    /// [other process](Self::other_process) holds, and an acquisition, renewal or release that is
-    /// retried during an [outage](Self::start_outage). They end as they would in real time, only at
-    /// once. The skipped time passes for all leases of this store.
+    /// [other process](Self::other_process) holds, and an acquisition, renewal, release or
+    /// success of `once` that is retried during an [outage](Self::start_outage). They end as they
+    /// would in real time, only at once. The skipped time passes for all leases of this store.
     #[must_use]
     pub fn skip_waits(mut self) -> Self {
         if self.skipper.is_none() {
@@ -310,7 +310,8 @@ impl World {
     fn has_hopeless_wait(&self) -> bool {
         let records = self.store.client.record_uses();
         if self.connection.is_cut() {
-            return records.iter().any(|record| record.has_waiting_call);
+            return records.iter().any(|record| record.has_waiting_call)
+                || self.store.unrecorded.is_any_being_tried();
         }
 
         let mut wanted = records.iter().filter(|record| record.has_wait_with_deadline);

@@ -45,6 +45,7 @@ mod lease_store;
 mod listing;
 mod lock_all;
 mod once;
+mod once_recording;
 mod one_process;
 mod outcomes;
 mod pause;

@@ -749,7 +749,7 @@ async fn result_that_arrives_after_another_run_is_refused() {
     let world = World::new();
     let clock = ManualClock::new();
     let store = world.process(&clock).await;
-    let once = store.once("x").ttl(TTL);
+    let once = store.once("x").ttl(TTL).record_timeout(SECOND);
     let run = start_run(&once).await;
     world.0.hold_puts();
     let finishing = tokio::spawn(async move { run.finish(&1).await });
@@ -761,7 +761,8 @@ async fn result_that_arrives_after_another_run_is_refused() {
     let error = finishing.await.expect("no panic").expect_err("no answer");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     world.0.release_puts();
-    let outcome = clock.passing(once.run(async |_| Ok::<_, Infallible>(2))).await;
+    let other = world.process(&clock).await.once("x");
+    let outcome = clock.passing(other.run(async |_| Ok::<_, Infallible>(2))).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
     // The first write arrives only now.
     let results = world.0.apply_abandoned().await;
@@ -771,11 +772,10 @@ async fn result_that_arrives_after_another_run_is_refused() {
 }
 
 #[tokio::test]
-async fn shutdown_releases_a_run_and_waits_for_a_result_in_flight() {
+async fn shutdown_waits_for_a_result_in_flight() {
     let world = World::new();
     let clock = ManualClock::new();
     let store = world.process(&clock).await;
-    let running = start_run(&store.once("back").ttl(TTL)).await;
     let run = start_run(&store.once("done").ttl(TTL)).await;
     world.0.hold_puts();
     let mut finishing = Box::pin(run.finish(&1));
@@ -787,10 +787,7 @@ async fn shutdown_releases_a_run_and_waits_for_a_result_in_flight() {
     world.0.release_puts();
     finishing.await.expect("records");
     clock.passing(async { shutdown.await.expect("no panic") }).await;
-    let error = running.finish(&1).await.expect_err("was released");
-    assert_eq!(error.kind(), ErrorKind::ShutDown, "{error:?}");
     let other = world.process(&clock).await;
-    assert_eq!(state(&other.once("back")).await, LockState::Free);
     assert_eq!(state(&other.once("done")).await, LockState::Done);
 }
 

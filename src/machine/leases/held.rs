@@ -28,7 +28,6 @@ use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::handoff::HandoffBatch;
 use crate::protocol::expiry::holder_validity;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal};
-use crate::protocol::once;
 use crate::record::{
     EndReason, Explanation, HolderEntry, PendingBreak, Record, SharedHistoryEntry,
 };
@@ -372,11 +371,6 @@ impl HeldLease {
         }
 
         match kind {
-            // One write removes the entry and stores the result. Between two writes, another caller
-            // could find the lock free and run the work again.
-            ReleaseKind::Finish(completion) => {
-                once::finish(&record, self.entry, completion, now.wall)
-            }
             // No work has used this guard, for example because its caller had gone when it was
             // granted, so there is no minimum hold to serve. The next holder skips abandoned holds
             // when it asks how the last one ended. If earlier guards have worked under this entry,
@@ -551,7 +545,7 @@ impl HeldLease {
         // If the guard has ended, the lease is now released at the store. A hand-off would give the
         // next guard a lease that we may be unable to renew.
         if let Some(release) = &mut self.release {
-            release.on_write_failed(error);
+            release.write_to_store();
         }
     }
 
@@ -618,12 +612,10 @@ impl HeldLease {
     /// `why` is what the record says about our own id, so it is never another holder's release.
     fn is_own_release(&self, record: &Record, why: &EntryLost) -> bool {
         let Some(release) = &self.release else { return false };
-        match (release.kind(), why) {
-            // We only claim that a result was stored if the record says so.
-            (ReleaseKind::Finish(_), _) => *why == EntryLost::Finished,
+        match why {
             // The history is short. On a busy lock our release may have dropped out of it by the
             // time we read, and that looks like a takeover.
-            (_, EntryLost::TakenOver(_)) => {
+            EntryLost::TakenOver(_) => {
                 release.may_be_applied() && record.may_have_forgotten(self.entry.id)
             }
             // The record says that it was released. A break or a clone is a loss even during a
@@ -676,13 +668,8 @@ impl HeldLease {
 
     /// Ends the lease with `outcome`, and answers everything that its guard still waits for.
     pub(super) fn finish(self, mut outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
-        // The holder of a broken lease is told so, however its release went. But a broken run can
-        // still record its result (hazard H55), so its caller needs the true outcome of that write.
-        let records_result =
-            self.release.as_ref().is_some_and(|release| release.kind().records_result());
-        if let Some(pending_break) = self.broken
-            && !records_result
-        {
+        // The holder of a broken lease is told so, however its release went.
+        if let Some(pending_break) = self.broken {
             let PendingBreak { by, reason, .. } = *pending_break;
             outcome = Err(lost(&LossReason::Broken { by, reason }));
         }
@@ -753,8 +740,7 @@ impl HeldLease {
             ReleaseKind::Explained(_) => false,
             // Only the first guard of an entry is told how the hold before it ended, for example in
             // a crash. If that guard was never used, the next waiter has to find out at the store.
-            // (`Finish` does not occur here, because work that runs once has no batch.)
-            ReleaseKind::Abandon | ReleaseKind::Finish(_) => batch.was_handed_off(),
+            ReleaseKind::Abandon => batch.was_handed_off(),
         };
 
         // With a write of unknown outcome we cannot say what our entry looks like, so the next

@@ -14,13 +14,12 @@
 //! There is no way back from `Writing`. Once a write that removes the entry has been sent, the
 //! store may apply it at any time, so the lease must never be handed to another guard.
 
-use crate::lease::guard::{ReleaseKind, ReleaseOutcome, lost};
-use crate::lease::state::LossReason;
+use crate::lease::guard::{ReleaseKind, ReleaseOutcome};
 use crate::machine::batch::Mutation;
 use crate::machine::io::Reply;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::Result;
 use crate::types::time::BootTime;
 
 /// A release in progress.
@@ -45,7 +44,6 @@ enum Stage {
     Writing {
         /// Whether an attempt has ended in any other way than a definite failure.
         may_be_applied: bool,
-        last_error: Option<Error>,
     },
 }
 
@@ -71,7 +69,7 @@ impl Release {
 
     /// Whether the store may have applied one of our attempts to remove the entry.
     pub(super) fn may_be_applied(&self) -> bool {
-        matches!(self.stage, Stage::Writing { may_be_applied: true, .. })
+        matches!(self.stage, Stage::Writing { may_be_applied: true })
     }
 
     /// What the next write has to do for this release. `None` while we are choosing, since a
@@ -115,62 +113,22 @@ impl Release {
     /// state, or we would forget that an attempt may have been applied.
     pub(super) fn write_to_store(&mut self) {
         if !matches!(self.stage, Stage::Writing { .. }) {
-            self.stage = Stage::Writing { may_be_applied: false, last_error: None };
+            self.stage = Stage::Writing { may_be_applied: false };
         }
     }
 
     /// A write of the release has ended without a definite failure. It can only have been sent in
     /// the stage `Writing`.
     pub(super) fn on_maybe_applied(&mut self) {
-        if let Stage::Writing { may_be_applied, .. } = &mut self.stage {
+        if let Stage::Writing { may_be_applied } = &mut self.stage {
             *may_be_applied = true;
         }
     }
 
-    /// A write for this lease has failed. We no longer try to hand it off, because its next guard
-    /// would begin with a lease that we may be unable to renew.
-    pub(super) fn on_write_failed(&mut self, error: &Error) {
-        let may_be_applied = self.may_be_applied();
-        self.stage = Stage::Writing { may_be_applied, last_error: Some(error.clone()) };
-    }
-
-    /// Answers the release, unless that has been done. For work that runs once, the release also
-    /// stores the result, so anything short of success is an error.
+    /// Answers the release, unless that has been done.
     pub(super) fn finish(self, outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
-        let Some(op) = self.op else { return };
-        let outcome =
-            if self.kind.records_result() { self.require_recorded(outcome) } else { outcome };
-        outbox.reply(op, outcome.map(Reply::Released));
-    }
-
-    /// Turns every outcome but a confirmed release into an error.
-    ///
-    /// For a lock, an unconfirmed release only delays the next holder. But this release also stores
-    /// the result of work that must run once, and without that result the work will run again. The
-    /// caller has to learn that, and also whether the result may be there after all.
-    fn require_recorded(self, outcome: Result<ReleaseOutcome>) -> Result<ReleaseOutcome> {
-        let may_be_applied = self.may_be_applied();
-        let last_error = match self.stage {
-            Stage::Writing { last_error, .. } => last_error,
-            Stage::Vacated | Stage::ReservingTokens { .. } => None,
-        };
-
-        match (outcome, last_error) {
-            (Ok(ReleaseOutcome::Released), _) => Ok(ReleaseOutcome::Released),
-            (Err(error), _) if error.kind() == ErrorKind::Lost => Err(error),
-            // The deadline has passed without any error, as when the process was suspended.
-            (Ok(ReleaseOutcome::Unconfirmed), None) => Err(lost(&LossReason::Expired)),
-            // An attempt may have stored the result, so the caller should ask before it runs the
-            // work again.
-            (Ok(ReleaseOutcome::Unconfirmed), Some(error)) if may_be_applied => {
-                let message = "the work was done, but the store did not confirm its result";
-                Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
-            }
-            // Every attempt was refused, or the error is permanent and no attempt can still arrive.
-            (Ok(ReleaseOutcome::Unconfirmed), Some(error)) | (Err(error), _) => {
-                let message = "the work was done, but its result was not recorded";
-                Err(Error::new(error.kind(), message).caused_by(error))
-            }
+        if let Some(op) = self.op {
+            outbox.reply(op, outcome.map(Reply::Released));
         }
     }
 }
@@ -178,7 +136,6 @@ impl Release {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::testing::unavailable;
 
     fn release() -> Release {
         Release::new(OpId::FIRST, ReleaseKind::Release)
@@ -189,7 +146,7 @@ mod tests {
         let mut release = release();
         release.reserve_tokens(64);
 
-        release.on_write_failed(&unavailable());
+        release.write_to_store();
 
         assert_eq!(release.mutation(), Some(Mutation::Release));
     }
@@ -203,20 +160,5 @@ mod tests {
         release.on_tokens_reserved();
 
         assert_eq!(release.mutation(), Some(Mutation::Release));
-    }
-
-    #[test]
-    fn result_is_unconfirmed_only_if_a_write_may_have_been_applied() {
-        let kind_of = |release: Release| {
-            release.require_recorded(Ok(ReleaseOutcome::Unconfirmed)).unwrap_err().kind()
-        };
-        let mut refused = release();
-        refused.on_write_failed(&unavailable());
-        let mut timed_out = refused.clone();
-        timed_out.on_maybe_applied();
-        timed_out.on_write_failed(&unavailable());
-
-        assert_eq!(kind_of(refused), ErrorKind::Unavailable);
-        assert_eq!(kind_of(timed_out), ErrorKind::Unconfirmed);
     }
 }

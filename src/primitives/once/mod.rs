@@ -8,8 +8,10 @@ mod bytes;
 mod missing;
 mod nesting;
 mod run;
+mod success;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -27,8 +29,11 @@ use crate::primitives::forget::{self, Forget};
 use crate::primitives::methods::{common_setters, flush_method, setters};
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
+pub use crate::primitives::once::run::Run;
 use crate::primitives::once::run::RunSettings;
-pub use crate::primitives::once::run::{Recording, Run};
+use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
+pub use crate::primitives::once::success::Recording;
+pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
 use crate::record::{Kind, fingerprint};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -74,7 +79,9 @@ pub struct Once {
     /// The digest of the caller's fingerprint.
     fingerprint: Option<String>,
     is_key_trusted: bool,
+    record_timeout: Duration,
     options: LockOptions,
+    unrecorded: Arc<UnrecordedSuccesses>,
 }
 
 impl fmt::Debug for Once {
@@ -117,13 +124,15 @@ pub enum Start {
 }
 
 impl Once {
-    pub(crate) fn new(target: LockTarget) -> Self {
+    pub(crate) fn new(target: LockTarget, unrecorded: Arc<UnrecordedSuccesses>) -> Self {
         Self {
             target,
             retention: None,
             fingerprint: None,
             is_key_trusted: false,
+            record_timeout: DEFAULT_RECORD_TIMEOUT,
             options: LockOptions::default(),
+            unrecorded,
         }
     }
 
@@ -150,6 +159,17 @@ impl Once {
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
+        self
+    }
+
+    /// For how long a success is tried again if the store fails or refuses it: one TTL from the end
+    /// of the work, and then this long. Default: 5 minutes.
+    ///
+    /// After that, the call fails with [`Unconfirmed`](ErrorKind::Unconfirmed). To stop waiting
+    /// sooner, drop the call instead of lowering this: the attempts then go on in the background.
+    #[must_use]
+    pub fn record_timeout(mut self, time: Duration) -> Self {
+        self.record_timeout = time;
         self
     }
 
@@ -215,18 +235,15 @@ impl Once {
     ///
     /// Once the work has begun:
     /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it has
-    ///   returned and its success is not in the record, because another run came first or the store
-    ///   is out of reach.
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the result may be in the record. Call again to
-    ///   find out.
-    /// - [`ShutDown`](ErrorKind::ShutDown): the lease was released, and the work may have been
-    ///   dropped midway.
-    /// - Any other error says that the work was done. Its result is not in the record, and the
-    ///   lease expires.
+    ///   returned and its success is not in the record, because another run came first.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the work was done, but the store has not confirmed
+    ///   its success within the [`record_timeout`](Self::record_timeout). The [`Store`](crate::Store)
+    ///   keeps the result in memory. Call the key again through it or a clone: that records the
+    ///   result and returns it, without running the work. Until then, another process may run it.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work and releases the lease in the background. If the result
-    /// was being recorded, it may be in the record.
+    /// Dropping the future drops the work and releases the lease in the background. If the work has
+    /// returned, its success is recorded all the same.
     pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
@@ -402,19 +419,32 @@ impl Once {
                 .with_hint("give the inner work a key of its own"));
         }
 
-        match self.target.acquire(&self.options, wait).await? {
-            AcquireOutcome::Acquired(guard) => {
-                let Self { target, fingerprint, options, .. } = self.clone();
-                let settings = RunSettings { target, options, retention, fingerprint };
-                Ok(Start::Run(Run::new(guard, settings)))
+        loop {
+            match self.target.acquire(&self.options, wait).await? {
+                AcquireOutcome::Acquired(guard) => {
+                    // Without a guard, this process has done the work already and is recording
+                    // that now. The next round finds the result.
+                    if let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) {
+                        return Ok(Start::Run(Run::new(guard, self.run_settings(retention))));
+                    }
+                }
+                AcquireOutcome::Done(done) => {
+                    self.unrecorded.on_done(self.key());
+                    let done = Completed::from(*done);
+                    self.check_fingerprint(&done)?;
+                    return Ok(Start::Done(Box::new(done)));
+                }
+                AcquireOutcome::Busy(snapshot, _) => {
+                    return Err(Error::busy(*snapshot.info(self.key())));
+                }
             }
-            AcquireOutcome::Done(done) => {
-                let done = Completed::from(*done);
-                self.check_fingerprint(&done)?;
-                Ok(Start::Done(Box::new(done)))
-            }
-            AcquireOutcome::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(self.key()))),
         }
+    }
+
+    /// The settings for a run, with a `retention` that has been checked.
+    fn run_settings(&self, retention: Option<Duration>) -> RunSettings {
+        let Self { target, fingerprint, record_timeout, options, unrecorded, .. } = self.clone();
+        RunSettings { target, options, retention, fingerprint, record_timeout, unrecorded }
     }
 
     /// Refuses a result that was recorded for another request under the same key. The caller would

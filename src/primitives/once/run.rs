@@ -1,27 +1,21 @@
-//! [`Run`]: the lease under which work runs, and the recording of its success.
-//!
-//! Normally one write replaces the run's entry with the result. If the lease was lost first, that
-//! write is impossible, but the work has happened and the next caller would repeat it. We then
-//! *record late*: we acquire the key again like any other caller, and finish that new run at once
-//! with the result that we have.
+//! [`Run`]: the lease under which work runs, and the ways to end it.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::driver::{AcquireOutcome, LockTarget};
+use crate::driver::LockTarget;
 use crate::inspect::Completed;
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
-use crate::machine::Wait;
-use crate::primitives::expire::expire;
+use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
 use crate::protocol::once::Completion;
 use crate::record::{Explanation, Payload, StoredResult, cut_to_fit};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
 
 /// What a [`Once`](crate::Once) was configured with. A run keeps a copy, to record its result.
 #[derive(Clone)]
@@ -32,6 +26,8 @@ pub(super) struct RunSettings {
     pub(super) retention: Option<Duration>,
     /// The digest of the caller's fingerprint.
     pub(super) fingerprint: Option<String>,
+    pub(super) record_timeout: Duration,
+    pub(super) unrecorded: Arc<UnrecordedSuccesses>,
 }
 
 /// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`fail`](Self::fail).
@@ -50,17 +46,6 @@ impl fmt::Debug for Run {
     }
 }
 
-/// The result of [`Run::record`].
-#[derive(Debug)]
-#[must_use = "the success may not be on record"]
-pub struct Recording {
-    /// As from [`Run::finish`]. The success is in the record after `Ok`, and after
-    /// [`ResultMissing`](ErrorKind::ResultMissing).
-    pub outcome: Result<()>,
-    /// Set if the run had lost its lease, whether or not its success is in the record now.
-    pub loss: Option<Error>,
-}
-
 impl Run {
     pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
         // Until the run is ended in one of the proper ways, its work is unfinished.
@@ -73,12 +58,11 @@ impl Run {
         &self.guard
     }
 
-    /// Records the result and releases the lease, with one write. The guard is invalid at once. The
-    /// library retries for as long as the lease would have lasted.
+    /// Records the result and releases the lease, with one write. The guard is invalid at once.
     ///
-    /// If the lease was lost, the work is done all the same, and the next caller would repeat it.
-    /// So the library then takes the key again and records the success under a new token, unless
-    /// another run came first.
+    /// That write needs no lease, so it is made even after a loss, unless another run came first.
+    /// If the store fails or refuses it, the library tries again until the
+    /// [`record_timeout`](crate::Once::record_timeout).
     ///
     /// # Errors
     /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is in the record**, but without
@@ -113,26 +97,14 @@ impl Run {
             StoredResult::Value(_) => None,
         };
 
-        // `finish` consumes the guard and the completion, and only its outcome tells us whether we
-        // need to record late. So we keep the ids and a copy.
-        let own_ids = guard.watch().holders();
-        let mut outcome = guard.finish(completion.clone()).await;
-        let loss = match &outcome {
-            Err(error) if error.kind() == ErrorKind::Lost => Some(error.clone()),
-            _ => None,
+        let RunSettings { target, options, record_timeout, unrecorded, .. } = *settings;
+        let client = Arc::clone(&target.client);
+        let recording = unrecorded.record(target, guard, completion, options, record_timeout);
+        // In a task of the library, so that it continues if the caller drops this future.
+        let Recording { mut outcome, loss } = match client.call(recording.map(Ok)).await {
+            Ok(recording) => recording,
+            Err(error) => Recording { outcome: Err(error), loss: None },
         };
-
-        if let Some(loss) = &loss {
-            // In a task of the library, so that it continues if the caller drops this future.
-            let client = Arc::clone(&settings.target.client);
-            outcome = match client.call(record_late(*settings, own_ids, completion)).await {
-                Ok(()) => Ok(()),
-                // `Lost` would claim that the success is not in the record, and it may be.
-                Err(error) if error.kind() == ErrorKind::Unconfirmed => Err(error),
-                // The caller needs to know why its own run failed, not why the substitute did.
-                Err(_) => Err(loss.clone()),
-            };
-        }
 
         // `ResultMissing` promises that the success is recorded, so it must not replace an error.
         if outcome.is_ok()
@@ -142,14 +114,6 @@ impl Run {
             outcome = Err(missing);
         }
         Recording { outcome, loss }
-    }
-
-    /// As [`finish`](Self::finish), but never records late. This is for the simulation, whose
-    /// checker has to be told of every acquisition, and would not know of the second one.
-    #[cfg(feature = "__internals")]
-    pub async fn finish_under_lease(self, result: &String) -> Result<()> {
-        let completion = self.completion(Ok(result));
-        self.guard.finish(completion).await
     }
 
     /// Ends the run as failed, so that the next caller runs the work. The history says `failed`
@@ -201,35 +165,6 @@ impl Run {
             result,
             fingerprint: self.settings.fingerprint.clone(),
             retention: self.settings.retention,
-        }
-    }
-}
-
-/// Records the success of a run that has lost its lease. `own_ids` identifies the entry that it may
-/// have left in the record.
-///
-/// Nothing here relies on the lost lease. The new run is an ordinary one, so it begins only if no
-/// other run is in progress or has finished.
-async fn record_late(
-    settings: RunSettings,
-    own_ids: Vec<HolderId>,
-    completion: Completion,
-) -> Result<()> {
-    let RunSettings { mut target, mut options, .. } = settings;
-
-    // Our own old entry would make the key look busy until it expires. We can vouch that its work
-    // is over.
-    expire(&target, &own_ids).await?;
-
-    // These options are for the work, and there is none. A short `max_hold` could end the new run
-    // too, and `dead_if` could push aside a run that came first.
-    options.max_hold = None;
-    target.dead_if = None;
-
-    match target.acquire(&options, Wait::Try).await? {
-        AcquireOutcome::Acquired(guard) => guard.finish(completion).await,
-        AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => {
-            Err(Error::new(ErrorKind::Lost, "another run came first"))
         }
     }
 }

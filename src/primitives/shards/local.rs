@@ -156,7 +156,7 @@ impl LocalShards {
             let explanation = match kind {
                 ReleaseKind::Abandon => return,
                 ReleaseKind::Explained(explanation) => Some(*explanation),
-                ReleaseKind::Release | ReleaseKind::Finish(_) => None,
+                ReleaseKind::Release => None,
             };
             self.finished_holds.push(ShardHold {
                 id: guard.id,

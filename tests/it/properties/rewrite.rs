@@ -197,7 +197,9 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
         ];
         let more = match current.kind {
             Kind::RwLock => Some(("downgrade", downgrade(current, own))),
-            Kind::Once => Some(("finish", finish(current, own, &result, wall))),
+            Kind::Once => {
+                finish(current, own.id, &result, wall).map(|record| ("finish", Ok(record)))
+            }
             _ => None,
         };
         for (what, decision) in decisions.into_iter().chain(more) {

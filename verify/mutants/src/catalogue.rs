@@ -278,16 +278,13 @@ pub(crate) const ALL: &[Mutant] = &[
         "result-of-another-run",
         "a run records its result after another run has taken over",
         "once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
-        &[
-            edit(
-            "src/protocol/once.rs",
-            "&current.holders[confirm(current, own)?],",
-            "current.holders.first().ok_or_else(|| confirm(current, own).unwrap_err())?,",
-        ),
-            edit("src/machine/leases/held.rs", "Err(why) => gone(why.into()),", "Err(EntryLost::TakenOver(_))
-                    if self.release.as_ref().is_some_and(|it| it.kind().records_result()) => EntryStatus::Valid,
-                Err(why) => gone(why.into()),"),
-        ],
+        &[edit("src/protocol/once.rs", "current.entry(id)?;", "current.holders.first()?;")],
+    ),
+    tested(
+        "finished-work-runs-again",
+        "a caller runs work whose success its own process is still recording",
+        "once_recording::duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded",
+        &[edit("src/primitives/once/success.rs", "if success.has_outlived_retention(target) ||", "if true ||")],
     ),
     library(
         "no-retention-margin",

@@ -137,22 +137,28 @@ impl World {
     ) {
         let released = finished.as_ref().ok().map(|()| Ok(ReleaseOutcome::Released));
         self.guard_released(guard, released.as_ref());
+        self.judge_recording(guard, result, finished);
+    }
+
+    /// Compares what a run was told about its result with the record.
+    pub(crate) fn judge_recording(
+        &mut self,
+        guard: usize,
+        result: &str,
+        finished: &leaselock::Result<()>,
+    ) {
+        let json = format!("{result:?}");
         match finished {
-            Ok(()) => self.checker.reported_recorded(self.now, guard, &format!("{result:?}")),
+            Ok(()) => self.checker.reported_recorded(self.now, guard, &json),
             Err(error) => {
                 let process = self.checker.holder_of(guard);
                 self.judge_error(process, "a recording", error.kind());
                 match error.kind() {
                     ErrorKind::Unconfirmed => self.count("results unconfirmed"),
-                    _ => self.result_is_refused(guard),
+                    _ => self.checker.reported_refused(self.now, guard, &json),
                 }
             }
         }
-    }
-
-    /// A run learned that its result is not in the record.
-    pub(crate) fn result_is_refused(&mut self, guard: usize) {
-        self.checker.reported_refused(self.now, guard);
     }
 
     pub(crate) fn judge_resumed(&mut self, process: usize) {

@@ -82,6 +82,7 @@ const SOMETIMES: &[&str] = &[
     "results returned",
     "results expired",
     "results refused",
+    "results recorded after a loss",
     "results unconfirmed",
     "recordings dropped",
     "rows acknowledged",

@@ -191,7 +191,8 @@ impl World {
                 exit(Ending::Release),
             );
             allow(is_trusted && budget.cancels > 0, exit(Ending::Abandon));
-            allow(is_trusted && config.kind == Kind::Once, exit(Ending::Finish));
+            // A success needs no lease.
+            allow(config.kind == Kind::Once, exit(Ending::Finish));
             for op in 0..config.ops.len() as u8 {
                 allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
             }

@@ -22,16 +22,18 @@ use leaselock::internals::machine::{
 use leaselock::internals::protocol::admission::Access;
 use leaselock::internals::protocol::expiry::session;
 use leaselock::internals::protocol::expiry::{Expiry, SessionStatus, Sessions, holder_validity};
-use leaselock::internals::protocol::once::Completion;
+use leaselock::internals::protocol::once::{self, Completion, Standing};
 use leaselock::internals::record::{EndReason, Kind, Mode, Record, StoredResult};
-use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
+use leaselock::{Error, FencingToken, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::invariants::{Invariant, Note};
 use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key, Node, Output, Purpose};
+use crate::locks::node::{
+    AcquisitionId, Address, Ending, Finishing, Input, Key, Node, Output, Purpose,
+};
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Object, Operation, from_version, to_version};
 
@@ -63,6 +65,7 @@ pub(super) struct Driver<'a> {
 struct Process<'a> {
     judge: Judge<'a>,
     guards: &'a [Guard],
+    finishing: Option<Finishing>,
     counter: Counter,
 }
 
@@ -124,7 +127,8 @@ impl Driver<'_> {
             pauses: self.config.is_timed,
         };
         let judge = Judge { now, ..self.judge };
-        let mut process = Process { judge, guards: &self.node.guards, counter };
+        let (guards, finishing) = (&self.node.guards, self.node.finishing);
+        let mut process = Process { judge, guards, finishing, counter };
         let output = run(&mut self.node.machine, &mut Context::new(now, &mut process));
         self.node.drawn = process.counter.drawn.into_inner();
         output
@@ -283,16 +287,46 @@ impl Driver<'_> {
             Ending::Release => ReleaseKind::Release,
             Ending::Abandon => ReleaseKind::Abandon,
             Ending::Finish => {
-                let result = StoredResult::Value(Payload::from_json_str("1").expect("is JSON"));
-                ReleaseKind::Finish(
-                    Completion { result, fingerprint: None, retention: self.config.retention }
-                        .into(),
-                )
+                let (entry, token) = (guard.entry, guard.token);
+                self.node.machine.detach(guard.number);
+                return self.record_success(entry, token, false);
             }
         };
-        let number = self.node.machine.release(guard.number, kind);
-        if ending == Ending::Finish {
-            self.node.finishing = number.map(|number| (number, guard.token));
+        self.node.machine.release(guard.number, kind);
+    }
+
+    /// Begins an attempt to replace `entry` by its result, as `once/success.rs` does.
+    fn record_success(&mut self, entry: HolderId, token: FencingToken, is_retry: bool) {
+        let update = Update {
+            needs_fresh_read: is_retry,
+            expect_present: true,
+            request_timeout: self.config.ttl,
+            total_timeout: self.config.ttl,
+        };
+        let number = self.node.machine.update(update);
+        self.node.finishing = Some(Finishing { number, entry, token });
+    }
+
+    /// Takes the end of such an attempt. One that has failed is repeated, however late that is.
+    fn on_success_answered(&mut self, finishing: Finishing, reply: Result<Reply>) {
+        let Finishing { entry, token, .. } = finishing;
+        let Ok(Reply::Updated(snapshot, sent)) = reply else {
+            return self.record_success(entry, token, true);
+        };
+        match once::standing(snapshot.record(), entry) {
+            Standing::Recorded => {
+                let milestone = match snapshot.record().and_then(|record| record.done.as_ref()) {
+                    Some(_) => Milestone::ResultFoundApplied,
+                    None => Milestone::ResultRemembered,
+                };
+                self.note(sent.is_none(), milestone);
+                self.outputs.push(Output::Reported(token, Invariant::RecordedIsInRecord));
+            }
+            Standing::Removed => {
+                self.note(true, Milestone::ResultRefused);
+                self.outputs.push(Output::Note(Note::Refused(token)));
+            }
+            Standing::Unknown => {}
         }
     }
 
@@ -430,20 +464,8 @@ impl Driver<'_> {
             let (_, id, role) = self.node.acquisitions.remove(index);
             return self.end_acquisition(number, id, role, reply);
         }
-        if let Some((_, token)) = self.node.finishing.take_if(|(op, _)| *op == number) {
-            let is_found = reply.is_ok() && matches!(self.input, Input::Conflict(_));
-            let done = self.node.machine.snapshot().record().and_then(|it| it.done.as_ref());
-            let milestone =
-                done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundApplied);
-            self.note(is_found, milestone);
-            return match reply.map_err(|error| error.kind()) {
-                Ok(_) => self.outputs.push(Output::Reported(token, Invariant::RecordedIsInRecord)),
-                Err(ErrorKind::Unconfirmed) => {}
-                Err(kind) => {
-                    self.note(kind == ErrorKind::Lost, Milestone::ResultRefused);
-                    self.outputs.push(Output::Note(Note::Refused(token)));
-                }
-            };
+        if let Some(finishing) = self.node.finishing.take_if(|it| it.number == number) {
+            return self.on_success_answered(finishing, reply);
         }
         if let Some(index) = self.node.checks.iter().position(|(check, _)| *check == number) {
             let (_, purpose) = self.node.checks.remove(index);
@@ -596,13 +618,20 @@ impl Environment for Process<'_> {
         Some(self.judge.session(AcquisitionId::of(session))?.sent)
     }
 
-    /// The only update ends an expired session.
+    /// An update records a result, or else ends an expired session.
     fn apply_update(
         &mut self,
-        _: OpId,
+        number: OpId,
         snapshot: &Snapshot,
         now: ClockReading,
     ) -> Result<Option<Record>> {
+        if let Some(finishing) = self.finishing.filter(|it| it.number == number) {
+            let result = StoredResult::Value(Payload::from_json_str("1").expect("is JSON"));
+            let retention = self.judge.config.retention;
+            let completion = Completion { result, fingerprint: None, retention };
+            let finish = |found| once::finish(found, finishing.entry, &completion, now.wall);
+            return Ok(snapshot.record().and_then(finish));
+        }
         let ends = matches!(status(snapshot, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
             && !self.judge.config.has(Mutant::SessionNotEnded);
         let found = snapshot.record().filter(|_| ends);

@@ -20,7 +20,7 @@ use leaselock::{FencingToken, HolderId, Result};
 use crate::locks::driver::Driver;
 use crate::locks::node::{AcquisitionId, Address, Input, Output};
 use crate::locks::shared::Shared;
-use crate::locks::store::{Body, Fate, Operation};
+use crate::locks::store::{Fate, Operation};
 use crate::locks::world::{State, World};
 
 use Mutant as M;
@@ -82,10 +82,6 @@ pub(super) enum Mutant {
     ResultOfAnotherRun,
     /// A run repeats work whose result is in the record.
     ResultIgnored,
-    /// A run believes the refusal of its result.
-    RefusedResultBelieved,
-    /// A run reports that its result was not recorded, although the write may still be applied.
-    UnknownResultDenied,
     /// A result expires by the store's clock without a margin.
     NoRetentionMargin,
     /// A hand-off keeps the old token.
@@ -348,14 +344,11 @@ impl World {
             && state.guards(at).iter().any(|it| !it.is_released && !self.works(state, at, it))
     }
 
-    pub(super) fn mutate_outcome(&self, outcome: Input, sent: &Body, fate: Fate) -> Input {
-        let is_result = sent.record.done.is_some();
+    pub(super) fn mutate_outcome(&self, outcome: Input, fate: Fate) -> Input {
         let was_refused = fate == Fate::ReadBack && matches!(outcome, Input::Applied(_));
         let is_denied = match self.config.mutant {
             Some(M::NoReadBack) => was_refused,
-            Some(M::RefusedResultBelieved) => was_refused && is_result,
             Some(M::AmbiguousWriteIgnored) => matches!(outcome, Input::Unknown),
-            Some(M::UnknownResultDenied) => matches!(outcome, Input::Unknown) && is_result,
             _ => false,
         };
         if is_denied { Input::Failed } else { outcome }

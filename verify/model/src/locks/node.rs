@@ -51,8 +51,7 @@ pub(super) struct Node {
     pub(super) is_reading: bool,
     pub(super) acquisitions: Vec<(OpId, AcquisitionId, Role)>,
     pub(super) guards: Vec<Guard>,
-    /// The operation that records a result, with the token of its run.
-    pub(super) finishing: Option<(OpId, FencingToken)>,
+    pub(super) finishing: Option<Finishing>,
     /// Acquisitions that ended without a guard, until the machine has undone them. Each has the
     /// time of its end.
     pub(super) abandoned: Vec<(AcquisitionId, BootTime)>,
@@ -64,6 +63,14 @@ pub(super) struct Node {
     pub(super) checks: Vec<(OpId, Purpose)>,
     /// For a ticket: set while its owner waits for its writes to end.
     pub(super) is_stopping: bool,
+}
+
+/// An attempt to replace the entry of a run by its result.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Finishing {
+    pub(super) number: OpId,
+    pub(super) entry: HolderId,
+    pub(super) token: FencingToken,
 }
 
 /// Why a process checks a session.
@@ -236,6 +243,7 @@ impl Node {
     pub(super) fn is_idle(&self) -> bool {
         self.acquisitions.is_empty()
             && self.guards.is_empty()
+            && self.finishing.is_none()
             && self.wake.is_none()
             && !self.is_reading
             && !self.machine.has_unflushed_writes()

@@ -217,7 +217,7 @@ impl World {
             }
             (Operation::Write(expected, body), _) => {
                 let (stage, answer) = self.serve_write(state, &request, *expected, body, fate);
-                (stage, answer.map(|answer| self.mutate_outcome(answer, body, fate)))
+                (stage, answer.map(|answer| self.mutate_outcome(answer, fate)))
             }
             (Operation::List, Fate::Serve) => {
                 (Some(Stage::Listed(self.serve_listing(state, &request, fate))), None)

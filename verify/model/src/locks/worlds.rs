@@ -841,8 +841,6 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ),
     ("once: result of another run", M::ResultOfAnotherRun, "once: a result"),
     ("once: result ignored", M::ResultIgnored, "once: a result"),
-    ("once: refused result believed", M::RefusedResultBelieved, "once: access denied"),
-    ("once: unknown result denied", M::UnknownResultDenied, "once: access denied"),
     ("once: trusted until recorded", M::TrustedUntilAcknowledged, "once: a result"),
     ("once: no retention margin", M::NoRetentionMargin, "once: nearly expired"),
     ("sessions: session not ended", M::SessionNotEnded, "sessions: slow renewals"),

@@ -2,7 +2,8 @@
 //!
 //! Only the current holder may record a result, and the result must stay for its retention. A
 //! result that is reported as recorded must have been in the record. One that is reported as
-//! refused must never get there, not even by a late write.
+//! refused must never get there, not even by a late write. Each run has a result of its own, by
+//! which we know it also when it is recorded under a later entry, with another token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use crate::clock::Time;
 #[derive(Debug, Default)]
 pub(super) struct Results {
     recorded: Vec<Recorded>,
-    /// Tokens of runs that learned that their result is not in the record.
-    refused: BTreeSet<u64>,
+    /// The results of runs that learned that they are not in the record.
+    refused: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -50,10 +51,11 @@ impl Checker {
             });
         }
         let results = &mut self.locks[lock].results;
-        let refused = results.refused.contains(&token);
+        let result = done.result.value().map(Payload::to_json).unwrap_or_default();
+        let refused = results.refused.contains(&result);
         results.recorded.push(Recorded {
             token,
-            result: done.result.value().map(Payload::to_json).unwrap_or_default(),
+            result,
             retention: done.retention,
             from: now,
             until: None,
@@ -103,7 +105,7 @@ impl Checker {
     pub(crate) fn reported_recorded(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
         let mut recorded = self.locks[lock].results.recorded.iter();
-        if !recorded.any(|recorded| recorded.token == token && recorded.result == result) {
+        if !recorded.any(|recorded| recorded.token >= token && recorded.result == result) {
             self.violate(now, "a reported result is in the record", || {
                 format!("{result} of {token} was acknowledged")
             });
@@ -111,11 +113,11 @@ impl Checker {
     }
 
     /// A run reported that its result is not in the record.
-    pub(crate) fn reported_refused(&mut self, now: Time, guard: usize) {
+    pub(crate) fn reported_refused(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
         let results = &mut self.locks[lock].results;
-        results.refused.insert(token);
-        let there = results.recorded.iter().any(|recorded| recorded.token == token);
+        results.refused.insert(result.to_owned());
+        let there = results.recorded.iter().any(|recorded| recorded.result == result);
         self.counts.add("results refused");
         if there {
             self.violate(now, "a refused result is never in the record", || {

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use leaselock::once::{Run, Start};
-use leaselock::{ErrorKind, LeasePhase, Once, Result};
+use leaselock::{LeasePhase, Once, Result};
 
 use super::User;
 use crate::checker::{Mode, Outcome};
@@ -34,10 +34,10 @@ impl User {
     pub(super) async fn final_run(&mut self) {
         let Some((run, number, result)) = self.start_run(Mode::Forever).await else { return };
         if !self.check_run(&run, number) {
-            return self.report_lost_run(run, number).await;
+            return self.finish_lost_run(run, number, &result).await;
         }
         self.with_world(|world| world.guard_releasing(number));
-        let finished = run.finish_under_lease(&result).await;
+        let finished = run.finish(&result).await;
         self.with_world(|world| {
             world.run_finished(number, &result, &finished);
             if let Err(error) = finished {
@@ -88,7 +88,7 @@ impl User {
         loop {
             self.sit_out_pause(run.guard().watch()).await;
             if !self.check_run(&run, number) {
-                return self.report_lost_run(run, number).await;
+                return self.finish_lost_run(run, number, &result).await;
             }
             if self.faults_ended() || self.clock_now() >= until {
                 break;
@@ -99,7 +99,7 @@ impl User {
                 (run.guard().lost(), self.clock.clone(), self.end_of_faults());
             tokio::select! {
                 biased;
-                _ = lost => return self.report_lost_run(run, number).await,
+                _ = lost => return self.finish_lost_run(run, number, &result).await,
                 () = clock.sleep(pause) => {}
                 () = faults_ended => {}
             }
@@ -122,7 +122,7 @@ impl User {
             3 => {
                 let limit = self.rng.up_to(self.plan.round_trip());
                 let clock = self.clock.clone();
-                let mut finishing = pin!(run.finish_under_lease(&result));
+                let mut finishing = pin!(run.finish(&result));
                 tokio::select! {
                     biased;
                     finished = &mut finishing => {
@@ -135,14 +135,14 @@ impl User {
                 }
             }
             _ => {
-                let finished = run.finish_under_lease(&result).await;
+                let finished = run.finish(&result).await;
                 self.with_world(|world| world.run_finished(number, &result, &finished));
             }
         }
     }
 
-    /// Reports a lost run. It still tries to record a result, which must fail.
-    async fn report_lost_run(&mut self, run: Run, number: usize) {
+    /// Reports a lost run. Its work has finished all the same, and is recorded late.
+    async fn finish_lost_run(&mut self, run: Run, number: usize, result: &String) {
         match run.guard().watch().status().phase {
             LeasePhase::Lost(reason) => self.with_world(|world| world.guard_lost(number, &reason)),
             phase => {
@@ -156,14 +156,11 @@ impl User {
                 });
             }
         }
-        let finished = run.finish_under_lease(&"too late".to_owned()).await;
-        let kind = finished.as_ref().err().map(leaselock::Error::kind);
-        let refused = matches!(kind, Some(ErrorKind::Lost | ErrorKind::ShutDown));
+        let finished = run.finish(result).await;
         self.with_world(|world| {
-            world.result_is_refused(number);
-            if !refused {
-                let what = || format!("{finished:?}");
-                world.violate("a lost run records no result", what);
+            world.judge_recording(number, result, &finished);
+            if finished.is_ok() {
+                world.count("results recorded after a loss");
             }
         });
     }

@@ -1,0 +1,239 @@
+//! Work that has finished is recorded: after its lease, through outages, and beside waiters.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use leaselock::once::{Outcome, Start};
+use leaselock::{Break, ErrorKind, Forget, LockState, Once, Store};
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::counting::{CountingStore, FailKind};
+use tokio::task::JoinHandle;
+
+use crate::once::start_run;
+
+const TTL: Duration = Duration::from_secs(6);
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A store in memory that fails on command, and the clock of all its processes.
+struct World {
+    objects: CountingStore,
+    clock: ManualClock,
+}
+
+impl World {
+    fn new() -> Self {
+        let objects = CountingStore::in_memory().ignoring(".leaselock");
+        Self { objects, clock: ManualClock::new() }
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.objects.as_store()).open().await.expect("opens")
+    }
+
+    async fn once(&self) -> Once {
+        self.process().await.once("x").ttl(TTL)
+    }
+
+    fn fail_writes(&self, kind: FailKind) {
+        self.objects.fail_next_puts(u64::MAX, kind);
+    }
+
+    fn allow_writes(&self) {
+        self.objects.fail_next_puts(0, FailKind::BeforeGeneric);
+    }
+
+    /// Runs work that returns 1, and whose success the store refuses until the library gives up.
+    async fn fail_to_record(&self, once: &Once) {
+        let run = start_run(once).await;
+        self.fail_writes(FailKind::BeforeDenied);
+        let error = self.clock.passing(run.finish(&1)).await.expect_err("is refused");
+        assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
+        self.allow_writes();
+    }
+
+    /// What a caller gets whose own work would return 2.
+    async fn call(&self, once: &Once) -> Outcome<u32, Infallible> {
+        self.clock.passing(duplicate(once)).await.expect("no panic")
+    }
+}
+
+/// A duplicate of the request, whose work would return 2.
+fn duplicate(once: &Once) -> JoinHandle<Outcome<u32, Infallible>> {
+    let once = once.clone();
+    tokio::spawn(
+        async move { once.run_timeout(60 * MINUTE, async |_: &_| Ok(2)).await.expect("runs") },
+    )
+}
+
+#[track_caller]
+fn assert_not_repeated(outcome: &Outcome<u32, Infallible>) {
+    assert!(matches!(outcome, Outcome::AlreadyDone(1)), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn late_result_replaces_its_entry_in_one_write_ahead_of_a_waiter() {
+    let world = World::new();
+    let once = world.once().await.ttl(MINUTE);
+    let run = start_run(&once.clone().max_hold(SECOND)).await;
+    let token = run.guard().token();
+    let waiter = duplicate(&once);
+    world.clock.pass(2 * SECOND).await;
+    assert!(!run.guard().is_held() && !waiter.is_finished());
+
+    world.objects.reset();
+    let recorded = world.clock.passing(run.finish(&1)).await;
+
+    assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
+    recorded.expect("records");
+    assert_eq!(world.objects.counts().writes(), 1);
+    assert_eq!(once.inspect().await.expect("reads").done.expect("is done").token, token);
+}
+
+#[tokio::test]
+async fn success_is_recorded_after_failures_that_outlast_the_lease() {
+    for kind in [FailKind::BeforeGeneric, FailKind::BeforeDenied, FailKind::BeforeFull] {
+        for outage in [SECOND, TTL + SECOND, 4 * MINUTE] {
+            let world = World::new();
+            let run = start_run(&world.once().await).await;
+            world.fail_writes(kind);
+            let recording = tokio::spawn(async move { run.finish(&1).await });
+            world.clock.pass(outage).await;
+            world.allow_writes();
+
+            let recorded = world.clock.passing(recording).await.expect("no panic");
+
+            recorded.unwrap_or_else(|error| panic!("{kind:?} for {outage:?}: {error:?}"));
+            assert_not_repeated(&world.call(&world.once().await).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn recording_goes_on_without_its_caller() {
+    let world = World::new();
+    let run = start_run(&world.once().await).await;
+    world.fail_writes(FailKind::BeforeGeneric);
+    let recording = tokio::spawn(async move { run.finish(&1).await });
+    world.clock.pass(SECOND).await;
+    recording.abort();
+
+    world.clock.pass(MINUTE).await;
+    world.allow_writes();
+    world.clock.pass(TTL).await;
+
+    assert_not_repeated(&world.call(&world.once().await).await);
+}
+
+/// The client's retry waits through the outage, and then races the recording for the expired entry.
+#[tokio::test]
+async fn duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded() {
+    let mut takeovers = 0;
+    for seconds in 10..30 {
+        let world = World::new();
+        let once = world.once().await;
+        let run = start_run(&once).await;
+        let waiter = duplicate(&once);
+        world.fail_writes(FailKind::BeforeGeneric);
+        let recording = tokio::spawn(async move { run.finish(&1).await });
+        world.clock.pass(seconds * SECOND).await;
+        world.allow_writes();
+
+        assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
+        world.clock.passing(recording).await.expect("no panic").expect("records");
+        takeovers += once.inspect().await.expect("reads").history.len() - 1;
+    }
+    assert!(takeovers > 0, "the waiter never won the race");
+}
+
+#[tokio::test]
+async fn next_call_records_a_success_that_could_not_be_recorded() {
+    let world = World::new();
+    let once = world.once().await.fingerprint("5 cents");
+    world.fail_to_record(&once).await;
+
+    let other_request = once.clone().fingerprint("500 cents");
+    let refused = world.clock.passing(other_request.start()).await.expect_err("is done");
+    assert_eq!(refused.kind(), ErrorKind::FingerprintMismatch);
+
+    assert_not_repeated(&world.call(&once).await);
+    assert_not_repeated(&world.call(&world.once().await).await);
+}
+
+#[tokio::test]
+async fn unrecorded_success_outlasts_the_failed_run_of_another_process() {
+    let world = World::new();
+    let once = world.once().await;
+    world.fail_to_record(&once).await;
+    let rival = world.clock.passing(start_run(&world.once().await)).await;
+    rival.fail("the provider has seen this key").await.expect("ends");
+
+    assert_not_repeated(&world.call(&once).await);
+}
+
+#[tokio::test]
+async fn unrecorded_success_does_not_undo_a_forget() {
+    let world = World::new();
+    let once = world.once().await;
+    world.fail_to_record(&once).await;
+    let other = world.once().await;
+    assert!(matches!(world.call(&other).await, Outcome::Ran(2)));
+    other.forget(Forget::force()).await.expect("forgets");
+    start_run(&other).await.fail("exit 1").await.expect("ends");
+
+    assert!(matches!(world.call(&once).await, Outcome::Ran(2)));
+}
+
+#[tokio::test]
+async fn unrecorded_success_ends_with_its_retention() {
+    let world = World::new();
+    let once = world.once().await.retention(10 * MINUTE);
+    world.fail_to_record(&once).await;
+    world.clock.advance(10 * MINUTE);
+
+    assert!(matches!(world.call(&once).await, Outcome::Ran(2)));
+}
+
+#[tokio::test]
+async fn success_is_recorded_under_a_new_entry_although_the_store_fails_meanwhile() {
+    let world = World::new();
+    let run = start_run(&world.once().await).await;
+    let operator = world.once().await;
+    operator.break_lease(Break::force().now()).await.expect("breaks");
+    world.fail_writes(FailKind::BeforeGeneric);
+    let recording = tokio::spawn(async move { run.finish(&1).await });
+    world.clock.pass(2 * MINUTE).await;
+    world.allow_writes();
+
+    world.clock.passing(recording).await.expect("no panic").expect("records");
+    assert_not_repeated(&world.call(&operator).await);
+}
+
+#[tokio::test]
+async fn run_keeps_its_key_through_a_shutdown_and_records_its_success() {
+    let world = World::new();
+    let store = world.process().await;
+    let run = start_run(&store.once("x").ttl(TTL)).await;
+    let waiter = duplicate(&world.once().await);
+
+    world.clock.passing(store.shutdown()).await;
+    world.clock.pass(5 * TTL).await;
+
+    assert!(run.guard().is_held());
+    world.clock.passing(run.finish(&1)).await.expect("records");
+    assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
+}
+
+#[tokio::test]
+async fn run_that_fails_after_a_shutdown_frees_its_key() {
+    let world = World::new();
+    let store = world.process().await;
+    let run = start_run(&store.once("x").ttl(TTL)).await;
+    world.clock.passing(store.shutdown()).await;
+    let other = world.once().await;
+    assert_eq!(other.inspect().await.expect("reads").state, LockState::Held);
+
+    run.fail("exit 1").await.expect("ends");
+
+    assert!(matches!(other.try_start().await, Ok(Start::Run(_))));
+}
