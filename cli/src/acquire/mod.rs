@@ -13,6 +13,7 @@ pub(crate) mod guard;
 #[cfg(unix)]
 pub(crate) mod identity;
 pub(crate) mod nested;
+pub(crate) mod recording;
 pub(crate) mod request;
 pub(crate) mod shards;
 pub(crate) mod wait;

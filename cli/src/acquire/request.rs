@@ -192,7 +192,9 @@ impl AcquireRequest {
         // and `--dead-if` for the kinds that are not given them below. Semaphores and read-write
         // locks are always fair, so `--fair` adds nothing to them.
         if args.once {
-            let mut once = with_min_hold!(store.once(name)).trust_key(args.trust_key);
+            let mut once = with_min_hold!(store.once(name))
+                .trust_key(args.trust_key)
+                .record_timeout(args.max_pause);
             if let Some(time) = args.retention {
                 once = once.retention(time);
             }

@@ -120,6 +120,8 @@ pub(crate) struct RunArgs {
     /// Let a long job make way for others: once CMD has run this long, send it SIGTERM if another
     /// process is waiting for the lock
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    // Whoever waits for a key wants the same work, so yielding would only start it again.
+    #[arg(conflicts_with = "once")]
     pub(crate) yield_after: Option<Duration>,
 
     /// Hold LOCK as a reader: together with other --shared commands, but never with an --exclusive
@@ -227,7 +229,8 @@ pub(crate) struct RunArgs {
 
     /// How long CMD may stay paused. leaselock pauses CMD if it cannot renew the lease in time, as
     /// in an outage of the store, and meanwhile keeps trying to renew the lease. With 0s, leaselock
-    /// ends CMD instead of pausing it
+    /// ends CMD instead of pausing it. With --once, this is also how long leaselock tries beyond
+    /// --ttl to record a success
     #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
     pub(crate) max_pause: Duration,
 

@@ -15,6 +15,8 @@ pub(crate) const LOST: u8 = 120;
 /// The work ran to its end, but the lease was lost or broken by then, so another holder may have
 /// worked at the same time.
 pub(crate) const OVERRUN: u8 = 121;
+/// The child of `--once` exited with 0, but its work may be unfinished.
+pub(crate) const UNFINISHED: u8 = 122;
 /// `break`: the lock is not held, or not by this token. `forget`: there is no such success.
 pub(crate) const REFUSED: u8 = 1;
 /// The command line is wrong. `EX_USAGE`

@@ -5,7 +5,7 @@
 //! child of another `leaselock run`, and our child would take that one's values for its own.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use leaselock::Store;
 
@@ -59,6 +59,12 @@ impl ChildEnvironment {
     /// file and trust the wrong lease.
     pub(super) fn set_status_file(&mut self, path: Option<&Path>) {
         self.set_or_remove("LEASELOCK_STATUS_FILE", path);
+    }
+
+    /// Names the file by which the child of `--once` can say that its work is complete. A plain
+    /// `run` does not remove the variable, so that work under an inner lock can say that too.
+    pub(super) fn set_done_file(&mut self, path: Option<PathBuf>) {
+        self.set_or_remove("LEASELOCK_DONE_FILE", path);
     }
 
     /// Adds our locks to those of outer runs, so that a `leaselock` in the child can tell when it

@@ -161,6 +161,9 @@ impl Job<'_> {
         environment.set_locks(&self.locks, tokens);
         environment.set_stores(self.global, stores);
         environment.set_status_file(status_file.map(StatusFile::path));
+        if self.args.once {
+            environment.set_done_file(status_file.map(StatusFile::done_file));
+        }
         environment.set_held_locks(tokens);
         environment.set_permits(request);
         // Only an election sets `LEASELOCK_TERM`. A `run` inside the child of an election would

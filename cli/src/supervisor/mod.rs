@@ -87,7 +87,7 @@ struct Supervisor<'a> {
     stop_reason: Option<StopReason>,
     /// The last signal from outside that has asked the child to stop.
     stop_signal: Option<i32>,
-    /// Whether the watchdog is stopping processes that the child has left running.
+    /// Whether the child has ended and left processes running.
     left_work_behind: bool,
     /// What the user was first told about the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,
@@ -167,7 +167,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Paused) => self.on_paused(),
                     Some(FromWatchdog::Resumed) => self.on_resumed(),
                     Some(FromWatchdog::Stopping) => self.on_stopping(),
-                    Some(FromWatchdog::StoppingLeftovers) => self.left_work_behind = true,
+                    Some(FromWatchdog::LeftWorkBehind) => self.left_work_behind = true,
                     Some(FromWatchdog::Warning(text)) => self.alert(&text),
                     Some(FromWatchdog::NotStarted { code, message }) => {
                         break Err(CliError::new(code, message));
@@ -458,6 +458,7 @@ impl<'a> Supervisor<'a> {
             stop_reason: self.stop_reason,
             stop_signal: self.stop_signal,
             left_work_behind: self.left_work_behind,
+            has_said_done: self.has_child_said_done(),
             lease_end_cause: self.lease_end_cause.take(),
             had_terminal,
         }
@@ -484,7 +485,10 @@ impl<'a> Supervisor<'a> {
         // then, because the next holder would start at once, alongside it.
         if !self.config.policy.stops_child() {
             self.alert("the watchdog is dead: the command runs on, and the lease expires");
-            return Ok(Outcome::WatchdogDied { holders_to_free: Vec::new() });
+            return Ok(Outcome::WatchdogDied {
+                holders_to_free: Vec::new(),
+                has_said_done: self.has_child_said_done(),
+            });
         }
 
         self.alert("the watchdog is dead: stopping the command");
@@ -495,7 +499,11 @@ impl<'a> Supervisor<'a> {
 
         // If some work may have survived, the next holder has to wait for the lease (hazard H42).
         let holders_to_free = if work_is_over { self.holders_to_free() } else { Vec::new() };
-        Ok(Outcome::WatchdogDied { holders_to_free })
+        Ok(Outcome::WatchdogDied { holders_to_free, has_said_done: self.has_child_said_done() })
+    }
+
+    fn has_child_said_done(&self) -> bool {
+        self.status_file.as_ref().is_some_and(|file| file.done_file().exists())
     }
 
     /// Notes which of our children must be spared if we have to end the child's processes. The

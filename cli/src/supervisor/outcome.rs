@@ -21,6 +21,8 @@ pub(crate) enum Outcome {
         /// What may be removed from the store. It is empty if the lease has to expire instead, for
         /// example because a process may have survived.
         holders_to_free: Vec<HolderId>,
+        /// As in [`ChildEnd`].
+        has_said_done: bool,
     },
 }
 
@@ -33,8 +35,11 @@ pub(crate) struct ChildEnd {
     pub(crate) stop_reason: Option<StopReason>,
     /// The last signal from outside that we have passed on as a request to stop.
     pub(crate) stop_signal: Option<i32>,
-    /// Whether the watchdog had to stop processes that the child left running.
+    /// Whether the child has left processes running, which the watchdog has usually stopped.
     pub(crate) left_work_behind: bool,
+    /// Whether the child of `--once` has created its `LEASELOCK_DONE_FILE`. Its work is then
+    /// complete, however it has ended afterwards.
+    pub(crate) has_said_done: bool,
     /// Set if the user has been told that the lease ends. The child need not have been stopped for
     /// it: it may have finished first, or run with `--on-lost warn`.
     pub(crate) lease_end_cause: Option<LeaseEndCause>,
@@ -52,12 +57,16 @@ impl ChildEnd {
     /// Whether the child, or work that it left in the background, was asked to stop: by a signal
     /// that we passed on, or by us for any reason. Many programs answer that with exit code 0, so
     /// that code then does not prove that the work was done.
-    pub(crate) fn was_asked_to_stop(&self) -> bool {
+    fn was_asked_to_stop(&self) -> bool {
         self.stop_reason.is_some() || self.stop_signal.is_some() || self.left_work_behind
     }
 
     /// What the lock's history should say about the work.
     pub(crate) fn work_end(&self) -> WorkEnd {
+        if self.has_said_done {
+            return WorkEnd::Succeeded;
+        }
+
         let status = match self.fatal_signal() {
             Some(signal) => format!("killed by {}", signals::name(signal)),
             None => format!("exit {}", self.exit_code()),
@@ -83,7 +92,7 @@ impl ChildEnd {
             (Some(StopReason::Yield), ..) => "stopped to make way for another process".to_owned(),
             // Only its leftovers were stopped. The child's own failure came first.
             (None, _, None) if self.exit_code() != 0 => return WorkEnd::Failed(status),
-            (None, _, None) => "its processes in the background were stopped".to_owned(),
+            (None, _, None) => "it left processes running".to_owned(),
         };
         WorkEnd::Interrupted(format!("{cause}, {status}"))
     }

@@ -38,6 +38,8 @@ pub(crate) enum RunOutcome {
     Lost,
     /// The child ended by itself, but the lease had been lost by then.
     Overrun,
+    /// The child of `--once` exited with 0, but may not have finished, so nothing was recorded.
+    Unfinished,
     /// The child of `--once` succeeded, but we do not know whether the store has recorded that.
     Unrecorded,
 }

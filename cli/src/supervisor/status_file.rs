@@ -6,6 +6,8 @@
 //!
 //! If the supervisor and the watchdog are both killed, the file stays. So the supervisor keeps a
 //! kernel lock on its directory, and each run removes the directories that nobody has locked.
+//!
+//! That directory is also where the child of `--once` can create its `LEASELOCK_DONE_FILE`.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -54,7 +56,7 @@ impl StatusDirectory {
         Self { candidates: parents.map(|parent| parent.join(&name)).collect() }
     }
 
-    /// Deletes the file and its directory. We try every candidate, because the watchdog does not
+    /// Deletes the files and their directory. We try every candidate, because the watchdog does not
     /// know which one the supervisor has used. The directory goes last, because it has to be empty,
     /// also of a temporary file that an interrupted write has left.
     pub(crate) fn remove(&self) {
@@ -63,6 +65,7 @@ impl StatusDirectory {
             let file = file_in(directory);
             let _ = fs::remove_file(&file);
             let _ = fs::remove_file(temporary_path(&file));
+            let _ = fs::remove_file(done_file_beside(&file));
             let _ = fs::remove_dir(directory);
         }
     }
@@ -137,6 +140,11 @@ impl StatusFile {
         &self.path
     }
 
+    /// The path at which the child can create a file, to say that its work is complete.
+    pub(super) fn done_file(&self) -> PathBuf {
+        done_file_beside(&self.path)
+    }
+
     /// Replaces the file, on another thread if possible. A file system that hangs would otherwise
     /// block the supervisor's event loop, and with it new deadlines, signals and the release.
     pub(super) fn update(&mut self, status: &LeaseStatus, deadlines: SignalDeadlines) {
@@ -154,7 +162,7 @@ impl StatusFile {
             None => {
                 // The old contents could go on saying `held` after a loss.
                 if write(&self.path, &contents).is_err() {
-                    self.directory.remove();
+                    let _ = fs::remove_file(&self.path);
                 }
             }
         }
@@ -215,9 +223,12 @@ impl WriterThread {
         thread::Builder::new().spawn(move || {
             // This ends at the first failure, or when `finish` closes the channel. Either way the
             // file would be stale from then on, so it is deleted.
-            let written = queued_updates.into_iter().try_for_each(|update| write(&path, &update));
+            let written = queued_updates.iter().try_for_each(|update| write(&path, &update));
             if let Err(error) = written {
+                let _ = fs::remove_file(&path);
                 format::print_status(&format!("cannot update the status file: {error}"));
+                // The directory stays until the child has ended, for the sake of its done file.
+                while queued_updates.recv().is_ok() {}
             }
             directory.remove();
             drop(running);
@@ -227,7 +238,7 @@ impl WriterThread {
 
     /// Queues a new version of the file, without waiting for the disk.
     fn send(&self, contents: Value) {
-        // An error means that a write has failed. The thread reports that and deletes the file.
+        // The thread receives until `finish`, so this cannot fail.
         let _ = self.updates.send(contents);
     }
 
@@ -274,6 +285,7 @@ fn remove_if_abandoned(path: &Path) -> io::Result<()> {
 
     unlinkat(&directory, FILE_NAME, AtFlags::empty())?;
     let _ = unlinkat(&directory, temporary_path(Path::new(FILE_NAME)), AtFlags::empty());
+    let _ = unlinkat(&directory, done_file_beside(Path::new(FILE_NAME)), AtFlags::empty());
     fs::remove_dir(path)
 }
 
@@ -285,6 +297,10 @@ fn open_directory(path: &Path) -> io::Result<OwnedFd> {
 
 fn file_in(directory: &Path) -> PathBuf {
     directory.join(FILE_NAME)
+}
+
+fn done_file_beside(file: &Path) -> PathBuf {
+    file.with_file_name("done")
 }
 
 /// Where a new version is written before it is renamed to `file`. The name is fixed, so that

@@ -382,6 +382,7 @@ impl Enforcer {
             self.warn_with_names(
                 "processes that the command left in the background run on without the lock",
             );
+            self.events.push(FromWatchdog::LeftWorkBehind);
         }
         Some(exit.status)
     }
@@ -539,7 +540,7 @@ impl Enforcer {
                 return;
             }
             self.warn_with_names("stopping processes that the command left in the background");
-            self.events.push(FromWatchdog::StoppingLeftovers);
+            self.events.push(FromWatchdog::LeftWorkBehind);
         }
         // Leftovers get TERM and the grace period even with `--on-lost kill`, which only concerns
         // the end of the lease.

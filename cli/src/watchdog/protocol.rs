@@ -49,8 +49,8 @@ pub(crate) enum FromWatchdog {
     Resumed,
     /// The watchdog has begun to end the tree because of the lease. No renewal will change that.
     Stopping,
-    /// The child has ended, and the watchdog has begun to end the processes that it left running.
-    StoppingLeftovers,
+    /// The child has ended, and left processes running. The watchdog ends them if it may.
+    LeftWorkBehind,
     /// A message for the user.
     Warning(String),
     /// The child has ended, and so have all its descendants that the watchdog can and may stop.

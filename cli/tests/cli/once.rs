@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Output;
 
-use leaselock_test_support::timing::BEYOND_STALL_ARG;
-use nix::sys::signal::Signal;
+use leaselock_test_support::timing::{BEYOND_STALL, BEYOND_STALL_ARG};
+use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    Running, Sandbox, assert_code, line_of, lives, pid_in, report, stderr, stdout, wait_until,
+    Outage, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, report, stderr, stdout,
+    wait_until, watchdog_of,
 };
 
 /// Adds a line each time it runs.
@@ -55,15 +56,149 @@ fn successful_command_is_not_run_again() {
     assert_eq!(runs(&sandbox), 2);
 }
 
+/// How a job says that its work is complete.
+const SAY_DONE: &str = r#"touch "$LEASELOCK_DONE_FILE""#;
+
+#[test]
+fn job_that_leaves_work_in_the_background_is_not_done() {
+    for (options, background) in [
+        (&["--kill-grace", "100ms"][..], "sleep 1000"),
+        (&[], "setsid sleep 1000"),
+        (&["--on-lost", "warn"], "(while [ -e runs ]; do sleep 0.1; done)"),
+    ] {
+        let sandbox = Sandbox::new();
+        let output = run_once(&sandbox, options, &format!("{JOB}; {background} >/dev/null 2>&1 &"));
+        assert_ended(&output, "unfinished", 122);
+        assert!(stderr(&output).contains("LEASELOCK_DONE_FILE"), "{}", stderr(&output));
+        assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
+    }
+}
+
 /// For example, a payment must not be repeated because `gpg` has left its agent running.
 #[test]
-fn background_process_does_not_undo_the_success() {
+fn background_process_does_not_undo_a_success_that_the_job_has_declared() {
     let sandbox = Sandbox::new();
-    let script = format!("{JOB}; setsid sleep 1000 >/dev/null 2>&1 &");
+    let script = format!("{JOB}; {SAY_DONE}; setsid sleep 1000 >/dev/null 2>&1 &");
     let output = run_once(&sandbox, &[], &script);
     assert_ended(&output, "completed", 0);
     // The process may still be `sh` or `setsid`.
     assert!(stderr(&output).contains("left in the background: s"), "{}", stderr(&output));
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+    assert_eq!(runs(&sandbox), 1);
+}
+
+/// A job that runs `handler` at a request to stop.
+fn job_that_handles_signals(handler: &str) -> String {
+    format!("trap '{handler}' TERM INT HUP QUIT; {JOB}; while :; do sleep 0.1; done")
+}
+
+#[test]
+fn job_that_answers_a_request_to_stop_with_0_is_not_done() {
+    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
+        let sandbox = Sandbox::new();
+        let running = once(&sandbox, &["-q"], &job_that_handles_signals("exit 0"));
+        line_of(&sandbox.file("runs"));
+        running.signal(signal);
+
+        let output = running.output();
+        assert_ended(&output, "unfinished", 122);
+        assert!(stderr(&output).contains("not recorded"), "{signal}: {}", stderr(&output));
+        assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
+    }
+}
+
+#[test]
+fn job_that_says_it_is_done_is_recorded_however_it_ends() {
+    for (end, code) in [("exit 0", 0), ("exit 3", 3), ("kill -9 $$", 137)] {
+        let sandbox = Sandbox::new();
+        let running = once(&sandbox, &[], &job_that_handles_signals(&format!("{SAY_DONE}; {end}")));
+        line_of(&sandbox.file("runs"));
+        running.signal(Signal::SIGTERM);
+
+        assert_ended(&running.output(), "completed", code);
+        assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+    }
+}
+
+#[test]
+fn job_that_finishes_in_spite_of_a_break_can_say_so() {
+    let sandbox = Sandbox::new();
+    let script = job_that_handles_signals(&format!("{SAY_DONE}; exit 0"));
+    let running = once(&sandbox, &["--ttl", BEYOND_STALL_ARG], &script);
+    line_of(&sandbox.file("runs"));
+    assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0);
+
+    assert_ended(&running.output(), "completed", 0);
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn job_that_said_it_is_done_is_recorded_after_the_death_of_the_watchdog() {
+    let sandbox = Sandbox::new();
+    let running = once(&sandbox, &[], &format!("{SAY_DONE}; {JOB}; exec sleep 1000"));
+    line_of(&sandbox.file("runs"));
+    kill(watchdog_of(running.pid()), Signal::SIGKILL).unwrap();
+
+    running.output();
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn job_under_an_inner_lock_speaks_for_the_outer_key() {
+    let sandbox = Sandbox::new();
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    let script = format!("{leaselock} run inner -- sh -c '{SAY_DONE}; exit 3'");
+    assert_ended(&run_once(&sandbox, &[], &script), "completed", 3);
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn yielding_is_refused_because_the_waiter_wants_the_same_work() {
+    let refused =
+        Sandbox::new().output(&["run", "--once", "--yield-after", "1s", "a", "--", "true"]);
+    assert_code(&refused, 64);
+}
+
+/// Lets a job succeed during an outage of the store, and returns once the command has noticed that.
+fn succeed_during_outage<'a>(sandbox: &'a Sandbox, options: &[&str]) -> (Running, Outage<'a>) {
+    let script = format!("{JOB}; until [ -e go ]; do sleep 0.1; done");
+    let words = [&["run", "--once"], options, &["a", "--", "sh", "-c", &script]].concat();
+    let running = Running::logging_to(&mut sandbox.leaselock(&words), &sandbox.file("log"));
+    line_of(&sandbox.file("runs"));
+    let outage = sandbox.outage();
+    go(sandbox);
+    wait_for_log(sandbox, "not recorded yet");
+    (running, outage)
+}
+
+fn wait_for_log(sandbox: &Sandbox, text: &str) {
+    wait_until(text, || fs::read_to_string(sandbox.file("log")).unwrap().contains(text));
+}
+
+#[test]
+fn success_is_recorded_after_an_outage_longer_than_the_lease_and_one_signal() {
+    let sandbox = Sandbox::new();
+    let (running, outage) = succeed_during_outage(&sandbox, &["--ttl", BEYOND_STALL_ARG]);
+    let lease_end = boot() + BEYOND_STALL;
+    running.signal(Signal::SIGTERM);
+    wait_for_log(&sandbox, "another signal");
+    wait_until("the end of the lease", || boot() > lease_end);
+    drop(outage);
+
+    assert_code(&running.output(), 0);
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn command_that_cannot_record_a_success_says_how_to_do_that_later() {
+    let sandbox = Sandbox::new();
+    let options = ["--ttl", BEYOND_STALL_ARG, "--max-pause", "1s"];
+    let (running, outage) = succeed_during_outage(&sandbox, &options);
+    assert_code(&running.output(), 69);
+    wait_for_log(&sandbox, "`true` in place of CMD");
+    drop(outage);
+
+    assert_code(&sandbox.output(&["run", "--once", "a", "--", "true"]), 0);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
     assert_eq!(runs(&sandbox), 1);
 }

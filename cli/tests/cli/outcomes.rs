@@ -78,7 +78,7 @@ fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
 
     let told = next_is_told(&sandbox, &[]);
 
-    assert_eq!(told, "interrupted: its processes in the background were stopped, exit 0");
+    assert_eq!(told, "interrupted: it left processes running, exit 0");
 }
 
 #[test]

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use leaselock::once::{Recording, Run};
+use leaselock::once::Run;
 use leaselock::{ErrorKind, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
 use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
+use crate::acquire::recording;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
@@ -58,6 +59,8 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         trust_key: args.trust_key,
         owner: args.owner,
         locks: args.locks,
+        // `hold` pauses nothing. This only lets it try to record a success for as long as `run` does.
+        max_pause: Duration::from_secs(60),
         ..RunArgs::default()
     };
     let locks = request::lock_names(&args);
@@ -379,18 +382,15 @@ impl Holder<'_> {
     /// We try even after a loss, because the library still records the success unless another run
     /// came first, and that keeps the next caller from repeating the work.
     async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, CliError> {
-        let Recording { outcome, .. } = tokio::select! {
-            biased;
-            recording = run.record(result.as_ref().map_err(String::clone)) => recording,
-            // A signal ends our wait for a slow store, since the user must be able to stop us. Even
-            // the first one does. Only a quick duplicate of an earlier signal is ignored.
-            signal = self.signals.repeated_termination_signal() => {
-                let name = &self.name;
-                let signal = signals::name(signal);
-                let message = format!("{name}: {signal}: the success may not have been recorded");
-                return Err(self.report_unrecorded(CliError::new(exit::UNAVAILABLE, message)));
-            }
-        };
+        let result = result.as_ref().map_err(String::clone);
+        let outcome =
+            match recording::record(run, result, &mut self.signals, self.global.quiet).await {
+                Ok(recording) => recording.outcome,
+                Err(error) => {
+                    let hint = "to record it later, hold the key again and write `finish` at once";
+                    return Err(self.report_unrecorded(error.hint(hint)));
+                }
+            };
 
         match outcome {
             Ok(()) => self.pipes.send(json!({ "event": "finished", "result_missing": false })),
@@ -405,9 +405,7 @@ impl Holder<'_> {
             Err(error) if error.kind() == ErrorKind::Lost && self.has_reported_loss => {
                 // If we returned the error, `main` would count and print the loss a second time.
                 self.send_with_message("unrecorded", &error.to_string());
-                self.inform(
-                    "the success is not recorded: another run came first, or the store failed",
-                );
+                self.inform("the success is not recorded: another run came first");
                 return Ok(exit::LOST);
             }
             // The store has failed, or only this write has found the loss. `main` reports either.

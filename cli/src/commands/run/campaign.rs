@@ -8,8 +8,8 @@
 //! INT or TERM, ends the opening of the stores or the wait for the lock.
 //!
 //! Whatever gives the lock up yields only to a *repeated* signal, which is one that comes at least
-//! a second after the previous, if there was any. That holds for the release, the recording of
-//! `--once`, the freeing after a crash and `shut_down`. The signal that ended the child often
+//! a second after the previous, if there was any. That holds for the release, the freeing after a
+//! crash and `shut_down`. The signal that ended the child often
 //! reaches us twice, and the lock would otherwise stay taken until its lease expires.
 
 use std::time::Duration;
@@ -21,6 +21,7 @@ use nix::libc::SIGINT;
 
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
+use crate::acquire::recording;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
@@ -334,8 +335,14 @@ impl Campaign<'_> {
         let run = self.job.run_child(&self.stores, &self.request, &guard, signals, self.watchdog);
         match run.await {
             Ok(Outcome::ChildEnded(child)) => self.on_child_ended(guard, &child).await,
-            Ok(Outcome::WatchdogDied { holders_to_free }) => {
-                self.on_watchdog_died(guard, &holders_to_free).await;
+            Ok(Outcome::WatchdogDied { holders_to_free, has_said_done }) => {
+                match guard {
+                    AnyGuard::Run(run) if has_said_done => {
+                        self.record_success(run).await?;
+                    }
+                    guard => self.on_watchdog_died(guard, &holders_to_free).await,
+                }
+                self.summary.report.set_outcome(RunOutcome::Lost);
                 Ok(TermEnd::WatchdogDied)
             }
             Err(error) => {
@@ -355,7 +362,6 @@ impl Campaign<'_> {
         // Dropping the guard would release the lock, although some work may have survived. If none
         // has, we remove the entry below (hazard H42).
         std::mem::forget(guard);
-        self.summary.report.set_outcome(RunOutcome::Lost);
 
         tokio::select! {
             () = self.job.free_after_crash(&self.stores, holders_to_free) => {}
@@ -374,22 +380,15 @@ impl Campaign<'_> {
         child: &ChildEnd,
     ) -> Result<TermEnd, CliError> {
         let has_shards = matches!(guard, AnyGuard::Shards(_));
-        // A child that we stopped because of the lease may answer TERM with 0. If we recorded that
-        // as a success, its unfinished work would never run again.
-        let has_succeeded = child.exit_code() == 0 && !child.was_stopped_for_lease();
+        let end = child.work_end();
+        let has_succeeded = end == WorkEnd::Succeeded;
 
         let loss = match guard {
             // This is the guard of `--once`. Recording the success also gives the lock up.
-            AnyGuard::Run(run) if has_succeeded => match self.record_success(run).await {
-                Ok(loss) => loss,
-                Err(error) => {
-                    self.summary.report.set_outcome(RunOutcome::Unrecorded);
-                    return Err(error);
-                }
-            },
-            // Every other lock, and a run of `--once` that has failed. The release of such a run
-            // lets the next caller do the work again.
-            guard => self.release(guard, child.work_end()).await,
+            AnyGuard::Run(run) if has_succeeded => self.record_success(run).await?,
+            // Every other lock, and a run of `--once` that has not succeeded. The release of such a
+            // run lets the next caller do the work again.
+            guard => self.release(guard, end).await,
         };
         if let Some(loss) = &loss {
             self.report_loss_found_at_release(loss, child);
@@ -398,7 +397,7 @@ impl Campaign<'_> {
 
         // Its work is unfinished whatever its exit code, even if the release still found the lease
         // held.
-        if child.was_stopped_for_lease() {
+        if child.was_stopped_for_lease() && !has_succeeded {
             self.summary.report.set_outcome(RunOutcome::Lost);
             return Ok(TermEnd::LeaseLost);
         }
@@ -407,6 +406,11 @@ impl Campaign<'_> {
         // exit code would hide that, especially if it is 0.
         let (outcome, exit_code) = match loss {
             Some(_) => (RunOutcome::Overrun, exit::OVERRUN),
+            // The caller would take 0 to mean that the work is done, and never ask for it again.
+            None if self.job.args.once && !has_succeeded && child.exit_code() == 0 => {
+                self.report_unfinished(child);
+                (RunOutcome::Unfinished, exit::UNFINISHED)
+            }
             None => (RunOutcome::Completed, child.exit_code()),
         };
         self.summary.report.set_outcome(outcome);
@@ -421,6 +425,16 @@ impl Campaign<'_> {
         }
     }
 
+    /// Explains, even with `-q`, why a child of `--once` that exited with 0 has not succeeded.
+    fn report_unfinished(&self, child: &ChildEnd) {
+        let end = child.work_end();
+        let (_, reason) = end.trouble().expect("the child has not succeeded");
+        self.job.alert(&format!("not recorded, because the work may be unfinished ({reason})"));
+        format::print_status(
+            "hint: a command whose work is complete can say so with `touch \"$LEASELOCK_DONE_FILE\"`",
+        );
+    }
+
     /// Tells the user that the release has found the lease lost, unless they know that already.
     /// They do if we have stopped the child for it, and nothing is printed then.
     fn report_loss_found_at_release(&self, loss: &str, child: &ChildEnd) {
@@ -428,7 +442,7 @@ impl Campaign<'_> {
         if child.lease_end_cause.is_none() {
             // Nothing has explained the exit code yet, so we print this even with `-q`.
             self.job.alert(&text);
-        } else if !child.was_stopped_for_lease() {
+        } else if !child.was_stopped_for_lease() || child.has_said_done {
             // The user knows of the loss, but not that the child has run to its end in spite of it.
             self.job.inform(&text);
         }
@@ -461,17 +475,14 @@ impl Campaign<'_> {
     /// # Errors
     /// We do not know whether the success was recorded, so the work may run again.
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
+        // This stays in the report if we return an error.
+        self.summary.report.set_outcome(RunOutcome::Unrecorded);
         let result = serde_json::json!({ "exit_code": 0 });
-        let Recording { outcome, loss } = tokio::select! {
-            biased;
-            recording = run.record(Ok(&result)) => recording,
-            signal = self.signals.repeated_termination_signal() => {
-                let name = &self.job.name;
-                let signal = signals::name(signal);
-                let message = format!("{name}: {signal}: the success may not have been recorded");
-                return Err(CliError::new(exit::UNAVAILABLE, message));
-            }
-        };
+        let recording =
+            recording::record(run, Ok(&result), &mut self.signals, self.job.global.quiet);
+        let Recording { outcome, loss } = recording.await.map_err(|error| {
+            error.hint("to record the success later, repeat this with `true` in place of CMD")
+        })?;
 
         // After a loss, the library still records the success unless another run came first.
         let fate = match outcome {
