@@ -16,7 +16,7 @@ Three things work together:
    It is *outside* the `once`. If it were inside and its lease were lost after the charge, the end of its block
    would raise `Lost`, and the successful charge would count as failed.
 
-`python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, kills and lost leases.
+`python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, deployments, kills and outages.
 `verify/payments.py` runs it while `leaselock prune` deletes its old records.
 """
 

@@ -144,6 +144,7 @@ class SharedOptions(HoldOptions, total=False):
 
 class OnceOptions(HoldOptions, total=False):
     retention: Optional[Seconds]
+    record_timeout: Optional[Seconds]
     fingerprint: Any
     trust_key: bool
     encode: Optional[Callable[[Any], Any]]

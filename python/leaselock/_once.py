@@ -83,9 +83,11 @@ class Once(NativeOnce):
           value of the option `fingerprint`.
         - `Timeout`: another process is running the work, and has not finished
           after you have waited for `timeout` seconds.
-        - `Lost`: the lease was lost, and the success could not be recorded.
-        - `Unconfirmed`: the store did not answer, so the success may or may not
-          have been recorded.
+        - `Lost`: the lease was lost, and another run has taken its place.
+        - `Unconfirmed`: the work is done, but the store has not confirmed its
+          success within `record_timeout`. Call this key again through the same
+          `Store`, which records the result and returns it without running the
+          work. Until then, another process may run it.
         - `Deadlock`: `work` itself has called `run` with the same key.
 
         If `run` raises one of these exceptions after `work` has returned, you

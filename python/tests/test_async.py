@@ -414,7 +414,7 @@ def test_work_under_a_held_lease_is_not_cancelled(store):
     run(main())
 
 
-@pytest.mark.parametrize("end", ["shutdown", "session", "once", "decorator", "blocking", "late release"])
+@pytest.mark.parametrize("end", ["shutdown", "session", "decorator", "blocking", "late release"])
 def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(store, end):
     async def main():
         session = await store.session_async()
@@ -431,9 +431,7 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
             pytest.fail("the work went on without the lock")
 
         with pytest.raises(leaselock.Lost, match="has ended"):
-            if end == "once":
-                await store.once("x").run_async(work)
-            elif end == "decorator":
+            if end == "decorator":
                 await store.lock("x")(work)()
             else:
                 guard = await (session if end == "session" else store).lock("x").acquire_async()

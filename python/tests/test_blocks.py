@@ -62,9 +62,8 @@ def test_block_raises_if_its_lock_was_released_under_it(store, form, end):
         lambda store: leaselock.Quorum([store]).lock("x"),
         lambda store: store.session(),
         lambda store: store.shards("x", 1).join(),
-        lambda store: store.once("x").start(),
     ],
-    ids=["writer", "semaphore", "several", "election", "quorum", "session", "worker", "run"],
+    ids=["writer", "semaphore", "several", "election", "quorum", "session", "worker"],
 )
 def test_every_kind_of_block_raises_after_a_shutdown(store, make, block):
     with pytest.raises(leaselock.Lost):

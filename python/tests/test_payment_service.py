@@ -1,11 +1,15 @@
 """examples/payment_service.py in real uvicorn processes on MinIO, beside a provider that honours idempotency keys."""
 
 import collections
+import contextlib
 import http.server
 import json
 import os
+import random
+import re
 import signal
 import socket
+import socketserver
 import subprocess
 import sys
 import threading
@@ -17,7 +21,7 @@ import httpx
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, url_on
+from conftest import PATIENCE, SHORT_TTL, eventually, url_on
 
 
 class Provider(http.server.ThreadingHTTPServer):
@@ -54,6 +58,41 @@ class ProviderRequest(http.server.BaseHTTPRequestHandler):
             self.wfile.write(body)
         except ConnectionError:
             pass  # The service was killed, or has cancelled its request.
+
+
+class Network(socketserver.ThreadingTCPServer):
+    """The way from the services to MinIO. During an outage, it drops each connection that has something to send."""
+
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, url):
+        super().__init__(("127.0.0.1", 0), Connection)
+        address = re.search(r"127\.0\.0\.1:(\d+)", url)
+        self.store_port = int(address[1])
+        self.url = url.replace(address[0], f"127.0.0.1:{self.server_address[1]}")
+        self.outage_ends_at = 0
+
+    def start_outage(self):
+        """Cuts the services off for longer than their leases last, also by the margins of a takeover."""
+        self.outage_ends_at = time.monotonic() + SHORT_TTL + 5
+
+    def is_up(self):
+        return time.monotonic() >= self.outage_ends_at
+
+
+class Connection(socketserver.BaseRequestHandler):
+    def handle(self):
+        with socket.create_connection(("127.0.0.1", self.server.store_port)) as store:
+            threading.Thread(target=self.pass_on, args=[store, self.request], daemon=True).start()
+            self.pass_on(self.request, store)
+
+    def pass_on(self, source, destination):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(65536)) and self.server.is_up():
+                destination.sendall(data)
+        with contextlib.suppress(OSError):
+            destination.shutdown(socket.SHUT_RDWR)
 
 
 class Service:
@@ -98,12 +137,20 @@ def minio(tmp_path):
 
 
 @pytest.fixture
-def start(minio, provider):
+def network(minio):
+    with Network(minio) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def start(network, provider):
     started = []
 
     def start(count, ttl):
         environment = {
-            "LEASELOCK_STORE": minio,
+            "LEASELOCK_STORE": network.url,
             "PROVIDER_URL": f"http://127.0.0.1:{provider.server_port}",
             "LEASE_TTL": str(ttl),
             "no_proxy": "127.0.0.1",
@@ -175,3 +222,72 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     for user, receipt in receipts.items():
         assert provider.requests[user] >= 2, "the accident has repeated the work, so only the key saved it"
         assert survivor.pay(user) == receipt
+
+
+def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider, network):
+    [old] = start(1, ttl=SHORT_TTL)
+
+    def cut_off_and_deploy(key):
+        network.start_outage()
+        old.process.terminate()
+
+    provider.accident = cut_off_and_deploy
+    # The user's lock is lost in the outage, so the answer may be "try again". The receipt is recorded all the same.
+    assert old.post("ana").status_code in (200, 503)
+    old.process.wait(PATIENCE)
+
+    _, new = start(1, ttl=SHORT_TTL)
+    assert new.pay("ana") == {"charge": "ch_0", "amount": "9.99"}
+    assert provider.requests == {"ana": 1}
+
+
+def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, network, minio):
+    """Clients send each payment twice, while the services are deployed anew and the store fails."""
+    rounds = 6 if os.environ.get("LEASELOCK_TESTS") == "long" else 1
+    running = start(2, ttl=SHORT_TTL)
+    receipts = collections.defaultdict(set)
+    is_over = threading.Event()
+
+    def pay(user):
+        end = time.monotonic() + 3 * PATIENCE
+        while time.monotonic() < end:
+            with contextlib.suppress(httpx.TransportError):  # That process has just been replaced.
+                return receipts[user].add(random.choice(running[-2:]).pay(user)["charge"])
+        pytest.fail(f"{user} could not pay")
+
+    def client(name):
+        with ThreadPoolExecutor(2) as duplicates:
+            number = 0
+            while not is_over.is_set():
+                number += 1
+                list(duplicates.map(pay, [f"{name}-{number}"] * 2))
+
+    def during_next_charge(accident):
+        provider.accident = lambda key: accident()
+        eventually("a charge", lambda: provider.accident is None)
+
+    with ThreadPoolExecutor(3) as clients:
+        paying = [clients.submit(client, name) for name in "abc"]
+        try:
+            for _ in range(rounds):
+                during_next_charge(network.start_outage)
+                # The second deployment begins when the outage is over, and the first in the middle of it.
+                for _ in range(2):
+                    oldest = running[-2].process
+                    start(1, ttl=SHORT_TTL)
+                    oldest.terminate()
+                    oldest.wait(2 * PATIENCE)
+                    during_next_charge(lambda: None)
+        finally:
+            is_over.set()
+        for each in paying:
+            each.result()
+
+    assert provider.charges == dict.fromkeys(receipts, 1)
+    store = leaselock.open(minio)
+    for user, charges in receipts.items():
+        record = store.once(f"payments/user-{user}/key-{leaselock.escape('order 7/a')}").inspect()
+        assert charges == {record["done"]["result"]["charge"]}
+        # Each repetition needs an earlier run that was stopped, or whose key another caller has taken over.
+        causes = [run for run in record["history"] if run["ended"] in ("interrupted", "expired")]
+        assert provider.requests[user] <= 1 + len(causes), record

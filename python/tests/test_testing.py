@@ -87,6 +87,10 @@ def test_result_of_once_is_unconfirmed_after_an_outage_in_the_work(fake):
         fake.store.once("key", ttl=TTL).run(work)
     assert raised.value.result == 7
 
+    fake.end_outage()
+    assert fake.store.once("key").run(pytest.fail, "the work ran twice") == 7
+    assert fake.other_process.once("key").run(pytest.fail, "the work ran twice") == 7
+
 
 def test_retention_ends(fake):
     once = fake.store.once("key", retention=timedelta(days=30))

@@ -28,6 +28,7 @@ const ONCE_OPTIONS: &[&str] = &[
     "decode",
     "retention",
     "trust_key",
+    "record_timeout",
     "owner",
     "note",
     "max_hold",
@@ -49,7 +50,12 @@ impl NativeOnce {
     /// Builds the library's object anew for each call, so that this one works in a forked child.
     fn build(&self, py: Python<'_>) -> PyResult<leaselock::Once> {
         let once = self.store.get_or_reopen(py)?.once(&self.key);
-        Ok(apply_options!(once, self.options, [ttl, max_hold, retention, owner, note], dead_if(py)))
+        Ok(apply_options!(
+            once,
+            self.options,
+            [ttl, max_hold, retention, record_timeout, owner, note],
+            dead_if(py)
+        ))
     }
 }
 

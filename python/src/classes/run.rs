@@ -103,8 +103,8 @@ impl Run {
     /// - `ResultMissing`: the success was recorded, but `result` could not be
     ///   stored with it.
     /// - `Lost`: this run lost its lease, and another run has taken its place.
-    /// - `Unconfirmed`: the store did not answer, so the success may or may not
-    ///   have been recorded.
+    /// - `Unconfirmed`: the store has not confirmed the success within
+    ///   `record_timeout`. Call `Once.start` again to record it.
     ///
     /// Each of these exceptions has the value that you passed in its attribute
     /// `result`.
@@ -172,12 +172,6 @@ impl Run {
     fn _exit_block(&self, raised: bool) -> Call {
         if raised {
             return self.end_without_result(None, WorkOutcome::Raised);
-        }
-
-        // If the lease is released although the program had not ended the run, a shutdown has done
-        // that, and another process may have run the work at the same time.
-        if !self.run.is_empty() && self.lease.is_released() {
-            return Call::raising(self.lease.ended_early_error());
         }
         self.end_without_result(None, WorkOutcome::Returned)
     }

@@ -291,12 +291,15 @@ impl Store {
     ///   done. After that time, the next caller runs the work again. With None,
     ///   the default, the work counts as done forever. An expired result stays
     ///   in the store until `Store.prune` deletes it.
+    /// - record_timeout: if the store fails when the work has returned, its
+    ///   success is tried again for one `ttl` and this many seconds more.
+    ///   The default is 300.
     /// - `Store.lock` explains the other options.
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, ttl=None, timeout=None, fingerprint=None, encode=None, \
-            decode=None, trust_key=False, retention=None, owner=None, note=None, max_hold=None, \
-            dead_if=None)",
+            decode=None, trust_key=False, retention=None, record_timeout=None, owner=None, \
+            note=None, max_hold=None, dead_if=None)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
@@ -477,6 +480,9 @@ impl Store {
     /// Releases all locks that this process holds through this store, and
     /// cancels all waits for locks. The store cannot be used after that. If a
     /// `with lock:` block is still running, it raises `Lost` at its end.
+    ///
+    /// Work under `once` is left alone: it keeps its key, and its success is
+    /// recorded when it returns.
     fn shutdown(&self) -> Call {
         // A forked child that has not used the store holds nothing, so we do not open it for this.
         let store = self.shared.get();

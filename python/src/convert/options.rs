@@ -52,6 +52,7 @@ pub(crate) struct Options {
     // Work that runs once.
     pub(crate) retention: Option<Duration>,
     pub(crate) trust_key: Option<bool>,
+    pub(crate) record_timeout: Option<Duration>,
 
     // `break_lease` and `forget`.
     pub(crate) expect: Option<u64>,
@@ -123,6 +124,7 @@ impl Options {
 
             "retention" => self.retention = duration()?,
             "trust_key" => self.trust_key = value.extract()?,
+            "record_timeout" => self.record_timeout = duration()?,
 
             "expect" => self.expect = value.extract()?,
             "force" => self.force = value.extract()?,
