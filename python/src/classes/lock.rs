@@ -13,6 +13,7 @@ use std::ffi::CString;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::join_all;
 use leaselock::{ErrorKind, HolderId, LockState};
 use pyo3::IntoPyObjectExt;
@@ -32,6 +33,7 @@ use crate::convert::{breaks, dicts, errors, values};
 use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::forks::ProcessIdentity;
 use crate::state::any_guard::AnyGuard;
+use crate::state::any_guard::Undelivered;
 use crate::state::held_locks;
 use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
 
@@ -108,9 +110,9 @@ impl Lock {
 
         self.guards.note_attempt(Caller::current(py)?);
         let spec = Arc::clone(&self.spec);
-        let work = spec.build(py)?.acquire(timeout);
+        let work = spec.build(py)?.acquire(timeout).map_ok(Undelivered::new);
         Ok(Call::map_output(work, move |py, acquired| match acquired {
-            Ok(guard) => Ok(Guard::for_lock(py, &spec, guard)?.into_any()),
+            Ok(guard) => Ok(Guard::for_lock(py, &spec, guard.deliver())?.into_any()),
             Err(error) if error.kind() == ErrorKind::Busy => match if_busy {
                 IfBusy::RaiseTimeout => Err(errors::from_library(error)),
                 IfBusy::ReturnFalse => false.into_py_any(py),

@@ -22,6 +22,28 @@ pub(crate) enum AnyGuard {
     Shard(Shard),
 }
 
+/// A guard on its way to Python, which a cancellation may drop at any point.
+#[derive(Debug)]
+pub(crate) struct Undelivered(Option<AnyGuard>);
+
+impl Undelivered {
+    pub(crate) fn new(guard: AnyGuard) -> Self {
+        Self(Some(guard))
+    }
+
+    pub(crate) fn deliver(mut self) -> AnyGuard {
+        self.0.take().expect("only this method takes the guard")
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        if let Some(guard) = &self.0 {
+            guard.mark_unused();
+        }
+    }
+}
+
 /// The two interfaces that guards have.
 pub(crate) enum GuardRef<'a> {
     Single(&'a LockGuard),
