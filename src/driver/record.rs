@@ -873,7 +873,11 @@ impl LockedRecord<'_> {
     /// have applied it at any moment after that, so a later start could outlast a takeover. A lease
     /// for which no guard is bound has nobody to tell.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
-        if let Some(state) = self.bindings.guard(guard) {
+        let Some(state) = self.bindings.guard(guard) else { return };
+        // A store that may have begun to ignore conditions can have let a late renewal overwrite a
+        // takeover. An overdue lease therefore stays so until the store has passed a new check
+        // (hazard H52).
+        if self.record.store().is_verified() || state.is_held() {
             state.extend(sent);
         }
     }

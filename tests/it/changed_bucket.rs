@@ -7,6 +7,7 @@ use leaselock_test_support::clock::{eventually, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::EXPIRING_TTL;
 
 /// A bucket behind two proxies, because each applies only one fault to a request.
 struct Bucket {
@@ -166,6 +167,22 @@ async fn h52_waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
     guard.release().await.expect("releases");
 
     assert_unfit(waiting.await.expect("does not panic"));
+}
+
+#[tokio::test]
+async fn h52_late_renewal_that_shows_the_change_does_not_continue_an_overdue_lease() {
+    let Some(bucket) = Bucket::new() else { return };
+    let other = bucket.process().await;
+    let store = Store::builder(&bucket.url).late_renewals(true).open().await.expect("opens");
+    use_lock(&store).await;
+    let lock = store.lock("x").ttl(EXPIRING_TTL).auto_renew(false);
+    let paused = lock.acquire().await.expect("acquires");
+    let successor = other.lock("x").acquire().await.expect("takes over");
+
+    bucket.turn_versioning_on_like_ceph();
+    paused.renew().await.expect("overwrites the takeover");
+
+    assert!(successor.is_held() && !paused.is_held());
 }
 
 #[tokio::test]
