@@ -45,6 +45,9 @@ const RARE: &[&str] = &[
     "losses: NoProgress",
     "losses: Denied",
     "claims fenced out",
+    "overdue leases under sessions held again",
+    "overdue quorums held again",
+    "overdue shards held again",
     "pruners kept: payload",
     "pruners kept: result_forever",
 ];

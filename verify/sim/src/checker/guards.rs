@@ -393,7 +393,13 @@ impl Checker {
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);
                 tracked.deleted.is_some() || with.is_some_and(|with| with.deleted.is_some())
             }
-            LossReason::Cloned | LossReason::RecordUnreadable | LossReason::DriverStopped => false,
+            // A late renewal may meet a delayed copy of its session's creation, "whose count of
+            // renewals differs", as a clone's does (hazard H66).
+            LossReason::Cloned => {
+                let session = acquisition.and_then(|acquisition| acquisition.session);
+                session.is_some_and(|session| self.sessions.is_copy(session))
+            }
+            LossReason::RecordUnreadable | LossReason::DriverStopped => false,
             LossReason::SessionClosed => guard.handoff_token.is_none(),
             _ => true,
         };
