@@ -423,6 +423,7 @@ impl Record {
     ///
     /// # Errors
     /// The first fault, with its path in the document.
+    #[cfg(any(test, feature = "__internals"))]
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         Self::decode_of(Kind::Lock, bytes)
     }
