@@ -23,7 +23,6 @@ use crate::results::Figures;
 use crate::run::{Outcome, TTL};
 use crate::scenarios::in_memory;
 use crate::scenarios::shared::{self, Holders};
-use crate::test_store::TestStore;
 
 /// Longer than any command takes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
