@@ -141,11 +141,18 @@ impl Capabilities {
         if self.is_verified() {
             return Ok(());
         }
-        if self.uses_cache {
+        let result = if self.uses_cache {
             Box::pin(self.check_or_wait(transport)).await
         } else {
             self.require_pass(transport, Depth::Full).await
+        };
+
+        // The doubt was not needless, also if the check that has failed was another process's.
+        // Otherwise we would stop comparing after a mistake has been made and undone twice.
+        if result.is_err() {
+            self.knowledge.lock().needless_checks = 0;
         }
+        result
     }
 
     /// Runs the full check, unless the cache has a pass or another process delivers a result.
@@ -401,7 +408,6 @@ impl Capabilities {
             self.update_cache(transport, origin, update, diagnosis.dialect).await;
             self.knowledge.lock().on_pass(diagnosis.dialect.has_versions, began_in);
         } else if has_failed {
-            self.knowledge.lock().needless_checks = 0;
             self.update_cache(transport, origin, CacheUpdate::Remove, diagnosis.dialect).await;
         }
     }
