@@ -42,8 +42,7 @@ fn any_host_gets_the_lock_of_a_crashed_run() {
         let again = [&["--wait", "20s"], options].concat();
         let output = finish(&mut run(&sandbox, &again, "echo $LEASELOCK_PREVIOUS"));
         assert_code(&output, 0);
-        let previous = if options.contains(&"--shards") { "none\n" } else { "expired\n" };
-        assert_eq!(stdout(&output), previous, "{options:?}");
+        assert_eq!(stdout(&output), "expired\n", "{options:?}");
     }
 }
 

@@ -196,7 +196,9 @@ fn environment_of_cron_is_enough() {
     assert_code(&output, 0);
     let store = stdout(&output);
     assert!(store.contains(sandbox.files().to_str().unwrap()), "below the home directory: {store}");
-    assert!(!stderr(&output).contains("leaselock:"), "{}", stderr(&output));
+    let messages = stderr(&output);
+    assert!(messages.contains("no store is set"), "{messages}");
+    assert_eq!(messages.matches("leaselock:").count(), 1, "{messages}");
 
     let store = format!("LEASELOCK_STORE={}", sandbox.url);
     let mut starter = vec!["setsid", "--wait", "env", "-i", &store];
