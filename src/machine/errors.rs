@@ -55,7 +55,10 @@ pub(crate) fn unreadable(name: &str, error: RecordError) -> Error {
     let mut unreadable = Error::new(ErrorKind::UnreadableRecord, message);
     // The usual remedy, a forced break, would take the lock from a holder that has done no wrong.
     if error.is_other_place() {
-        unreadable = unreadable.with_hint("use the same store URL and the same name everywhere");
+        unreadable = unreadable.with_hint(
+            "use the same store URL and the same name everywhere; if the record is only a copy, a \
+             forced break with `now` replaces it",
+        );
     }
     unreadable.caused_by(error)
 }

@@ -36,6 +36,7 @@ impl RecordError {
 
     /// Whether the record is sound, but [was written in another place](Self::other_place).
     pub(crate) fn is_other_place(&self) -> bool {
+        // A `place` that is not even text is plain corruption, for which the flag is not set.
         self.may_be_newer && self.path == "place"
     }
 

@@ -371,6 +371,8 @@ async fn h56_links_never_give_one_record_two_holders() {
             let error = contender.try_acquire().await.expect_err("is held");
             assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
             assert!(error.hint().is_some_and(|hint| hint.contains("same name")), "{error:?}");
+            let refused = contender.break_lease(leaselock::Break::force()).await;
+            assert_eq!(refused.expect_err("would not wait").kind(), ErrorKind::UnreadableRecord);
             assert_eq!(first.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
             guard.release().await.expect("releases");
         }

@@ -201,7 +201,9 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             Scope::Token(_) => false,
             // What we cannot parse may be the valid, held lock of a newer version of the library.
             Scope::OnlyCorrupt => !error.may_be_newer,
-            Scope::Force => true,
+            // A sound record that we have reached by another way has a holder whom we cannot tell
+            // to stop, because we would look for its session in the wrong folder (hazard H56).
+            Scope::Force => !error.is_other_place() || self.request.now,
         };
         if !may_replace {
             return Err(unreadable(self.name, error.clone()));

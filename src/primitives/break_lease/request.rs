@@ -66,7 +66,8 @@ impl Break {
     }
 
     /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a session of
-    /// a holder.
+    /// a holder. A record whose holder has reached it by another prefix or link is only replaced
+    /// with [`now`](Self::now).
     pub fn force() -> Self {
         Self { scope: Scope::Force, reason: None, by: None, now: false }
     }
