@@ -54,8 +54,8 @@ const REFRESH_DELAY: Duration = Duration::from_secs(1);
 /// How often the check of a bucket that has changed is repeated in the background, until it passes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// After this many passes in a row that have found another versioning than the write which caused
-/// them, we stop comparing. The versioning then depends on the key, as MinIO allows, and each lock
-/// would otherwise cost a check.
+/// them, we stop comparing, also the server. The versioning then depends on the key, as MinIO
+/// allows, and each lock would otherwise cost a check.
 const MAX_NEEDLESS_CHECKS: u32 = 2;
 
 /// What this process knows about the abilities of one store.

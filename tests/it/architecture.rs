@@ -128,12 +128,10 @@ fn storage_does_not_decide_who_holds_a_lock() {
 
 #[test]
 fn only_records_know_their_json() {
-    // A machine keeps its leases as JSON of its own, and so does the claim to check a store. The
-    // providers describe logins in theirs.
+    // The claim to check a store is JSON of its own. The providers describe logins in theirs.
     let allowed = [
         "src/record/",
         "src/inspect.rs",
-        "src/driver/host/",
         "src/storage/check_claim.rs",
         "src/storage/cloud/credentials/",
     ];
@@ -179,7 +177,6 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
     let calls = ["rustix", "windows_sys", "std::os::", "net::unix", "vars_os"];
     let allowed = [
         "src/platform/",
-        "src/driver/host/",
         "src/driver/runtime_dir.rs",
         "src/driver/wakeup.rs",
         // It opens directories.

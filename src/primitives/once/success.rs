@@ -12,6 +12,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::driver::{AcquireOutcome, LockTarget};
@@ -39,6 +40,8 @@ pub(super) const DEFAULT_RECORD_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(crate) struct UnrecordedSuccesses {
     by_key: Mutex<HashMap<String, Arc<Success>>>,
+    /// How many tasks are trying to record one of them.
+    tasks: AtomicUsize,
 }
 
 /// Work that has finished, with all that it takes to record it.
@@ -65,7 +68,8 @@ pub struct Recording {
     /// As from [`Run::finish`](super::Run::finish). The success is in the record after `Ok`, and
     /// after [`ResultMissing`](ErrorKind::ResultMissing).
     pub outcome: Result<()>,
-    /// Set if the run had lost its lease, whether or not its success is in the record now.
+    /// Set if the run had lost its lease, whether or not its success is in the record now. A break
+    /// that was still waiting for the run does not count.
     pub loss: Option<Error>,
 }
 
@@ -107,8 +111,7 @@ impl UnrecordedSuccesses {
 
     /// Whether a task is still trying to record one of them.
     pub(crate) fn is_any_being_tried(&self) -> bool {
-        // Only this list and such a task keep a success.
-        self.by_key.lock().values().any(|success| Arc::strong_count(success) > 1)
+        self.tasks.load(Ordering::SeqCst) > 0
     }
 
     /// Forgets the success of a key that has been found to have a result.
@@ -162,7 +165,9 @@ impl UnrecordedSuccesses {
         self.insert(&target.name, &success);
 
         let loss = match guard.leave_entry() {
-            // A broken entry keeps other runs out, so nothing was lost by the break alone.
+            // Callers take a loss to mean that another run may have overlapped theirs. A break
+            // leaves the entry in place, which rules that out. If it has gone too, we find that
+            // when we write.
             Some(LossReason::Broken { .. }) | None => None,
             Some(reason) => Some(lost(&reason)),
         };
@@ -181,12 +186,14 @@ impl Success {
         mut target: LockTarget,
         unrecorded: Arc<UnrecordedSuccesses>,
     ) -> Recording {
-        // This option is for work, and we have none. It could push aside a run that came first.
+        // If we have to acquire the key again, the caller's `dead_if` could remove a run that came
+        // first. That risk is only worth taking for work that is still to be done.
         target.dead_if = None;
         let store = Arc::clone(&target.client.store);
         let give_up_at = store.clock.now().boot.plus(self.patience);
         let mut backoff = store.backoff();
         let mut lost_entries = LostEntries::default();
+        let mut is_first_failure = true;
 
         // The first attempt needs no read, because the machine still knows the record. It keeps
         // the lease's timeout, so that a request which hangs is repeated before that lease ends.
@@ -194,6 +201,7 @@ impl Success {
         let mut update =
             Update { needs_fresh_read: false, request_timeout: self.request_timeout, ..later };
 
+        unrecorded.tasks.fetch_add(1, Ordering::SeqCst);
         let outcome = loop {
             let error = match self.attempt(&target, update, &mut lost_entries).await {
                 Ok(Progress::Reacquired) => continue,
@@ -215,12 +223,15 @@ impl Success {
             if is_final || now >= give_up_at {
                 break Err(not_recorded_error(&target.name, error));
             }
-            if !update.needs_fresh_read {
+            if is_first_failure {
                 tracing::warn!(key = %target.name, %error, "a success is not recorded yet");
             }
+            is_first_failure = false;
             update = later;
             store.clock.sleep_until(now.plus(backoff.next())).await;
         };
+        unrecorded.tasks.fetch_sub(1, Ordering::SeqCst);
+
         Recording { outcome, loss: lost_entries.reason.as_ref().map(lost) }
     }
 
