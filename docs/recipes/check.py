@@ -145,8 +145,8 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
     """Runs `command` with a program `job` that fails, and then with one that is stopped.
 
     A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
-    a minimum hold forbids that. The stop goes to the process of `command`, or to its whole group. `prelude` is the
-    beginning of each job's script.
+    a minimum hold forbids that, and then it must not report a success. The stop goes to the process of `command`, or to
+    its whole group. `prelude` is the beginning of each job's script.
     """
 
     def check_what_follows(sandbox, ended):
@@ -154,7 +154,7 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
         wait_for(lambda: sandbox.last_end(lock) is not None, f"the end of the hold of {lock}")
         expect(sandbox.last_end(lock), ended, f"the history of {lock}")
         sandbox.script(job, f"{prelude}\ntouch repeated")
-        expect(sandbox.run(command), 0, f"the call of {job} after one that {ended}")
+        expect(sandbox.run(command), 0 if is_retried else 75, f"the call of {job} after one that {ended}")
         expect((sandbox.folder / "repeated").exists(), is_retried, f"whether {job} runs again after it {ended}")
 
     sandbox = Sandbox()
@@ -558,6 +558,13 @@ def migrations():
 
     for lock in ("schema/7", "schema"):
         fails_and_stops([script, "7", "migrate-schema"], "migrate-schema", lock, is_once=True)
+
+    # Only the inner leaselock sees that this migration leaves work behind, and stops it.
+    sandbox = Sandbox()
+    sandbox.script("hasty", "setsid sleep 60 >/dev/null 2>&1 &")
+    sandbox.stub("migrate-schema")
+    codes = [sandbox.run([script, "7", job]) for job in ("hasty", "migrate-schema")]
+    expect((codes, len(sandbox.lines())), ([122, 0], 1), "an unfinished migration, and the next one")
 
 
 @recipe

@@ -10,8 +10,7 @@ spec:
   startingDeadlineSeconds: 600
   jobTemplate:
     spec:
-      # No retries. After a failure, a second pod would skip the work because of --min-hold, and exit with 0.
-      # Kubernetes would then call the Job complete.
+      # No retries. After a failure, a second pod would not run the work because of --min-hold, and exit with 75.
       backoffLimit: 0
       template:
         spec:

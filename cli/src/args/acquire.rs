@@ -212,6 +212,8 @@ pub(crate) struct RunArgs {
     pub(crate) identity: Option<String>,
 
     /// If the lock is busy, exit with 0 at once and do not run CMD
+    ///
+    /// The exit code is 75 if --min-hold keeps the lock for a run that failed or was interrupted.
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     pub(crate) skip_if_busy: bool,
 

@@ -15,7 +15,7 @@ use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::CliError;
 use crate::output::{format, redact};
-use crate::supervisor::environment::ChildEnvironment;
+use crate::supervisor::environment::{ChildEnvironment, outer_done_file};
 use crate::supervisor::outcome::Outcome;
 use crate::supervisor::status_file::{StatusDirectory, StatusFile};
 use crate::supervisor::{Supervisor, SupervisorConfig};
@@ -58,6 +58,12 @@ impl Job<'_> {
         format::print_status(&format!("{}: {text}", self.name));
     }
 
+    /// Whether a `--once` depends on how the child ends. That is our own, or that of an outer run
+    /// whose work has not been declared complete, and which may take our exit code 0 for a success.
+    pub(crate) fn is_under_once(&self) -> bool {
+        self.args.once || outer_done_file().is_some_and(|file| !file.exists())
+    }
+
     /// Runs the child once under `guard`, and waits for its end. It does not release the lock.
     ///
     /// # Errors
@@ -91,6 +97,7 @@ impl Job<'_> {
             min_hold_end: now.plus(self.args.min_hold.unwrap_or_default()),
             max_hold: self.args.max_hold,
             is_shard_worker: self.args.shards.is_some(),
+            is_under_once: self.is_under_once(),
             quiet: self.global.quiet,
         };
         let trigger = self.yield_trigger(guard);

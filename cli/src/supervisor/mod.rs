@@ -49,6 +49,8 @@ struct SupervisorConfig<'a> {
     min_hold_end: Timestamp,
     max_hold: Option<Duration>,
     is_shard_worker: bool,
+    /// Whether a `--once`, ours or that of an outer run, may record the child's success.
+    is_under_once: bool,
     quiet: bool,
 }
 
@@ -243,7 +245,10 @@ impl<'a> Supervisor<'a> {
 
     /// Remembers a signal from outside, if the child's end may be its answer to it.
     fn note_signal(&mut self, signal: i32) {
-        if signals::may_ask_to_stop(signal) {
+        // A success of `--once` is final, so there even a signal that is usually routine casts
+        // doubt on it. A child that expects such signals can create its done file.
+        let casts_doubt = self.config.is_under_once && signals::is_termination(signal);
+        if casts_doubt || signals::may_ask_to_stop(signal) {
             self.stop_signal = Some(signal);
         }
     }

@@ -22,7 +22,8 @@ pub(crate) enum RunOutcome {
     Failed,
     /// The child ran under the lock until it ended, with whatever exit code.
     Completed,
-    /// The lock was taken, and we were told not to wait.
+    /// The lock was taken, and we were told not to wait. With `--skip-if-busy`, the work for which
+    /// it is kept has not succeeded.
     Busy,
     /// The lock was still taken when `--wait` was over.
     TimedOut,
@@ -38,7 +39,7 @@ pub(crate) enum RunOutcome {
     Lost,
     /// The child ended by itself, but the lease had been lost by then.
     Overrun,
-    /// The child of `--once` exited with 0, but may not have finished, so nothing was recorded.
+    /// The child exited with 0 under a `--once`, ours or an outer one, but may not have finished.
     Unfinished,
     /// The child of `--once` succeeded, but we do not know whether the store has recorded that.
     Unrecorded,
@@ -50,6 +51,8 @@ pub(crate) enum RunOutcome {
 pub(crate) struct Report {
     outcome: RunOutcome,
     work_end: WorkEnd,
+    /// Whether this run has recorded a success of `--once`, which its exit code need not show.
+    is_recorded: bool,
     /// The fencing token, if one lock was acquired.
     token: Option<u64>,
     /// The tokens by name, if several were.
@@ -69,6 +72,14 @@ impl Report {
 
     pub(crate) fn set_work_end(&mut self, end: WorkEnd) {
         self.work_end = end;
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.is_recorded
+    }
+
+    pub(crate) fn set_recorded(&mut self) {
+        self.is_recorded = true;
     }
 
     /// Notes the fencing tokens of the latest acquisition. A single lock or shard fills `token`,
@@ -103,6 +114,9 @@ impl Report {
         // Only a run with several locks or shards has this key. Its `token` is null.
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
+        }
+        if self.is_recorded {
+            object["recorded"] = true.into();
         }
         if let Some((ended, reason)) = self.work_end.trouble() {
             object["ended"] = ended.as_str().into();

@@ -66,6 +66,12 @@ pub(crate) fn may_ask_to_stop(signal: i32) -> bool {
     asks_to_end(signal) || [SIGHUP, SIGALRM, SIGXCPU, SIGABRT].contains(&signal)
 }
 
+/// Whether this is a termination signal. Any of them can be a warning before a kill, as USR1 often
+/// is under Slurm, or routine, as it is for `dd`.
+pub(crate) fn is_termination(signal: i32) -> bool {
+    TERMINATION.into_iter().chain(linux_termination_signals()).any(|known| known == signal)
+}
+
 /// A name such as `SIGTERM`, for messages. Real-time signals have only a number.
 pub(crate) fn name(signal: i32) -> String {
     match Signal::try_from(signal) {

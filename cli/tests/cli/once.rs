@@ -6,6 +6,7 @@ use std::process::Output;
 use leaselock_test_support::timing::{BEYOND_STALL, BEYOND_STALL_ARG};
 use nix::sys::signal::{Signal, kill};
 
+use crate::schema::Schema;
 use crate::support::{
     Outage, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, report, stderr, stdout,
     wait_until, watchdog_of,
@@ -89,12 +90,13 @@ fn background_process_does_not_undo_a_success_that_the_job_has_declared() {
 
 /// A job that runs `handler` at a request to stop.
 fn job_that_handles_signals(handler: &str) -> String {
-    format!("trap '{handler}' TERM INT HUP QUIT; {JOB}; while :; do sleep 0.1; done")
+    format!("trap '{handler}' TERM INT HUP QUIT USR1 USR2; {JOB}; while :; do sleep 0.1; done")
 }
 
 #[test]
 fn job_that_answers_a_request_to_stop_with_0_is_not_done() {
-    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
+    use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+    for signal in [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2] {
         let sandbox = Sandbox::new();
         let running = once(&sandbox, &["-q"], &job_that_handles_signals("exit 0"));
         line_of(&sandbox.file("runs"));
@@ -115,7 +117,11 @@ fn job_that_says_it_is_done_is_recorded_however_it_ends() {
         line_of(&sandbox.file("runs"));
         running.signal(Signal::SIGTERM);
 
-        assert_ended(&running.output(), "completed", code);
+        let output = running.output();
+        assert_ended(&output, "completed", code);
+        Schema::read().check("report", &report(&output));
+        assert_eq!(report(&output)["recorded"], true);
+        assert_eq!(stderr(&output).contains("success is recorded"), code != 0);
         assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
     }
 }
@@ -139,8 +145,71 @@ fn job_that_said_it_is_done_is_recorded_after_the_death_of_the_watchdog() {
     line_of(&sandbox.file("runs"));
     kill(watchdog_of(running.pid()), Signal::SIGKILL).unwrap();
 
-    running.output();
+    let output = running.output();
+    assert_ended(&output, "lost", 120);
+    assert_eq!(report(&output)["recorded"], true);
+    assert!(stderr(&output).contains("success is recorded"), "{}", stderr(&output));
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn watchdog_records_a_job_only_if_it_said_it_is_done() {
+    let options = ["--fingerprint", "10 euros"];
+    for (declaration, next) in [(SAY_DONE, "already_done"), ("true", "completed")] {
+        let sandbox = Sandbox::new();
+        let running = once(&sandbox, &options, &format!("{declaration}; {JOB}; exec sleep 1000"));
+        line_of(&sandbox.file("runs"));
+        running.signal(Signal::SIGKILL);
+
+        // The watchdog keeps the pipes open until it has ended.
+        running.output();
+        assert_ended(&run_once(&sandbox, &options, JOB), next, 0);
+        assert_code(&run_once(&sandbox, &["--fingerprint", "20 euros"], JOB), 65);
+    }
+}
+
+#[test]
+fn watchdog_does_not_undo_a_forget() {
+    let sandbox = Sandbox::new();
+    let script = format!("{SAY_DONE}; {JOB}; exec sleep 1000");
+    let running = once(&sandbox, &["--ttl", BEYOND_STALL_ARG], &script);
+    line_of(&sandbox.file("runs"));
+    running.signal(Signal::SIGSTOP);
+    assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
+    assert_code(&sandbox.output(&["forget", "--force", "a"]), 0);
+    running.signal(Signal::SIGKILL);
+
+    let log = stderr(&running.output());
+    assert!(log.contains("its success is not recorded"), "{log}");
+    assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
+}
+
+#[test]
+fn inner_run_does_not_hide_unfinished_work() {
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    for (declaration, code, next) in [("true", 122, "completed"), (SAY_DONE, 0, "already_done")] {
+        let sandbox = Sandbox::new();
+        let job = format!("{declaration}; setsid sleep 1000 >/dev/null 2>&1 &");
+        let output = run_once(&sandbox, &[], &format!("{leaselock} run inner -- sh -c '{job}'"));
+        assert_code(&output, code);
+        assert_ended(&run_once(&sandbox, &[], JOB), next, 0);
+    }
+}
+
+#[test]
+fn signal_to_an_inner_run_alone_is_not_hidden() {
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    for signal in [Signal::SIGTERM, Signal::SIGUSR1] {
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.file("job"), job_that_handles_signals("exit 0")).unwrap();
+        let script = format!("echo $$ > inner; exec {leaselock} run inner -- sh job");
+        let running = once(&sandbox, &[], &script);
+        line_of(&sandbox.file("runs"));
+        kill(pid_in(&sandbox.file("inner")), signal).unwrap();
+
+        assert_code(&running.output(), 122);
+        assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
+    }
 }
 
 #[test]

@@ -383,14 +383,15 @@ impl Holder<'_> {
     /// came first, and that keeps the next caller from repeating the work.
     async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, CliError> {
         let result = result.as_ref().map_err(String::clone);
-        let outcome =
-            match recording::record(run, result, &mut self.signals, self.global.quiet).await {
-                Ok(recording) => recording.outcome,
-                Err(error) => {
-                    let hint = "to record it later, hold the key again and write `finish` at once";
-                    return Err(self.report_unrecorded(error.hint(hint)));
-                }
-            };
+        let outcome = match recording::record(run, result, &mut self.signals, self.global.quiet)
+            .await
+        {
+            Ok(recording) => recording.outcome,
+            Err(error) => {
+                let hint = "to record it later, hold the key again and answer `held` with `finish`";
+                return Err(self.report_unrecorded(error.hint(hint)));
+            }
+        };
 
         match outcome {
             Ok(()) => self.pipes.send(json!({ "event": "finished", "result_missing": false })),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use leaselock::once::{Recording, Run};
-use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, HolderId, LockInfo, ReleaseOutcome, Store};
 use nix::libc::SIGINT;
 
 use crate::acquire::guard::AnyGuard;
@@ -88,6 +88,11 @@ impl TermEnd {
     }
 }
 
+/// The result that is stored with a success of `--once`.
+pub(super) fn result_of_success() -> serde_json::Value {
+    serde_json::json!({ "exit_code": 0 })
+}
+
 /// Opens the stores and runs all terms of `job`. Returns the exit code.
 pub(super) async fn run(
     job: &Job<'_>,
@@ -157,6 +162,15 @@ impl Campaign<'_> {
             self.summary.report.set_outcome(RunOutcome::Failed);
         };
 
+        // The exit code suggests that the work is still to be done, so we print this even with `-q`.
+        if self.summary.report.is_recorded()
+            && let Ok(term) = &last_term
+            && term.exit_code() != 0
+        {
+            let code = term.exit_code();
+            self.job.alert(&format!("the success is recorded, in spite of exit code {code}"));
+        }
+
         if matches!(last_term, Ok(TermEnd::WatchdogDied)) {
             // Dropping the request would release its shards. The watchdog has died, so the child's
             // processes may still be working on them. We leak it on purpose and let the leases
@@ -224,7 +238,7 @@ impl Campaign<'_> {
                 self.summary.report.add_hold(wait_ended.elapsed());
                 return term;
             }
-            AcquireOutcome::Busy(_) => self.on_busy(),
+            AcquireOutcome::Busy(info) => self.on_busy(&info),
             // With `--once`, an earlier run has succeeded. The work is done, so a caller that
             // retries must see a success.
             AcquireOutcome::Done(done) => {
@@ -312,12 +326,25 @@ impl Campaign<'_> {
     }
 
     /// Notes that someone else has the lock, and returns the exit code. `--skip-if-busy` makes that
-    /// a success. Otherwise the code is the same with and without `--wait`, and only the report
-    /// tells a wait that ran out from an attempt that did not wait.
-    fn on_busy(&mut self) -> u8 {
+    /// a success, unless the holder's work is known not to have succeeded. Otherwise the code is the
+    /// same with and without `--wait`, and only the report tells a wait that ran out from an attempt
+    /// that did not wait.
+    fn on_busy(&mut self, info: &LockInfo) -> u8 {
         let args = self.job.args;
         let (outcome, exit_code) = if args.skip_if_busy {
-            (RunOutcome::Skipped, 0)
+            // Only an entry that stays for its `--min-hold` says how its work has ended.
+            let mut ends = info.holders.iter().filter_map(|holder| holder.ended.as_ref());
+            match ends.find(|ended| ended.may_be_half_done()) {
+                // A scheduler that retries a failed job would take 0 for the success of the retry.
+                Some(ended) => {
+                    self.job.alert(&format::printable(&format!(
+                        "not run, and no success: --min-hold keeps the lock for a run that has \
+                         ended as {ended}"
+                    )));
+                    (RunOutcome::Busy, args.busy.exit_code())
+                }
+                None => (RunOutcome::Skipped, 0),
+            }
         } else if args.busy.wait.is_some() {
             (RunOutcome::TimedOut, args.busy.exit_code())
         } else {
@@ -379,7 +406,11 @@ impl Campaign<'_> {
         guard: AnyGuard,
         child: &ChildEnd,
     ) -> Result<TermEnd, CliError> {
-        let has_shards = matches!(guard, AnyGuard::Shards(_));
+        // Only a shard worker starts again after it has yielded, because its other shards still
+        // need a child. It does so even after a loss, whose exit code then counts only if no term
+        // follows. Any other job has made way for a waiter (`--yield-after`), and ends.
+        let have_shards_changed =
+            matches!(guard, AnyGuard::Shards(_)) && child.stop_reason == Some(StopReason::Yield);
         let end = child.work_end();
         let has_succeeded = end == WorkEnd::Succeeded;
 
@@ -407,29 +438,30 @@ impl Campaign<'_> {
         let (outcome, exit_code) = match loss {
             Some(_) => (RunOutcome::Overrun, exit::OVERRUN),
             // The caller would take 0 to mean that the work is done, and never ask for it again.
-            None if self.job.args.once && !has_succeeded && child.exit_code() == 0 => {
-                self.report_unfinished(child);
+            None if !has_succeeded && child.exit_code() == 0 && self.job.is_under_once() => {
+                if !have_shards_changed {
+                    self.report_unfinished(child);
+                }
                 (RunOutcome::Unfinished, exit::UNFINISHED)
             }
             None => (RunOutcome::Completed, child.exit_code()),
         };
         self.summary.report.set_outcome(outcome);
 
-        // Only a shard worker starts again after it has yielded, because its other shards still
-        // need a child. It does so even after a loss, whose exit code then counts only if no term
-        // follows. Any other job has made way for a waiter (`--yield-after`), and ends.
-        if has_shards && child.stop_reason == Some(StopReason::Yield) {
+        if have_shards_changed {
             Ok(TermEnd::ShardsChanged { exit_code })
         } else {
             Ok(TermEnd::Finished { exit_code })
         }
     }
 
-    /// Explains, even with `-q`, why a child of `--once` that exited with 0 has not succeeded.
+    /// Explains, even with `-q`, why a child under `--once` that exited with 0 has not succeeded.
     fn report_unfinished(&self, child: &ChildEnd) {
         let end = child.work_end();
         let (_, reason) = end.trouble().expect("the child has not succeeded");
-        self.job.alert(&format!("not recorded, because the work may be unfinished ({reason})"));
+        let fate =
+            if self.job.args.once { "not recorded" } else { "no success for the outer --once" };
+        self.job.alert(&format!("{fate}, because the work may be unfinished ({reason})"));
         format::print_status(
             "hint: a command whose work is complete can say so with `touch \"$LEASELOCK_DONE_FILE\"`",
         );
@@ -477,7 +509,7 @@ impl Campaign<'_> {
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
-        let result = serde_json::json!({ "exit_code": 0 });
+        let result = result_of_success();
         let recording =
             recording::record(run, Ok(&result), &mut self.signals, self.job.global.quiet);
         let Recording { outcome, loss } = recording.await.map_err(|error| {
@@ -486,7 +518,10 @@ impl Campaign<'_> {
 
         // After a loss, the library still records the success unless another run came first.
         let fate = match outcome {
-            Ok(()) => "its success is recorded all the same",
+            Ok(()) => {
+                self.summary.report.set_recorded();
+                "its success is recorded all the same"
+            }
             // We know what happened, so this is reported as a loss. After any other error we do
             // not.
             Err(error) if error.kind() == ErrorKind::Lost => "its success is not recorded",

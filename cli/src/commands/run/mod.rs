@@ -12,8 +12,11 @@
 use std::io;
 use std::time::Duration;
 
+use leaselock::{HolderId, Store};
+
+use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
-use crate::acquire::request;
+use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::args::{ElectArgs, GlobalArgs, RunArgs};
 use crate::commands::run::campaign::Summary;
 use crate::config::open;
@@ -149,6 +152,7 @@ async fn run_watchdog(
 ) -> Result<u8, CliError> {
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
     let holders_to_free = served.map_err(watchdog_error)?;
+    let has_said_done = job.args.once && job.status_directory.has_done_file();
     job.status_directory.remove();
 
     // We let go of the identity before we talk to the store, so that a restarted run does not wait
@@ -162,8 +166,41 @@ async fn run_watchdog(
         metrics::count(metrics::LOST);
         let stores = open::open_all(job.global).await?;
         job.free_after_crash(&stores, &holders_to_free).await;
+        if has_said_done {
+            if record_after_crash(job, &stores, &holders_to_free).await? {
+                job.alert("the command had said that it is done: its success is recorded");
+            } else {
+                job.alert("the command had said that it is done, but its success is not recorded");
+            }
+        }
     }
     Ok(0)
+}
+
+/// Records the success of `--once` in place of the dead supervisor, whose `holders` have just been
+/// freed. Returns whether that was possible.
+///
+/// The supervisor's guard has died with it, so we take the key anew. A waiter may come first, and
+/// then repeats the work, as after any other crash.
+async fn record_after_crash(
+    job: &Job<'_>,
+    stores: &[Store],
+    holders: &[HolderId],
+) -> Result<bool, CliError> {
+    let request = AcquireRequest::new(job.args, &job.locks, stores)?;
+
+    // The supervisor may have been frozen for long before it was killed. If the key has been used
+    // since, our success could undo a `forget`.
+    let records = request.records().await?.records;
+    let last_hold = records.first().and_then(|record| record.history.last());
+    if !last_hold.is_some_and(|past| holders.contains(&past.id)) {
+        return Ok(false);
+    }
+
+    let acquired = request.acquire(Some(Duration::ZERO)).await?;
+    let AcquireOutcome::Acquired(AnyGuard::Run(run)) = acquired else { return Ok(false) };
+    run.finish(&campaign::result_of_success()).await?;
+    Ok(true)
 }
 
 /// The watchdog could not be forked or set up, for example because the host is out of processes or
