@@ -103,8 +103,8 @@ class GreenletExit(BaseException):
         (KeyboardInterrupt(), ("interrupted", "KeyboardInterrupt")),
         (asyncio.CancelledError(), ("interrupted", "CancelledError")),
         (GreenletExit(), ("interrupted", "GreenletExit")),
-        (SystemExit(), RELEASED),
-        (SystemExit(0), RELEASED),
+        (SystemExit(), ("interrupted", "SystemExit")),
+        (SystemExit(0), ("interrupted", "SystemExit")),
         (SystemExit(3), ("failed", "SystemExit with exit code 3")),
         (SystemExit("the password is wrong"), ("failed", "SystemExit with exit code 1")),
     ],
@@ -117,7 +117,7 @@ def test_request_to_stop_is_no_failure(store, block, error, expected):
 
     with pytest.raises(type(error)):
         block(store.once("o").start(), error)
-    assert last_outcome(store.once("o")) == (("interrupted", "SystemExit") if expected == RELEASED else expected)
+    assert last_outcome(store.once("o")) == expected
 
 
 def test_generator_that_is_closed_early_was_interrupted(store):
@@ -243,11 +243,14 @@ PROGRAMS = {
     ),
     "signal handler": (
         """
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+        def stop(*_):
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            sys.exit(0)
+        signal.signal(signal.SIGTERM, stop)
         with lock:
             signal.raise_signal(signal.SIGTERM)
         """,
-        ("interrupted", "SystemExit from a signal handler"),
+        ("interrupted", "SystemExit"),
     ),
     "forked child": (
         """

@@ -17,7 +17,7 @@ pub(crate) enum Mark {
 
 impl Mark {
     /// The mark for work that has ended with `exception`. Returns `None` if that is Python's
-    /// `None`, or an exit with which the program reports success.
+    /// `None`.
     ///
     /// Errors are ignored here, even a cancellation of the thread. The lock must be released all the
     /// same, and `exception` is already on its way to end the work.
@@ -38,15 +38,11 @@ impl Mark {
             return Some(Self::Interrupted(name));
         }
 
-        // Many programs answer SIGTERM with `sys.exit(0)`. That code says nothing about the work,
-        // which the signal has cut short.
-        if is_from_signal_handler(exception).unwrap_or(true) {
-            return Some(Self::Interrupted(format!("{name} from a signal handler")));
-        }
-        match exit_code(exception) {
-            0 => None,
-            code => Some(Self::Failed(format!("{name} with exit code {code}"))),
-        }
+        // Code 0 says nothing about the work. Many programs answer SIGTERM with `sys.exit(0)`.
+        Some(match exit_code(exception) {
+            0 => Self::Interrupted(name),
+            code => Self::Failed(format!("{name} with exit code {code}")),
+        })
     }
 
     pub(crate) fn apply_to(&self, guard: &LockGuard) {
@@ -61,28 +57,6 @@ impl Mark {
 fn exit_code(exit: &Bound<'_, PyAny>) -> i64 {
     let code = exit.getattr("code").and_then(|code| code.extract::<Option<i64>>());
     code.map_or(1, |code| code.unwrap_or(0))
-}
-
-/// Whether the traceback of `exception` passes through a function that handles a signal.
-fn is_from_signal_handler(exception: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let signal = exception.py().import("signal")?;
-    let mut handlers = Vec::new();
-    for number in signal.call_method0("valid_signals")?.try_iter()? {
-        let handler = signal.call_method1("getsignal", (number?,))?;
-        // A `functools.partial` keeps its function in `func`.
-        let function = handler.getattr_opt("func")?.unwrap_or(handler);
-        handlers.extend(function.getattr_opt("__code__")?);
-    }
-
-    let mut traceback = exception.getattr("__traceback__")?;
-    while !traceback.is_none() {
-        let code = traceback.getattr("tb_frame")?.getattr("f_code")?;
-        if handlers.iter().any(|handler| handler.is(&code)) {
-            return Ok(true);
-        }
-        traceback = traceback.getattr("tb_next")?;
-    }
-    Ok(false)
 }
 
 /// The exception that is ending the interpreter, if the main thread has not caught one.
