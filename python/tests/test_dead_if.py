@@ -52,10 +52,21 @@ def test_other_answers_and_exceptions_free_nothing(held, monkeypatch):
 
 
 def test_function_that_hangs_delays_no_waiter(store):
-    holder, end = store.lock("x").acquire(), threading.Event()
-    with store.lock("x", timeout=PATIENCE, dead_if=lambda _: holder.release() and end.wait()) as guard:
-        end.set()
-        assert guard.previous["ended"] == "released"
+    # Without the hand-off, the waiter has to find the release in the store while its function hangs.
+    holder = store.lock("x", ttl=3600, local_handoff=False).acquire()
+    may_return = threading.Event()
+
+    def hang(_):
+        holder.release()
+        may_return.wait()
+
+    try:
+        with store.lock(
+            "x", timeout=PATIENCE, local_handoff=False, dead_if=hang
+        ) as guard:
+            assert guard.previous["ended"] == "released"
+    finally:
+        may_return.set()
 
 
 def test_coroutine_runs_in_the_loop_of_the_waiter(held):
