@@ -17,7 +17,7 @@ from ._decorators import Decorated
 from ._leaselock import Caller, NativeOnce, refuse_missing_value
 from ._names import check_key
 from ._reload import keep_first_classes
-from ._unfinished import finished_result, refuse_pending
+from ._unfinished import finished_result, refuse_pending, run_to_end
 from .errors import Deadlock
 
 TYPE_CHECKING = False
@@ -61,7 +61,9 @@ class Once(NativeOnce):
         If `work` raises an exception, the next caller runs it again. If `work`
         returns, it counts as done, even if its result cannot be stored. The
         exception is a result that shows that the work may not have finished,
-        such as a future or a generator: it raises `TypeError`.
+        such as a future, a running process or a generator: it raises
+        `TypeError`. With the option `encode`, a generator or another lazy
+        iterator is run to its end instead, as part of the work.
 
         Commit inside `work`. If it writes into a database transaction that is
         rolled back after this call, its writes are gone, but the key stays done
@@ -197,6 +199,10 @@ class Once(NativeOnce):
             message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
             warnings.warn(message, RuntimeWarning, stacklevel=4)
 
+    def _consumed(self, result: Any) -> Any:
+        """With `encode`, a lazy iterator is meant as the result, and running it is part of the work."""
+        return result if self._options.get("encode") is None else run_to_end(result)
+
     def _run(self, work: Callable[[Run], T]) -> T:
         self._check_for_self_wait()
 
@@ -211,7 +217,7 @@ class Once(NativeOnce):
         with started as run:
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
             try:
-                result = refuse_pending(work(run))
+                result: T = refuse_pending(self._consumed(work(run)))
             finally:
                 ENCLOSING_RUNS.reset(entered)
             run.finish(result)
@@ -234,7 +240,9 @@ class Once(NativeOnce):
         async def working() -> None:
             # This is a task of its own, so the variable ends with it.
             ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
-            results.append(await finished_result(work(run), cancellation))
+            results.append(
+                await finished_result(work(run), cancellation, self._consumed)
+            )
 
         try:
             await run_under(run, working(), cancellation)
@@ -248,7 +256,8 @@ class Once(NativeOnce):
 
             # The work has finished although this task was cancelled or its lease has ended. It must
             # not run again, so we record it if that is still possible. A cancellation goes on
-            # afterwards, whatever came of that. After `Lost`, the call below records it.
+            # afterwards, whatever came of that. `Lost` is dropped instead, and the `finish_async`
+            # at the end of this method records the work.
             if not isinstance(error, Exception):
                 try:
                     await run.finish_async(results[0])

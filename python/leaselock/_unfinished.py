@@ -12,7 +12,7 @@ from ._decorators import refuse_unfinished
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from concurrent.futures import Future
-    from typing import Any, TypeVar
+    from typing import Any, Callable, Iterator, TypeVar
 
     from ._asyncio import Cancellation
 
@@ -38,17 +38,38 @@ def refuse_pending(result: T) -> T:
         if _is_pending(part):
             raise TypeError(
                 f"the work returned a {type(part).__name__} that has not run to its end, so it does not count as "
-                "done, and the next call will run it again: inside the work, wait for futures and coroutines, "
-                "and turn generators into lists"
+                "done, and the next call will run it again: inside the work, wait for futures, coroutines, "
+                "threads and processes, and turn generators into lists"
             )
     return result
 
 
-async def finished_result(answer: Any, cancellation: Cancellation) -> Any:
+class Items:
+    """The items of an iterator that has run. Each loop gets them all, so `encode` leaves them for the caller."""
+
+    def __init__(self, items: list[Any]) -> None:
+        self._items = items
+        self._rest = iter(items)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._items)
+
+    def __next__(self) -> Any:
+        return next(self._rest)
+
+
+def run_to_end(result: Any) -> Any:
+    """If `result` is a lazy iterator, run it now. Its exception is then a failure of the work."""
+    return Items(refuse_pending(list(result))) if _is_lazy(result) else result
+
+
+async def finished_result(
+    answer: Any, cancellation: Cancellation, consume: Callable[[Any], Any]
+) -> Any:
     """Await `answer`, which the function of the work has returned, and return the final result.
 
     If the work hands back a coroutine or a future instead of awaiting it, it is done only when that
-    is.
+    is. `consume` gets the final result before it is checked.
     """
     import asyncio
     import inspect
@@ -64,7 +85,10 @@ async def finished_result(answer: Any, cancellation: Cancellation) -> Any:
             answer = await _result_of_thread(answer)
         # Other awaitables can be results, such as the rows of some database libraries.
         is_awaitable = asyncio.isfuture(answer) or inspect.iscoroutine(answer)
-    return answer if hasattr(type(answer), "__await__") else refuse_pending(answer)
+    # The loop has just taken such an awaitable for a result. `refuse_pending` would refuse it.
+    if hasattr(type(answer), "__await__"):
+        return answer
+    return refuse_pending(consume(answer))
 
 
 async def _result_of_thread(future: Future[T]) -> T:
@@ -84,16 +108,19 @@ async def _result_of_thread(future: Future[T]) -> T:
     return waiting.result()
 
 
-def _is_thread_future(value: Any) -> bool:
+def _is_instance(value: Any, module: str, name: str) -> bool:
     import sys
 
-    # A program that has not imported the module has no such future.
-    futures = sys.modules.get("concurrent.futures")
-    return futures is not None and isinstance(value, futures.Future)
+    # A program that has not imported the module has no such object.
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def _is_thread_future(value: Any) -> bool:
+    return _is_instance(value, "concurrent.futures", "Future")
 
 
 def _is_pending(value: Any) -> bool:
-    """Whether it is a future that has not succeeded, or runs code only when somebody asks it to."""
+    """Whether it is still running, is a future that has not succeeded, or runs code only on demand."""
     import inspect
 
     if value is None or isinstance(value, (str, int, float, list, dict)):
@@ -104,6 +131,29 @@ def _is_pending(value: Any) -> bool:
         return inspect.getgeneratorstate(value) != inspect.GEN_CLOSED
     if inspect.iscoroutine(value):
         return inspect.getcoroutinestate(value) != inspect.CORO_CLOSED
-    # Not every iterator is lazy work. A database's cursor or an open file is a result.
-    is_lazy = isinstance(value, (map, filter, zip, enumerate)) or type(value).__module__ == "itertools"
-    return is_lazy or inspect.isasyncgen(value)
+    if _is_instance(value, "multiprocessing.pool", "AsyncResult"):
+        return not (value.ready() and value.successful())
+    if _is_instance(value, "subprocess", "Popen"):
+        return value.poll() is None
+    if _is_instance(value, "asyncio.subprocess", "Process"):
+        return value.returncode is None
+    if _is_instance(value, "threading", "Thread"):
+        return bool(value.ident is None or value.is_alive())
+    if _is_instance(value, "multiprocessing.process", "BaseProcess"):
+        try:
+            return value.exitcode is None
+        except ValueError:  # It has been closed.
+            return False
+    return _is_lazy(value) or inspect.isasyncgen(value)
+
+
+def _is_lazy(value: Any) -> bool:
+    """Not every iterator is lazy work. A database's cursor or an open file is a result."""
+    import inspect
+
+    return (
+        inspect.isgenerator(value)
+        or isinstance(value, (map, filter, zip, enumerate))
+        or type(value).__module__ == "itertools"
+        or _is_instance(value, "multiprocessing.pool", "IMapIterator")
+    )

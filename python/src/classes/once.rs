@@ -115,9 +115,10 @@ impl NativeOnce {
         let key = this.key.clone();
         let options = this.options.clone();
         let timeout = options.timeout;
+        let is_fake = this.store.is_fake();
         let work = async move { once.start_timeout(timeout).await };
         Ok(Call::new(work, move |py, start| match start {
-            Start::Run(run) => Run::new(py, key, options, run)?.into_py_any(py),
+            Start::Run(run) => Run::new(py, key, options, is_fake, run)?.into_py_any(py),
             Start::Done(completed) => {
                 once_result::completed_to_dict(py, &key, &completed, &options)
             }

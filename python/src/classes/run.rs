@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use futures::future::{self, FutureExt};
+use futures::FutureExt;
 use leaselock::ErrorKind;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -20,6 +20,7 @@ use crate::convert::options::Options;
 use crate::convert::{errors, once_result};
 use crate::interpreter::forks::ForkLocalSlot;
 use crate::state::lease_view::LeaseView;
+use crate::state::recordings;
 
 /// One attempt at a piece of work that should run only once. You get a
 /// `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
@@ -39,6 +40,8 @@ pub(crate) struct Run {
     #[pyo3(get)]
     token: u64,
     options: Options,
+    /// Whether the store is one of `leaselock.testing`, for which the exit does not wait.
+    is_fake: bool,
     lease: Arc<LeaseView>,
     /// Empty once the program has ended the run, and in a forked child.
     run: ForkLocalSlot<leaselock::once::Run>,
@@ -49,6 +52,7 @@ impl Run {
         py: Python<'_>,
         key: String,
         options: Options,
+        is_fake: bool,
         run: leaselock::once::Run,
     ) -> PyResult<Py<Self>> {
         let lease = LeaseView::new(format!("the run of {key}"), run.guard().watch());
@@ -56,6 +60,7 @@ impl Run {
             key,
             token: run.guard().token().get(),
             options,
+            is_fake,
             lease: Arc::clone(&lease),
             run: ForkLocalSlot::new(run),
         };
@@ -122,21 +127,25 @@ impl Run {
             }
         };
 
-        let mut recording =
+        let recording =
             async move { run.record(storable.as_ref().map_err(String::clone)).await.outcome }
-                .boxed();
+                .boxed()
+                .shared();
+        let listed = (!self.is_fake).then(|| recordings::insert(&self.key, recording.clone()));
         // The first poll begins the write, and after that nothing stops it. So we poll now.
         // Otherwise a task that is cancelled before it awaits the call would drop the run
         // unrecorded, and the next caller would do the work again.
-        if let Some(outcome) = py.detach(|| recording.as_mut().now_or_never()) {
-            // A future that has completed must not be polled again.
-            recording = future::ready(outcome).boxed();
-        }
+        let _ = py.detach(|| recording.clone().now_or_never());
 
         let result = result.clone().unbind();
-        Ok(Call::map_output(recording, move |py, outcome| match outcome {
-            Ok(()) => Ok(py.None()),
-            Err(error) => Err(finish_exception(py, error, result, encoding_error)?),
+        Ok(Call::map_output(recording, move |py, outcome| {
+            if let Some(number) = listed {
+                recordings::remove(number);
+            }
+            match outcome {
+                Ok(()) => Ok(py.None()),
+                Err(error) => Err(finish_exception(py, error, result, encoding_error)?),
+            }
         }))
     }
 
@@ -159,13 +168,9 @@ impl Run {
 
     /// Notes for the history that the work has ended with `exception`, which may be `None`.
     fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
-        if exception.is_none() {
-            return;
+        if let Some(mark) = Mark::of_exception(exception) {
+            self.run.read(|run| mark.apply_to(run.guard()));
         }
-        // Even an exit with code 0 has kept the work from returning, so it will run again.
-        let mark = Mark::of_exception(exception)
-            .unwrap_or_else(|| Mark::Interrupted("SystemExit".to_owned()));
-        self.run.read(|run| mark.apply_to(run.guard()));
     }
 
     /// Ends the run at the end of a `with` block, unless the block has already ended it.

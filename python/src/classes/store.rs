@@ -33,10 +33,13 @@ use crate::interpreter::caller::Caller;
 use crate::interpreter::gil;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_store::{SharedStore, StoreConfig};
-use crate::state::{held_locks, lease_view};
+use crate::state::{held_locks, lease_view, recordings};
 
 /// How long the exit of the interpreter waits for the stores, and then again for callbacks.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much longer it waits for a success of `once`. Together that is as long as `Store.shutdown`
+/// waits.
+const RECORDING_TIMEOUT: Duration = Duration::from_secs(25);
 
 const LOCK_OPTIONS: &[&str] = &[
     "ttl",
@@ -95,11 +98,14 @@ pub(crate) fn shut_down_at_exit(py: Python<'_>) -> PyResult<()> {
     // We block the whole thread even under gevent. Other greenlets would otherwise go on with their
     // work after their locks have been released.
     let waited = wait::block_thread(py, shutdowns, EXIT_TIMEOUT);
+    let patience = if waited.is_ok() { RECORDING_TIMEOUT } else { Duration::ZERO };
+    let recorded = recordings::finish_at_exit(py, patience);
 
-    // This comes second, because a release may need Python for new credentials. It must also
+    // This comes last, because a release may need Python for new credentials. It must also
     // happen if Ctrl-C has interrupted the wait, or one of our threads could crash the exit.
     gil::close(py, EXIT_TIMEOUT);
     waited?;
+    recorded?;
     marked
 }
 

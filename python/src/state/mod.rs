@@ -10,6 +10,7 @@ pub(crate) mod guard_slot;
 pub(crate) mod held_locks;
 pub(crate) mod lease_view;
 pub(crate) mod lock_spec;
+pub(crate) mod recordings;
 pub(crate) mod shared_session;
 pub(crate) mod shared_store;
 pub(crate) mod shared_worker;

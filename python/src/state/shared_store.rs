@@ -49,12 +49,13 @@ pub(crate) struct SharedStore {
     config: StoreConfig,
     /// Empty in a forked child until it uses the store.
     store: ForkLocalSlot<leaselock::Store>,
+    is_fake: bool,
 }
 
 impl SharedStore {
     /// Opens the store now, so that a wrong URL or option raises here and not at the first lock.
     pub(crate) fn open(py: Python<'_>, config: StoreConfig) -> PyResult<Arc<Self>> {
-        let shared = Self { config, store: ForkLocalSlot::empty() };
+        let shared = Self { config, store: ForkLocalSlot::empty(), is_fake: false };
         shared.get_or_reopen(py)?;
         let shared = Arc::new(shared);
 
@@ -74,13 +75,17 @@ impl SharedStore {
             check: false,
             credential_provider: None,
         };
-        Arc::new(Self { config, store: ForkLocalSlot::new(store) })
+        Arc::new(Self { config, store: ForkLocalSlot::new(store), is_fake: true })
     }
 
     /// The library's stores that are open in this process.
     pub(crate) fn all_open() -> Vec<leaselock::Store> {
         let stores: Vec<_> = lock_stores().iter().filter_map(Weak::upgrade).collect();
         stores.iter().filter_map(|store| store.get()).collect()
+    }
+
+    pub(crate) fn is_fake(&self) -> bool {
+        self.is_fake
     }
 
     pub(crate) fn config(&self) -> &StoreConfig {
