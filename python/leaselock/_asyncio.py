@@ -13,7 +13,7 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
-from ._leaselock import Caller
+from ._leaselock import Acquirer, Caller
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -108,7 +108,9 @@ def blocking_check(dead_if: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return ask
 
 
-async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, owner: Caller | None) -> Any:
+async def await_acquisition(
+    lock: _leaselock.Lock, call: _leaselock.Call, owner: Acquirer | None
+) -> Any:
     """Await the guard of an acquisition, and keep it in its lock.
 
     It is for `owner` to release. Without one, the end of `async with lock` releases the guard.
@@ -158,6 +160,7 @@ async def await_shard(call: _leaselock.Call) -> Any:
 
 async def enter_leased(self: L) -> L:
     self.check()  # A block must not begin without its lease.
+    self._enter_block()
     return self
 
 
@@ -208,7 +211,7 @@ async def run_under(self: _leaselock.Leased, work: Awaitable[T], cancellation: C
 
     try:
         self.check()
-        caller = Caller.current()
+        caller = Acquirer.current()
         # This also completes, with None, if the program releases the lease.
         lost = asyncio.ensure_future(self.lost_async())
     except BaseException:
@@ -289,7 +292,9 @@ async def lead_async(
     In that case the call raises `Unavailable` instead of the first warning.
     """
     while True:
-        guard: _leaselock.Guard = await await_acquisition(self, self._acquire(timeout=-1), Caller.current())
+        guard: _leaselock.Guard = await await_acquisition(
+            self, self._acquire(timeout=-1), Acquirer.current()
+        )
         try:
             result = await run_async(guard, work(guard))
         except BaseException as error:

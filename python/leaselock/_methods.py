@@ -70,7 +70,7 @@ def forms_of_acquisition(begin: Callable[..., native.Call]) -> Forms:
         try:
             guard = self._wait(begin(self, *arguments, **options))
             if guard:  # A busy lock can also give False or None.
-                self._keep(guard, native.Caller.current())
+                self._keep(guard, native.Acquirer.current())
             return guard
         except BaseException:
             # Ctrl-C, or the exception that cancels this thread, can come after any call. The caller
@@ -82,7 +82,9 @@ def forms_of_acquisition(begin: Callable[..., native.Call]) -> Forms:
     def coroutine(self: native.Lock, *arguments: Any, **options: Any) -> Any:
         # The hold belongs to whoever calls this, and not to the task that awaits the coroutine.
         # `wait_for`, `gather` and `shield` await it in a task of their own, which then ends.
-        return _asyncio.await_acquisition(self, begin(self, *arguments, **options), native.Caller.current())
+        return _asyncio.await_acquisition(
+            self, begin(self, *arguments, **options), native.Acquirer.current()
+        )
 
     return blocking, coroutine
 

@@ -66,7 +66,11 @@ mod _leaselock {
             names::{escape, refuse_missing_value},
             polling::Polling,
         },
-        interpreter::{caller::Caller, forks::after_fork_in_child, log::log_to_python},
+        interpreter::{
+            caller::{Acquirer, Caller},
+            forks::after_fork_in_child,
+            log::log_to_python,
+        },
     };
 
     #[pymodule_init]

@@ -64,26 +64,148 @@ def test_others_neither_see_nor_end_a_hold(store, kind, elsewhere):
     assert elsewhere(guard.release) and not lock.is_held
 
 
-@pytest.mark.parametrize("elsewhere", [in_thread, in_task, in_greenlet])
+@pytest.mark.parametrize("elsewhere", [in_thread, in_greenlet])
 def test_new_caller_does_not_inherit_the_hold_of_one_that_has_ended(store, elsewhere):
     lock = store.lock("x")
     guard = elsewhere(lock.acquire)
-    # Python soon gives the address of a task or greenlet to another one.
+    # Python soon gives the address of a greenlet to another one.
     for _ in range(50):
         elsewhere(lambda: assert_not_the_holder(lock))
     assert guard.release()
 
 
-def test_failed_attempt_inside_a_block_does_not_end_the_block(store):
+def careful_request(lock):
+    try:
+        lock.acquire(timeout=0)
+    except leaselock.Timeout:
+        pass
+    finally:
+        if lock.is_held:
+            lock.release()
+
+
+BLOCKS = {"lock": lambda lock: lock, "guard": lambda lock: lock.acquire(timeout=5)}
+
+
+@pytest.mark.parametrize("block", BLOCKS)
+def test_failed_attempt_inside_a_block_does_not_end_the_block(store, block):
     lock = store.lock("x")
-    with lock as guard:
-        with pytest.raises(leaselock.NotHeld):
-            try:
-                lock.acquire(timeout=0)
-            finally:
-                lock.release()
+    with BLOCKS[block](lock) as guard:
+        careful_request(lock)
+        assert_not_the_holder(lock)
         guard.check()
     assert not lock.locked()
+
+
+def test_failed_attempt_inside_the_async_block_of_a_guard_does_not_end_it(store):
+    async def main():
+        lock = store.lock("x")
+        async with await lock.acquire_async() as guard:
+            careful_request(lock)
+            guard.check()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("block", BLOCKS)
+def test_suspended_block_is_hidden_from_the_next_request_of_its_thread(store, block):
+    def dependency():
+        with BLOCKS[block](lock) as guard:
+            yield guard
+            assert lock.is_held and lock.release()
+
+    lock, request = store.lock("x"), dependency()
+    guard = next(request)
+    assert_not_the_holder(lock)
+    careful_request(lock)
+    guard.check()
+    next(request, None)
+
+
+def test_hold_moves_to_the_thread_that_enters_its_guard(store):
+    lock = store.lock("x")
+    with ThreadPoolExecutor(1) as pool, pool.submit(lock.acquire).result():
+        pool.submit(assert_not_the_holder, lock).result()
+        assert lock.is_held
+
+
+def test_generator_releases_its_plain_acquisition_on_any_thread(store):
+    def dependency():
+        guard = lock.acquire()
+        try:
+            yield guard
+        finally:
+            lock.release()
+
+    lock, request = store.lock("x"), dependency()
+    guard = next(request)
+    careful_request(lock)
+    guard.check()
+    in_thread(next, request, None)
+    assert not lock.locked()
+
+
+def test_generator_can_acquire_for_its_caller(store):
+    def fixture():
+        yield semaphore.acquire()
+
+    semaphore = store.semaphore("x", 2)
+    assert next(fixture()) and semaphore.release()
+    assert not all(semaphore.acquire(blocking=False) for _ in range(3))
+    # The failed attempt must not make these two impossible to release.
+    assert semaphore.release() and semaphore.release()
+    assert not semaphore.locked()
+
+
+def test_cell_of_a_notebook_releases_the_hold_of_an_earlier_cell(store):
+    lock = store.lock("x")
+    in_task(lock.acquire)
+    in_task(lambda: careful_request(lock))
+    in_thread(in_task, lambda: assert_not_the_holder(lock))
+    assert in_task(lambda: lock.is_held and lock.release())
+    assert not lock.locked()
+
+
+def test_parent_releases_the_hold_of_its_helper_and_a_failed_request_does_not(store):
+    lock = store.lock("x")
+
+    async def helper():
+        await lock.acquire_async()
+
+    async def request(may_end):
+        assert not lock.try_acquire()
+        await may_end.wait()
+        assert_not_the_holder(lock)
+
+    async def main():
+        # The request fails before the helper's hold begins.
+        may_end = asyncio.Event()
+        async with store.lock("x"):
+            failed = asyncio.create_task(request(may_end))
+            await asyncio.sleep(0)
+        await asyncio.gather(helper())
+        may_end.set()
+        await failed
+        assert await lock.release_async()
+
+    asyncio.run(main())
+
+
+def test_hold_of_finished_work_stays_with_the_task_that_ran_it(store):
+    async def work():
+        await lock.acquire_async()
+
+    async def other():
+        with pytest.raises(leaselock.NotHeld, match="held by another .* guard"):
+            lock.release()
+
+    async def main():
+        await store.once("o").run_async(work)
+        await asyncio.create_task(other())
+        assert lock.release()
+
+    lock = store.lock("x")
+    asyncio.run(main())
 
 
 def test_tasks_whose_attempts_fail_free_no_permits(store):

@@ -74,6 +74,8 @@ pub(crate) struct Guard {
     /// Where the program has released or detached the guard. A `with` block that ends anywhere else
     /// did not know of that.
     given_up_at: OnceLock<Place>,
+    /// Where `with guard:` has begun. From then on, the hold belongs to that block.
+    entered_at: OnceLock<Place>,
 }
 
 /// Who renews the lease.
@@ -121,12 +123,17 @@ impl Guard {
             is_delivered: AtomicBool::new(false),
             is_downgraded: AtomicBool::new(false),
             given_up_at: OnceLock::new(),
+            entered_at: OnceLock::new(),
         };
         Leased::with_subclass(lease, this)
     }
 
     pub(super) fn lease(&self) -> &LeaseView {
         &self.lease
+    }
+
+    pub(super) fn entered_at(&self) -> Option<Place> {
+        self.entered_at.get().copied()
     }
 
     /// Records that `caller` receives the guard. From now on, dropping it gives a warning, and so
@@ -533,6 +540,15 @@ impl Guard {
         if let Some(mark) = Mark::of_exception(exception) {
             self.slot.marker().mark_by_default(&mark);
         }
+    }
+
+    /// Gives the hold to the `with` block that is beginning.
+    fn _enter_block(&self, py: Python<'_>) -> PyResult<()> {
+        // After a cancellation the block does not begin, so nothing else would release the lock.
+        let place = Place::current(py).inspect_err(|_| self._abandon())?;
+        let _ = self.entered_at.set(place);
+        held_locks::note_block(place.caller, &self.lease);
+        Ok(())
     }
 
     /// Releases the lock at the end of a `with` block, which may have `raised`.

@@ -106,8 +106,12 @@ impl Leased {
         // A block must not begin without its lease. We call through Python because subclasses have
         // stricter checks.
         slf.call_method0("check")?;
+        slf.call_method0("_enter_block")?;
         Ok(slf)
     }
+
+    /// Notes that a `with` block begins. Only a guard needs to know.
+    fn _enter_block(&self) {}
 
     /// Gives the lease up, and waits for that.
     #[pyo3(signature = (*exception))]

@@ -30,7 +30,7 @@ use crate::convert::options::Keywords;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, dicts, errors, values};
-use crate::interpreter::caller::{Caller, Place};
+use crate::interpreter::caller::{Acquirer, Caller, Place};
 use crate::interpreter::forks::ProcessIdentity;
 use crate::state::any_guard::AnyGuard;
 use crate::state::any_guard::Undelivered;
@@ -108,7 +108,7 @@ impl Lock {
             return Err(errors::named("Forked", &message));
         }
 
-        self.guards.note_attempt(Caller::current(py)?);
+        self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
         let work = spec.build(py)?.acquire(timeout).map_ok(Undelivered::new);
         Ok(Call::map_output(work, move |py, acquired| match acquired {
@@ -183,9 +183,24 @@ impl Lock {
     }
 
     /// Keeps `guard` alive until it is released.
-    fn keep(&self, guard: &Bound<'_, Guard>, acquired_at: Place, released_by: ReleasedBy) {
-        guard.get().deliver_to(acquired_at.caller, &self.spec, released_by == ReleasedBy::Block);
-        self.guards.insert(acquired_at, guard.clone().unbind(), released_by);
+    fn keep(&self, guard: &Bound<'_, Guard>, acquirer: Py<Acquirer>, released_by: ReleasedBy) {
+        let caller = acquirer.get().place.caller;
+        guard.get().deliver_to(caller, &self.spec, released_by == ReleasedBy::Block);
+        self.guards.insert(acquirer, guard.clone().unbind(), released_by);
+    }
+
+    /// The error for a `release()` that has found no hold of its caller.
+    fn nothing_to_release(&self) -> PyErr {
+        let advice = if self.guards.is_held_by_anybody() {
+            "the object is held by another thread, task or generator, or by a with block in which \
+             an attempt has failed. Let that holder release it, or call release() of the guard \
+             that acquire() returned. If both are gone, store.shutdown() releases all locks"
+        } else {
+            "release only after acquire() has succeeded, and through the same object"
+        };
+        let name = self.spec.name();
+        let message = format!("this thread or task has no acquire() of {name:?} to undo: {advice}");
+        errors::named("NotHeld", &message)
     }
 
     /// The call that releases the guard of the `with` block that is ending. `exception` holds the
@@ -264,13 +279,13 @@ impl Lock {
         self.spec.name()
     }
 
-    /// Whether the calling thread, task or greenlet has acquired the lock
-    /// through this object, and still holds it. This sends no request. To ask
-    /// about a hold from elsewhere, use `Guard.is_held`. To ask whether anybody
-    /// holds the lock, use `locked`.
+    /// Whether the calling thread, task or greenlet holds the lock through this
+    /// object, so that `release` would end its hold. This sends no request. To
+    /// watch one hold from anywhere, use `Guard.is_held`. To ask whether
+    /// anybody holds the lock, use `locked`.
     #[getter]
     fn is_held(&self, py: Python<'_>) -> PyResult<bool> {
-        Ok(self.guards.is_held_by(Caller::current(py)?))
+        self.guards.is_held_by_caller(py)
     }
 
     /// Acquires the lock and returns a `Guard`, which counts as true in an
@@ -314,22 +329,16 @@ impl Lock {
     }
 
     /// Undoes the latest `acquire` of this object by the calling thread, task
-    /// or greenlet. It never ends the hold of another one. To release a lock
-    /// in another thread or task, pass the `Guard` there, and release that.
+    /// or greenlet, or by a task of this thread that has finished. A generator
+    /// can undo its own on any thread. To release a lock anywhere else, pass
+    /// the `Guard` there, and release that.
     ///
     /// Returns True if the store has confirmed the release. If it returns
     /// False, others may have to wait until the lease expires. Raises `NotHeld`
     /// if the caller has nothing to release, and `Lost` if the lock was no
     /// longer yours, as `Guard.release` does.
     fn release(&self, py: Python<'_>) -> PyResult<Call> {
-        let Some(guard) = self.guards.take_for_release(py, Place::current(py)?) else {
-            let message = format!(
-                "this thread or task has no acquire() of {:?} to undo on this object: release only \
-                 after acquire() has succeeded, and use the guard to release any other hold",
-                self.spec.name()
-            );
-            return Err(errors::named("NotHeld", &message));
-        };
+        let guard = self.guards.take_for_release(py)?.ok_or_else(|| self.nothing_to_release())?;
         guard.get().release(py)
     }
 
@@ -381,6 +390,7 @@ impl Lock {
     fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
         let lock = self.plain_lock(py, "resume")?;
         let holder = parse_holder(holder)?;
+        self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
         Ok(Call::new(async move { lock.resume(holder).await }, move |py, guard| {
             Guard::for_lock(py, &spec, AnyGuard::Lock(guard))
@@ -440,11 +450,11 @@ impl Lock {
     // This is native so that no Python code, and thus no cancellation, comes between keeping the
     // guard and entering the block. An earlier error drops the guard, which releases the lock.
     fn __enter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, Guard>> {
-        let place = Place::current(py)?;
+        let acquirer = Py::new(py, Acquirer::current(py)?)?;
         let acquisition = self.acquire(py, Blocking::Yes, None)?;
         let guard = self.wait_for(py, &acquisition, DIRECT_CALLER)?;
         let guard = guard.into_bound(py).cast_into::<Guard>()?;
-        self.keep(&guard, place, ReleasedBy::Block);
+        self.keep(&guard, acquirer, ReleasedBy::Block);
         Ok(guard)
     }
 
@@ -481,12 +491,11 @@ impl Lock {
 
     /// Keeps a guard until `owner` releases it. Without one, the guard belongs to the `async with`
     /// block that is beginning.
-    fn _keep(&self, guard: &Bound<'_, Guard>, owner: Option<PyRef<'_, Caller>>) -> PyResult<()> {
+    fn _keep(&self, guard: &Bound<'_, Guard>, owner: Option<Py<Acquirer>>) -> PyResult<()> {
+        let py = guard.py();
         match owner {
-            Some(owner) => {
-                self.keep(guard, Place::outside_of_generators(*owner), ReleasedBy::Program)
-            }
-            None => self.keep(guard, Place::current(guard.py())?, ReleasedBy::Block),
+            Some(owner) => self.keep(guard, owner, ReleasedBy::Program),
+            None => self.keep(guard, Py::new(py, Acquirer::current(py)?)?, ReleasedBy::Block),
         }
         Ok(())
     }

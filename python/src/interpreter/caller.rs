@@ -4,22 +4,26 @@
 //! hold to end. A hold therefore belongs to the [`Caller`] that has acquired it. That also lets us
 //! warn a caller that waits for a lock which it holds itself.
 //!
-//! A `with` block can change its caller, because a generator can be resumed anywhere. FastAPI does
-//! that with every dependency that is not `async`. So a block is known by its [`Place`].
+//! A hold can change its caller, because a generator can be resumed anywhere. FastAPI does
+//! that with every dependency that is not `async`. So a hold is known by its [`Place`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::{self, ThreadId};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
+use pyo3::types::PyWeakrefReference;
 
 use crate::interpreter::greenlets::{self, Greenlet, call_if_imported};
 
 /// The attribute in which a task or greenlet keeps its number. Its address would not do, because
 /// Python gives that to the next one, which would then inherit the holds of a task that has ended.
 const NUMBER: &str = "_leaselock_caller";
+/// The attribute in which a task keeps a weak reference to the task for which it works.
+const ADOPTED_BY: &str = "_leaselock_adopted_by";
 
 /// Flags of a code object, as in the module `inspect`.
 const CO_GENERATOR: u32 = 0x20;
@@ -28,7 +32,7 @@ const CO_ASYNC_GENERATOR: u32 = 0x200;
 
 /// A thread or greenlet, and the asyncio task that runs on it.
 #[pyclass(frozen, eq, module = "leaselock")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Caller {
     thread: Thread,
     /// The number of the asyncio task. Outside of one, that of a greenlet which no hub schedules,
@@ -36,7 +40,7 @@ pub(crate) struct Caller {
     task: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Thread {
     Native(ThreadId),
     /// The number of a greenlet of gevent or eventlet.
@@ -63,15 +67,6 @@ impl Caller {
             _ => Self { thread: Thread::Native(thread::current().id()), task: task.or(greenlet) },
         })
     }
-
-    /// Makes the running task count as this caller. This is for the task in which we run the
-    /// caller's work while the caller waits. To the program, that is still its own task.
-    fn adopt_current_task(&self, py: Python<'_>) -> PyResult<()> {
-        match (current_task(py)?, self.task) {
-            (Some(task), Some(number)) => task.setattr(NUMBER, number),
-            _ => Ok(()),
-        }
-    }
 }
 
 impl Caller {
@@ -90,8 +85,15 @@ impl Caller {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) caller: Caller,
-    /// The address of the generator's frame, which stays the same until the generator ends.
-    generator: Option<usize>,
+    generator: Option<Generator>,
+}
+
+/// The addresses of a generator's frame and code. They stay the same until the generator ends.
+/// Python then reuses the frame's address, so the code keeps different functions apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Generator {
+    frame: usize,
+    code: usize,
 }
 
 impl Place {
@@ -101,11 +103,6 @@ impl Place {
         Ok(Self { caller: Caller::current(py)?, generator: current_generator(py)? })
     }
 
-    /// The place of an acquisition that begins no block.
-    pub(crate) fn outside_of_generators(caller: Caller) -> Self {
-        Self { caller, generator: None }
-    }
-
     pub(crate) fn is_in_generator(self) -> bool {
         self.generator.is_some()
     }
@@ -113,6 +110,73 @@ impl Place {
     /// Whether both are in one generator, whoever runs it.
     pub(crate) fn is_in_generator_of(self, other: Self) -> bool {
         self.is_in_generator() && self.generator == other.generator
+    }
+}
+
+/// The place of an acquisition, with the means to learn later whether its caller has ended.
+#[pyclass(frozen, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Acquirer {
+    pub(crate) place: Place,
+    runner: Runner,
+}
+
+/// A weak reference to what a caller runs on. Dropping it runs no Python code.
+#[derive(Debug)]
+enum Runner {
+    Task(Py<PyWeakrefReference>),
+    Greenlet(Py<PyWeakrefReference>),
+    Thread(Weak<()>),
+}
+
+#[pymethods]
+impl Acquirer {
+    /// The caller of this function.
+    ///
+    /// # Errors
+    /// As [`Caller::current`].
+    #[staticmethod]
+    pub(crate) fn current(py: Python<'_>) -> PyResult<Self> {
+        thread_local!(static THREAD: Arc<()> = Arc::new(()));
+
+        let runner = if let Some(task) = current_task(py)? {
+            Runner::Task(match task.getattr_opt(ADOPTED_BY)? {
+                Some(parent) => parent.cast_into::<PyWeakrefReference>()?.unbind(),
+                None => PyWeakrefReference::new(&task)?.unbind(),
+            })
+        } else if let Some(greenlet) = greenlets::current_unless_main(py)? {
+            Runner::Greenlet(PyWeakrefReference::new(&greenlet)?.unbind())
+        } else {
+            Runner::Thread(THREAD.try_with(Arc::downgrade).unwrap_or_default())
+        };
+        Ok(Self { place: Place::current(py)?, runner })
+    }
+
+    /// Makes the running task count as this caller. This is for the task in which we run the
+    /// caller's work while the caller waits. To the program, that is still its own task.
+    fn adopt_current_task(&self, py: Python<'_>) -> PyResult<()> {
+        if let (Some(task), Runner::Task(parent)) = (current_task(py)?, &self.runner) {
+            task.setattr(NUMBER, self.place.caller.task)?;
+            task.setattr(ADOPTED_BY, parent)?;
+        }
+        Ok(())
+    }
+}
+
+impl Acquirer {
+    /// Whether the caller no longer exists. This runs no Python code.
+    pub(crate) fn is_gone(&self, py: Python<'_>) -> bool {
+        match &self.runner {
+            Runner::Task(weak) | Runner::Greenlet(weak) => weak.bind(py).upgrade().is_none(),
+            Runner::Thread(weak) => weak.strong_count() == 0,
+        }
+    }
+
+    /// # Errors
+    /// As [`Caller::current`].
+    pub(crate) fn is_finished_task(&self, py: Python<'_>) -> PyResult<bool> {
+        let Runner::Task(weak) = &self.runner else { return Ok(false) };
+        weak.bind(py).upgrade().map_or(Ok(true), |task| task.call_method0("done")?.extract())
     }
 }
 
@@ -137,12 +201,12 @@ fn number_of(object: Bound<'_, PyAny>) -> PyResult<u64> {
     Ok(number)
 }
 
-fn current_generator(py: Python<'_>) -> PyResult<Option<usize>> {
+fn current_generator(py: Python<'_>) -> PyResult<Option<Generator>> {
     static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
     let mut frame = match GET_FRAME.import(py, "sys", "_getframe")?.call0() {
         Ok(frame) => frame,
-        // Native code has called us, with no Python code below it.
+        // Native code has called us, and the stack has no Python code.
         Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -151,10 +215,14 @@ fn current_generator(py: Python<'_>) -> PyResult<Option<usize>> {
     while !frame.is_none() {
         let code = frame.getattr(intern!(py, "f_code"))?;
         let flags: u32 = code.getattr(intern!(py, "co_flags"))?.extract()?;
-        if flags & generators != 0 {
-            return Ok(Some(frame.as_ptr() as usize));
+        // A generator expression, as in `all(lock.acquire() for lock in locks)`, acquires for the
+        // function around it.
+        if flags & generators != 0 && !code.getattr(intern!(py, "co_name"))?.eq("<genexpr>")? {
+            let (frame, code) = (frame.as_ptr() as usize, code.as_ptr() as usize);
+            return Ok(Some(Generator { frame, code }));
         }
-        // A plain generator below a coroutine runs the event loop, and so is common to all tasks.
+        // If a plain generator has called this coroutine, it runs the event loop. All tasks have
+        // it on their stacks, so it cannot tell them apart.
         if flags & CO_COROUTINE != 0 {
             generators = CO_ASYNC_GENERATOR;
         }

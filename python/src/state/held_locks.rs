@@ -25,7 +25,7 @@ struct Acquisition {
     names: Vec<String>,
     store: Weak<SharedStore>,
     session: Option<Weak<SharedSession>>,
-    /// Whether a `with lock:` block is using the lock.
+    /// Whether a `with` block is using the lock.
     is_in_block: bool,
     lease: Weak<LeaseView>,
     marker: Arc<Marker>,
@@ -71,6 +71,16 @@ pub(crate) fn register(
         lease: Arc::downgrade(lease),
         marker: Arc::clone(marker),
     });
+}
+
+/// Records that `caller` begins a `with` block with the guard of `lease`.
+pub(crate) fn note_block(caller: Caller, lease: &Arc<LeaseView>) {
+    let lease = Arc::downgrade(lease);
+    if let Some(acquisition) = lock_acquisitions().iter_mut().rfind(|one| one.lease.ptr_eq(&lease))
+    {
+        acquisition.caller = caller;
+        acquisition.is_in_block = true;
+    }
 }
 
 /// Whether a caller that `is_match` accepts holds one of the locks that `wanted` needs.
