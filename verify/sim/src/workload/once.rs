@@ -172,7 +172,11 @@ impl User {
     }
 
     fn once(&self) -> Once {
-        let once = self.store.once(Plan::ONCE).ttl(self.ttl());
+        let mut once = self.store.once(Plan::ONCE).ttl(self.ttl());
+        // No fault outlasts the default, so no success would ever be left to a later call.
+        if self.process.is_multiple_of(2) {
+            once = once.record_timeout(Duration::ZERO);
+        }
         match self.plan.once.and_then(|plan| plan.retention) {
             Some(time) => once.retention(time),
             None => once,
