@@ -342,8 +342,8 @@ impl LockGuard {
     /// the next holder in.
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost before the release, so the work may have
-    ///   overlapped with another holder's. The release may be the first request to find that out.
+    /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost before the release, so the work may
+    ///   have overlapped with another holder's. The release may be the first to find that out.
     /// - Any other kind: the store refused, for example because credentials were withdrawn. The
     ///   lease expires.
     ///
