@@ -1,5 +1,5 @@
 //! The time that the library adds to the requests of its store:
-//! `cargo run --profile bench --example overhead -- [STORE-URL …]`.
+//! `cargo run --profile bench --example overhead -- [STORE-URL …]`. A bucket needs `--features clouds`.
 //!
 //! Compares cycles of acquire and release with raw conditional requests. A warm cycle uses a lock that this
 //! store handle used before, and a cold cycle a lock of another handle. Both run on the library's thread and
@@ -66,19 +66,19 @@ async fn measure(url: &str, rounds: usize) -> Result<(), Error> {
     store.lock("x").acquire().await?.release().await?;
     current.lock("y").acquire().await?.release().await?;
     for round in 0..rounds + 10 {
-        let began = now();
+        let began = Instant::now();
         version = put(&objects, &key, PutMode::Update(version)).await?;
         version = put(&objects, &key, PutMode::Update(version)).await?;
-        let two_puts = now() - began;
+        let two_puts = Instant::now() - began;
 
         let warm = cycle(&store, "x").await?;
         let warm_current = cycle(&current, "y").await?;
 
-        let began = now();
+        let began = Instant::now();
         objects.get(&key).await?.bytes().await?;
         version = put(&objects, &key, PutMode::Update(version)).await?;
         version = put(&objects, &key, PutMode::Update(version)).await?;
-        let get_and_puts = now() - began;
+        let get_and_puts = Instant::now() - began;
 
         // Another handle creates the records, so `store` and `current` have not read them before.
         let [name, name_current] = ["cold", "current"].map(|mode| format!("{mode}/{round}"));
@@ -125,10 +125,10 @@ async fn measure_directory(directory: DirectoryStore, rounds: usize) -> Result<(
     timed.take_time();
     let mut times: [Vec<Duration>; 4] = Default::default();
     for _ in 0..rounds {
-        let began = now();
+        let began = Instant::now();
         version = put(&objects, &key, PutMode::Update(version)).await?;
         version = put(&objects, &key, PutMode::Update(version)).await?;
-        let raw = [now() - began, timed.take_time()];
+        let raw = [Instant::now() - began, timed.take_time()];
         let cycle = [cycle(&store, "directory").await?, timed.take_time()];
         for (times, time) in times.iter_mut().zip(raw.into_iter().chain(cycle)) {
             times.push(time);
@@ -170,9 +170,9 @@ impl ObjectStore for Timed {
         body: PutPayload,
         options: PutOptions,
     ) -> object_store::Result<PutResult> {
-        let began = now();
+        let began = Instant::now();
         let result = self.inner.put_opts(path, body, options).await;
-        let nanos = u64::try_from((now() - began).as_nanos()).unwrap_or(u64::MAX);
+        let nanos = u64::try_from((Instant::now() - began).as_nanos()).unwrap_or(u64::MAX);
         self.write_nanos.fetch_add(nanos, Ordering::Relaxed);
         result
     }
@@ -216,9 +216,9 @@ impl ObjectStore for Timed {
 
 /// The time to acquire and release a free lock.
 async fn cycle(store: &Store, lock: &str) -> Result<Duration, Error> {
-    let began = now();
+    let began = Instant::now();
     store.lock(lock).acquire().await?.release().await?;
-    Ok(now() - began)
+    Ok(Instant::now() - began)
 }
 
 fn print_row(name: &str, row: &[String; 8]) {
@@ -236,6 +236,7 @@ fn raw(url: &str) -> Result<(Arc<dyn ObjectStore>, Path), Error> {
     let mut bare = url;
     bare.set_query(None);
     // For TLS. An error means that the process has a provider already.
+    #[cfg(feature = "clouds")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (objects, prefix) = object_store::parse_url_opts(&bare, options)?;
     Ok((objects.into(), prefix))
@@ -258,9 +259,4 @@ async fn put(
 fn median(mut times: Vec<Duration>) -> Duration {
     times.sort();
     times[times.len() / 2]
-}
-
-#[allow(clippy::disallowed_methods, reason = "measures real time")]
-fn now() -> Instant {
-    Instant::now()
 }

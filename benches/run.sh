@@ -11,7 +11,7 @@
 #   benches/run.sh --only contention --before 542bc21
 #                                     the same with leaselock of that commit as another competitor
 #   benches/run.sh --competitor redis --competitor leaselock:file
-#                                     some competitors, by their names in benches/peers/src/competitor.rs
+#                                     some competitors, by their names in benches/peers/competitor.rs
 #   benches/run.sh --report           the report again, from docs/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
@@ -65,12 +65,12 @@ temporary=()
 
 # Copies the program, so that a later build cannot replace it.
 build() { # sources program
-  local features=()
-  ((needs_servers)) || features=(--no-default-features)
-  ! grep -qw Attempt "$1/src/lib.rs" || features+=(--features busy-is-no-error)
-  cargo build -q --release "${features[@]}" --manifest-path "$1/benches/peers/Cargo.toml" \
+  local features=peers
+  ((!needs_servers)) || features=servers
+  ! grep -qw Attempt "$1/src/lib.rs" || features+=,busy-is-no-error
+  cargo build -q --release --bin peers --features "$features" --manifest-path "$1/benches/Cargo.toml" \
     --target-dir target/benches/cargo
-  cp target/benches/cargo/release/leaselock-peers "$2"
+  cp target/benches/cargo/release/peers "$2"
 }
 
 # The run starts its own emulators: load from other users would change the results.
@@ -88,14 +88,12 @@ trap 'exit 143' TERM
 if ((needs_servers)); then install_servers; fi
 if [[ -n $before ]]; then
   # The program of today with the library of that commit. It is kept until the program changes.
-  sum=$(find benches/peers/src benches/peers/Cargo.toml -type f | sort | xargs cat | cksum | cut -d' ' -f1)
+  sum=$(find benches/peers benches/Cargo.toml -type f | sort | xargs cat | cksum | cut -d' ' -f1)
   export PEERS_BEFORE=$PWD/target/benches/peers-$before-$sum PEERS_VERSION_BEFORE=$before
   if [[ ! -x $PEERS_BEFORE ]]; then
     sources=target/benches/$before
     temporary+=("$sources")
-    mkdir -p "$sources/benches/peers"
-    git archive "$before" | tar -x -C "$sources" --exclude benches/peers
-    cp -R benches/peers/{Cargo.toml,Cargo.lock,src} "$sources/benches/peers"
+    benches/checkout.sh "$before" "$sources"
     build "$sources" "$PEERS_BEFORE"
   fi
 fi

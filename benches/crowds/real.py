@@ -5,7 +5,7 @@ The processes talk to an emulator of S3 through the proxy of `benches/peers`, wh
 the writes of each object. `python3` must be able to import the package, for example through PYTHONPATH.
 
     localstack/up.sh ministack && eval "$(localstack/env.sh)"
-    cargo build --release --no-default-features --manifest-path benches/peers/Cargo.toml \\
+    cargo build --release --features peers --manifest-path benches/Cargo.toml \\
         --target-dir target/benches/cargo
     benches/crowds/real.py --size 128 --store strict
 
@@ -79,7 +79,7 @@ def main():
     parser.add_argument(
         "--peers",
         type=Path,
-        default=ROOT / "target/benches/cargo/release/leaselock-peers",
+        default=ROOT / "target/benches/cargo/release/peers",
         help="the program of benches/peers",
     )
     parser.add_argument("--bucket", action="store_true", help="use $LEASELOCK_TEST_BUCKET, without a proxy")

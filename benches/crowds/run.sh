@@ -10,38 +10,23 @@ output=target/benches/crowds
 # name has a checksum of the simulation and of this script, so that we never use outdated ones.
 build_baseline() { # commit
   local sum sources=$output/$1
-  sum=$(cat benches/crowds/run.sh benches/crowds/src/simulation/*.rs | cksum | cut -d' ' -f1)
+  sum=$(cat benches/crowds/run.sh benches/crowds/simulation/*.rs | cksum | cut -d' ' -f1)
   baseline_program=$output/baseline-${1:0:8}-$sum
   [[ ! -x $baseline_program ]] || return 0
 
-  if [[ ! -d $sources ]]; then
-    rm -rf "$sources.partial"
-    mkdir "$sources.partial"
-    git archive "$1" | tar -x -C "$sources.partial"
-    adapt_sources "$sources.partial"
-    mv "$sources.partial" "$sources"
-  fi
-  rm -rf "$sources/benches/crowds"
-  cp -R benches/crowds "$sources/benches/crowds"
-  # The sources have a target directory of their own. In a shared one, cargo would take the libraries
-  # of two commits for the same package.
-  build "$sources" "$sources/target"
-  cp "$sources/target/verify/leaselock-crowds" "$baseline_program"
-}
-
-adapt_sources() { # folder
-  local polling=$1/src/machine/polling.rs
-  grep -q '"benches/crowds"' "$1/Cargo.toml" ||
-    sed -i.orig 's|^members = \[|&"benches/crowds", |' "$1/Cargo.toml"
+  benches/checkout.sh "$1" "$sources"
   # Older libraries poll less often when they see more competitors, which they tell apart by host and
   # pid. All simulated processes have the same, so we let the library use their labels instead.
+  local polling=$sources/src/machine/polling.rs
   [[ ! -f $polling ]] || sed -E -i.orig 's/\(&(owner|own)\.host, /(\&\1.label, /' "$polling"
+  build "$sources" "$baseline_program"
 }
 
-build() { # sources target-directory
+build() { # sources program
   # Every change of the library compiles this program again, so we spare it the full optimisation.
-  cargo build -q --profile verify --config profile.verify.package.leaselock-crowds.opt-level=1 \
-    -p leaselock-crowds --manifest-path "$1/Cargo.toml" --target-dir "$2"
+  cargo build -q --profile verify --config profile.verify.package.leaselock-benches.opt-level=1 \
+    --bin crowds --manifest-path "$1/benches/Cargo.toml" --target-dir "$1/target/benches/cargo"
+  install "$1/target/benches/cargo/verify/crowds" "$2"
 }
 
 mkdir -p "$output"
@@ -58,9 +43,8 @@ while [[ $# -gt 0 ]]; do
   shift
 done
 
-build . target
 # We run a copy, because the program starts itself for each trial, and a later build would replace it.
 program=$(mktemp "$output/current.XXXXXX")
 trap 'rm -f "$program"' EXIT
-install target/verify/leaselock-crowds "$program"
+build . "$program"
 "$program" "${options[@]}"

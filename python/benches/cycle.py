@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the time of an acquisition and its release from Python and from Rust, on one store.
 
-    cargo build --profile bench --example overhead
+    cargo build --manifest-path benches/Cargo.toml --profile bench --features clouds --example overhead
     python python/benches/cycle.py URL [ROUNDS]
 
 Install the wheel of a release build first. Prints medians, their ratio, and the time of the import.
@@ -21,7 +21,7 @@ UNITS = {"ns": 1e-6, "µs": 1e-3, "ms": 1.0, "s": 1e3}
 def rust(url):
     """The median in ms from `overhead`: the second time in the third line of its output."""
     output = subprocess.run(
-        [ROOT / "target/release/examples/overhead", url], capture_output=True, text=True, check=True
+        [ROOT / "benches/target/release/examples/overhead", url], capture_output=True, text=True, check=True
     )
     times = re.findall(r"([\d.]+)(ns|µs|ms|s)\b", output.stdout.splitlines()[2])
     number, unit = times[1]

@@ -214,17 +214,13 @@ fn copy_dependencies(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The manifest without benchmarks and other members, for quick builds.
+/// The manifest without the other members, for quick builds.
 fn library_only(manifest: &str) -> Result<String> {
     let mut kept = Vec::new();
-    let mut skipping = false;
     for line in manifest.lines() {
-        if line.starts_with('[') {
-            skipping = line == "[[bench]]" || line == "[[example]]";
-        }
         if line.starts_with("members = ") {
             kept.push(format!("members = {MEMBERS:?}"));
-        } else if !skipping {
+        } else {
             kept.push(line.to_owned());
         }
     }

@@ -3,9 +3,6 @@
 //! Only this folder uses the library, and only through its public API, so that it also builds with
 //! the library of an older commit. `run.sh` keeps a baseline's results until this folder changes.
 
-// The lint asks for the library's injected clock. Here tokio's paused clock is what we inject.
-#![allow(clippy::disallowed_methods)]
-
 mod bucket;
 mod clock;
 mod limits;

@@ -7,9 +7,9 @@ use anyhow::Result;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::checker::Checker;
 use crate::clock::{self, Nanos};
 use crate::lock_client::LockClient;
-use crate::checker::Checker;
 use crate::requests::Requests;
 use crate::results::Figures;
 use crate::statistics::{jain, percentile};

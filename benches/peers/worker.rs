@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
+use crate::checker::Checker;
 use crate::clock::{self, Nanos};
 use crate::competitor::{BEFORE, Competitor, Kind};
 use crate::contention::{Contender, Window, contend};
 use crate::footprint::{self, Footprint, HeldBy};
 use crate::lock_client::{HeldLock, LockClient};
-use crate::checker::Checker;
 use crate::results::Figures;
 use crate::run::{Outcome, TTL};
 use crate::scenarios::in_memory;

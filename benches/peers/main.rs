@@ -1,17 +1,17 @@
 //! `peers`: compares leaselock with other lock services, with a naive lock, and with the raw requests of
 //! its stores. `benches/run.sh` starts the servers and this program. `docs/PERFORMANCE.md` has the results.
 
+mod checker;
 mod clock;
 mod competitor;
 mod competitors;
 mod contention;
 mod footprint;
+mod host;
 mod latency_proxy;
 mod lock_client;
-mod host;
 mod plan;
 mod record;
-mod checker;
 mod report;
 mod requests;
 mod results;

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# benches/checkout.sh COMMIT FOLDER: fills FOLDER with the sources of that commit and the benchmarks of today, so that
+# both libraries are measured by the same programs. For example, run `cargo bench` in FOLDER/benches and in benches.
+set -euo pipefail
+[[ $# == 2 ]] || {
+  echo "usage: benches/checkout.sh COMMIT FOLDER" >&2
+  exit 2
+}
+mkdir -p "$2"
+folder=$(cd "$2" && pwd)
+cd "$(dirname "$0")/.."
+[[ ! -e $folder/.git ]] || {
+  echo "benches: $folder is a working copy, whose files would be overwritten" >&2
+  exit 1
+}
+
+# Cargo builds again only what is newer than its last build, so the files get the present time and not the commit's.
+git archive "$1" -- . ':!benches' | tar -xm -C "$folder"
+tar -c --exclude target benches | tar -xm -C "$folder"
