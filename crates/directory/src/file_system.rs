@@ -5,8 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::DirectoryError;
-use crate::path::found;
+use crate::error::{DirectoryError, found};
 
 /// Programs that mount a bucket as a directory. `/proc/self/mountinfo` shows them as the type after `fuse.`,
 /// or as the source.

@@ -1,13 +1,12 @@
 //! Removes the directories that are left when all objects in them have been deleted.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::SystemTime;
+use std::{fs, io};
 
+use crate::error::found;
 use crate::file_system::is_mount_point;
 use crate::object::{OBJECT, RESERVED};
-use crate::path::found;
 use crate::threads::IsAwaited;
 
 /// Removes the empty directories below `folder`, except those that have changed after `limit`.

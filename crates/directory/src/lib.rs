@@ -2,23 +2,35 @@
 // Elsewhere the crate is empty, so that a portable program can depend on it and on its dependents.
 #![cfg(unix)]
 
+// Each module imports only those below it in this list, which a test of the repository checks:
+//
+// - this file: the `ObjectStore`, which hands each operation to a thread
+// - `list`, `folders`: walks through the tree
+// - `directory`: writing, reading and deleting an object by its key
+// - `path`: from a key to a directory inside the root
+// - `object`: the files of one object, and the renames that make an update atomic
+// - `version`: the format of one such file
+// - `threads`, `file_system`, `error`: what all of them use
+
+mod directory;
+mod error;
 mod file_system;
 mod folders;
 #[cfg(test)]
-mod interleavings;
+mod interleaving_tests;
 mod list;
 mod object;
 mod path;
+#[cfg(test)]
+mod pauses;
 mod threads;
 mod version;
 
-use std::collections::HashMap;
 use std::fmt;
-use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path as FilePath, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -28,25 +40,23 @@ use futures::future;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    Attributes, CopyMode, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult,
-    MultipartUpload, ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload,
-    PutResult, Result, UploadPart,
+    Attributes, CopyMode, CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload,
+    ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result, UploadPart,
 };
 
+use crate::directory::Directory;
+use crate::error::{STORE, file_error};
 use crate::file_system::FileSystem;
-pub use crate::file_system::is_local;
 use crate::list::Walk;
-use crate::object::{DirectoryObject, ObservedObject, Staged};
-pub use crate::path::DirectoryError;
-use crate::path::{Root, STORE, file_error, generic, is_missing_file, not_found};
-use crate::threads::{IsAwaited, Threads, abandoned};
-use crate::version::{NewVersion, last_modified};
+use crate::object::Staged;
+use crate::path::Root;
+use crate::threads::{IsAwaited, Threads};
+use crate::version::last_modified;
 
-const SWEEP_EVERY_SECONDS: u64 = 60;
-/// This only bounds the memory. A directory that we forget is swept once more.
-const MAX_SWEPT_DIRECTORIES: usize = 1024;
-/// How often a write makes its directories, if other processes keep removing them while they are empty.
-const MAX_PUT_ATTEMPTS: u32 = 5;
+pub use crate::error::DirectoryError;
+pub use crate::file_system::is_local;
+
 /// The clock of local file systems advances at least this often.
 const TICK: Duration = Duration::from_millis(10);
 /// The tick of file systems without fractions of a second: 2 s on FAT, 1 s on many others.
@@ -98,17 +108,6 @@ impl fmt::Debug for DirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DirectoryStore").field("root", &self.0.root.0).finish_non_exhaustive()
     }
-}
-
-#[derive(Debug)]
-struct Directory {
-    threads: Threads,
-    root: Root,
-    file_system: FileSystem,
-    /// Whether the last timestamp had a fraction of a second.
-    has_fractions: AtomicBool,
-    /// The time of the last sweep of each directory, in seconds by the file system's clock.
-    swept: Mutex<HashMap<PathBuf, i64>>,
 }
 
 impl DirectoryStore {
@@ -382,169 +381,6 @@ impl ObjectStore for DirectoryStore {
         };
         self.put_opts(to, source.bytes().await?.into(), options).await?;
         Ok(())
-    }
-}
-
-impl Directory {
-    fn put(
-        &self,
-        location: &Path,
-        payload: PutPayload,
-        options: &PutOptions,
-        is_awaited: IsAwaited<'_>,
-    ) -> Result<PutResult> {
-        let new = NewVersion::new(payload, &options.attributes)?;
-        for _ in 1..MAX_PUT_ATTEMPTS {
-            match self.try_put(location, &new, options, is_awaited) {
-                // Another process has removed an empty directory that we were about to use.
-                Err(error) if is_missing_file(&error) => {}
-                result => return result,
-            }
-        }
-        self.try_put(location, &new, options, is_awaited)
-    }
-
-    fn try_put(
-        &self,
-        location: &Path,
-        new: &NewVersion,
-        options: &PutOptions,
-        is_awaited: IsAwaited<'_>,
-    ) -> Result<PutResult> {
-        let object = self.object(location, true)?;
-        let failed = |error| file_error(&object.path, error);
-        while is_awaited() {
-            let observed = object.observe().map_err(failed)?;
-            // This saves a write that is certain to fail. The rename decides the others.
-            check_mode(location, &options.mode, observed.as_ref())?;
-            let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
-                Some(observed) => object.replace(observed, new),
-                None => object.create(new, &self.root.0),
-            };
-            if let Some(tag) = written.map_err(failed)? {
-                if observed.is_none() {
-                    self.sweep_beside(&object);
-                }
-                let e_tag = Some(tag.e_tag());
-                return Ok(PutResult { e_tag, version: None, extensions: Default::default() });
-            }
-        }
-        Err(abandoned())
-    }
-
-    fn get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
-        let object = self.object(location, false)?;
-        let failed = |error| file_error(&object.path, error);
-        let Some((tag, version)) = object.current().map_err(failed)? else {
-            return Err(not_found(location, format!("{:?} holds no object", object.path)));
-        };
-        let meta = version.object_meta(location.clone(), tag);
-        options.check_preconditions(&meta)?;
-        let range = match &options.range {
-            Some(range) => range.as_range(meta.size).map_err(generic)?,
-            None => 0..meta.size,
-        };
-        let body = if options.head {
-            Bytes::new()
-        } else {
-            version.body(range.clone()).map_err(failed)?
-        };
-        Ok(GetResult {
-            payload: GetResultPayload::Stream(stream::once(future::ready(Ok(body))).boxed()),
-            attributes: version.attributes(),
-            meta,
-            range,
-            extensions: Default::default(),
-        })
-    }
-
-    fn delete(&self, location: Path, is_awaited: IsAwaited<'_>) -> Result<Path> {
-        let object = self.object(&location, false)?;
-        let failed = |error| file_error(&object.path, error);
-        while is_awaited() {
-            let observed = object.observe().map_err(failed)?.filter(|it| it.current().is_some());
-            let observed = observed.ok_or_else(|| not_found(&location, "there is no object"))?;
-            if object.delete(&observed).map_err(failed)? {
-                return Ok(location);
-            }
-        }
-        Err(abandoned())
-    }
-
-    fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
-        let object = self.object(location, false)?;
-        let failed = |error| file_error(&object.path, error);
-
-        // A frozen creator could otherwise publish its version after the deletion, with the time at
-        // which it wrote it. Readers could then not tell that the creation has arrived late.
-        let parent = object.path.parent().unwrap_or(&self.root.0);
-        let now = Staged::clock(parent).map_err(failed)?;
-        self.sweep(parent, &now).map_err(failed)?;
-
-        // The deletion renames the reference of the observed version, and fails if a writer was faster.
-        if let Some(observed) = object.observe().map_err(failed)?
-            && observed.current().is_some_and(|tag| tag.e_tag() == e_tag)
-            && object.delete(&observed).map_err(failed)?
-        {
-            return Ok(());
-        }
-        let source = "that version is not current".into();
-        Err(Error::Precondition { path: location.to_string(), source })
-    }
-
-    fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {
-        let path = self.root.locate(&self.file_system, location, create)?;
-        Ok(DirectoryObject { path, file_system: &self.file_system })
-    }
-
-    fn sweep_beside(&self, object: &DirectoryObject<'_>) {
-        if let (Some(parent), Ok(meta)) = (object.path.parent(), object.path.metadata()) {
-            self.try_sweep(parent, &meta);
-        }
-    }
-
-    /// As `sweep`, for callers that do not depend on its success.
-    fn try_sweep(&self, directory: &FilePath, now: &Metadata) {
-        if let Err(error) = self.sweep(directory, now) {
-            tracing::debug!(directory = %directory.display(), %error, "sweep failed");
-        }
-    }
-
-    /// Removes leftovers of killed and frozen processes, if the last sweep was long enough ago.
-    fn sweep(&self, directory: &FilePath, now: &Metadata) -> std::io::Result<()> {
-        let now = now.mtime();
-        let swept = || self.swept.lock().unwrap_or_else(PoisonError::into_inner);
-        if swept().get(directory).is_some_and(|last| now.abs_diff(*last) < SWEEP_EVERY_SECONDS) {
-            return Ok(());
-        }
-        object::sweep(directory, now)?;
-
-        // We note the sweep only now, or a deletion in another thread could overtake it.
-        let mut swept = swept();
-        if swept.len() >= MAX_SWEPT_DIRECTORIES {
-            swept.clear();
-        }
-        swept.insert(directory.to_owned(), now);
-        Ok(())
-    }
-}
-
-/// Refuses a write that `mode` does not allow over the `observed` object.
-fn check_mode(location: &Path, mode: &PutMode, observed: Option<&ObservedObject>) -> Result<()> {
-    let current = observed.and_then(ObservedObject::current).map(|tag| tag.e_tag());
-    let path = location.to_string();
-    match (mode, current) {
-        (PutMode::Overwrite, _) | (PutMode::Create, None) => Ok(()),
-        (PutMode::Create, Some(_)) => {
-            Err(Error::AlreadyExists { path, source: "the object exists".into() })
-        }
-        (PutMode::Update(expected), _) if expected.e_tag.is_none() => {
-            Err(generic(format!("updating {location} requires an ETag")))
-        }
-        (PutMode::Update(expected), current) if expected.e_tag == current => Ok(()),
-        (PutMode::Update(_), _) => {
-            Err(Error::Precondition { path, source: "that version is not current".into() })
-        }
     }
 }
 

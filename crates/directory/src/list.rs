@@ -12,10 +12,11 @@ use std::path::PathBuf;
 use object_store::path::Path;
 use object_store::{Error, ListResult, ObjectMeta, Result};
 
-use crate::Directory;
+use crate::directory::Directory;
+use crate::error::{file_error, found};
 use crate::file_system::is_mount_point;
 use crate::object::{DirectoryObject, OBJECT, RESERVED};
-use crate::path::{NAME_MAX, file_error, found};
+use crate::path::NAME_MAX;
 
 /// How many names of a directory are read and sorted together.
 const NAMES_PER_BATCH: usize = 1024;

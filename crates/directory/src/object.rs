@@ -19,7 +19,6 @@
 //! each client separately.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -29,12 +28,13 @@ use std::time::Duration;
 use rustix::fs::{AtFlags, CWD, Dir, DirEntry, OFlags, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::io::Errno;
 
+use crate::error::found;
 use crate::file_system::FileSystem;
-use crate::path::found;
-use crate::version::{NewVersion, StoredVersion};
+use crate::version::{NewVersion, StoredVersion, Tag};
 
 #[cfg(test)]
-use crate::interleavings::pause_point;
+use crate::pauses::pause_point;
+
 /// A point at which tests pause a writer.
 #[cfg(not(test))]
 fn pause_point() {}
@@ -62,32 +62,6 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The age at which a temporary name is left over from a killed process. A creator needs only milliseconds
 /// between its first file and the rename.
 const STALE_SECONDS: i64 = 10 * 60;
-
-/// The random name of one write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Tag(u128);
-
-impl Tag {
-    fn random() -> Self {
-        let half = || u128::from(getrandom::u64().expect("the operating system has randomness"));
-        Self((half() << 64) | half())
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        digits.then(|| u128::from_str_radix(text, 16).ok().map(Self))?
-    }
-
-    pub(crate) fn e_tag(self) -> String {
-        format!("\"{self}\"")
-    }
-}
-
-impl fmt::Display for Tag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reference {

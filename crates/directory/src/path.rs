@@ -1,62 +1,17 @@
 //! Finds the directory of an object inside the root.
 
-use std::fs;
-use std::io;
 use std::path::{Path as FilePath, PathBuf};
+use std::{fs, io};
 
 use object_store::path::Path;
 use object_store::{Error, Result};
 
+use crate::error::{DirectoryError, file_error, found, generic, not_found};
 use crate::file_system::{FileSystem, is_mount_point};
 use crate::object::{OBJECT, RESERVED, create_directory, sync};
 
-pub(crate) const STORE: &str = "DirectoryStore";
-
 /// The limit of nearly every file system, less the `#` of an object's directory.
 pub(crate) const NAME_MAX: usize = 254;
-
-/// A fault that needs a person, with the path concerned. It is the source of an [`object_store::Error`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DirectoryError {
-    /// The store's directory does not exist.
-    #[error("there is no directory {}", .0.display())]
-    Absent(PathBuf),
-    /// The store's directory is a bucket that this program has mounted.
-    #[error("{0:?} is a bucket mounted by {1}, where several writers can win at once")]
-    MountedBucket(PathBuf, &'static str),
-    /// A symbolic link leads out of the store's directory.
-    #[error("{0:?} is a symbolic link that leads out of the store's directory")]
-    OutsideRoot(PathBuf),
-    /// Something is mounted inside the store's directory.
-    #[error("{0:?} is a mount point, and so leads out of the store's directory")]
-    MountPoint(PathBuf),
-    /// A file blocks an object until a person removes it.
-    #[error("{0:?} is in the way: it is not an object of the store")]
-    Obstacle(PathBuf),
-    /// The files of an object are damaged in this way.
-    #[error("{0:?} must be repaired by hand: {1}")]
-    Damaged(PathBuf, String),
-    /// No object can be kept under this key, for this reason.
-    #[error("{0:?} cannot be stored in a directory: {1}")]
-    IllegalKey(String, String),
-}
-
-impl From<DirectoryError> for Error {
-    fn from(error: DirectoryError) -> Self {
-        use DirectoryError::{
-            Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OutsideRoot,
-        };
-        let source = error.clone().into();
-        match error {
-            Absent(path) => Self::NotFound { path: path.display().to_string(), source },
-            MountedBucket(..) => Self::NotSupported { source },
-            IllegalKey(..) => Self::Generic { store: STORE, source },
-            OutsideRoot(path) | MountPoint(path) | Obstacle(path) | Damaged(path, _) => {
-                Self::PermissionDenied { path: path.display().to_string(), source }
-            }
-        }
-    }
-}
 
 /// The canonical path of the store's directory.
 #[derive(Debug)]
@@ -162,14 +117,6 @@ fn refuse_mount_point(path: &FilePath) -> Result<()> {
     Ok(())
 }
 
-/// A failed operation on a file.
-#[derive(Debug, thiserror::Error)]
-#[error("{path:?}: {source}")]
-struct FileError {
-    path: PathBuf,
-    source: io::Error,
-}
-
 /// Creates the directory and its parents if they are missing.
 pub(crate) fn create_root(root: &FilePath) -> io::Result<()> {
     let root = &std::path::absolute(root)?;
@@ -201,41 +148,5 @@ fn illegal(location: &Path, reason: &str, write: bool) -> Error {
         DirectoryError::IllegalKey(location.to_string(), reason.to_owned()).into()
     } else {
         not_found(location, reason)
-    }
-}
-
-pub(crate) fn not_found(location: &Path, reason: impl Into<String>) -> Error {
-    Error::NotFound { path: location.to_string(), source: reason.into().into() }
-}
-
-pub(crate) fn generic(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Generic { store: STORE, source: source.into() }
-}
-
-pub(crate) fn file_error(path: &FilePath, source: io::Error) -> Error {
-    let kind = source.kind();
-    if kind == io::ErrorKind::InvalidData {
-        return DirectoryError::Damaged(path.to_owned(), source.to_string()).into();
-    }
-    let source = Box::new(FileError { path: path.to_owned(), source });
-    match kind {
-        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-            Error::PermissionDenied { path: path.display().to_string(), source }
-        }
-        _ => Error::Generic { store: STORE, source },
-    }
-}
-
-/// Whether `error` comes from an operation that did not find its file or directory.
-pub(crate) fn is_missing_file(error: &Error) -> bool {
-    let Error::Generic { source, .. } = error else { return false };
-    source.downcast_ref().is_some_and(|it: &FileError| it.source.kind() == io::ErrorKind::NotFound)
-}
-
-/// `None` if the operation did not find its file.
-pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }

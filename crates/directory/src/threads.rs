@@ -9,7 +9,7 @@ use std::time::Duration;
 use object_store::{Error, Result};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::path::generic;
+use crate::error::generic;
 
 /// How many calls to one directory run at the same time. More calls wait.
 const MAX_THREADS: usize = 32;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::fmt;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::ops::Range;
@@ -15,8 +16,7 @@ use object_store::{Attribute, Attributes, Error, ObjectMeta, PutPayload};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Tag;
-use crate::path::generic;
+use crate::error::generic;
 
 /// The names of attributes in the line about the object. Metadata has `metadata:` before its name.
 const NAMES: [(Attribute, &str); 6] = [
@@ -30,6 +30,32 @@ const NAMES: [(Attribute, &str); 6] = [
 
 /// The longest target of a symbolic link on Linux. Some file systems allow only a quarter of it.
 const LONGEST_LINK: usize = 4095;
+
+/// The random name of one write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tag(u128);
+
+impl Tag {
+    pub(crate) fn random() -> Self {
+        let half = || u128::from(getrandom::u64().expect("the operating system has randomness"));
+        Self((half() << 64) | half())
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        digits.then(|| u128::from_str_radix(text, 16).ok().map(Self))?
+    }
+
+    pub(crate) fn e_tag(self) -> String {
+        format!("\"{self}\"")
+    }
+}
+
+impl fmt::Display for Tag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Head {

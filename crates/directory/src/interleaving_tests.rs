@@ -1,7 +1,6 @@
 //! Tests that run two writers of one object in every possible order of their file operations.
 
-use std::cell::RefCell;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::channel;
 use std::thread;
 
 use object_store::path::Path;
@@ -9,24 +8,7 @@ use object_store::{Error, GetOptions, PutMode, Result, UpdateVersion};
 use tempfile::TempDir;
 
 use crate::DirectoryStore;
-
-thread_local!(static PAUSES: RefCell<Option<PausedThread>> = const { RefCell::new(None) });
-
-/// Pauses and resumes one writer's thread.
-struct PausedThread {
-    paused: Sender<()>,
-    resume: Receiver<()>,
-}
-
-/// Pauses the writer. The store calls this before each operation that other writers can notice.
-pub(crate) fn pause_point() {
-    PAUSES.with_borrow(|pauses| {
-        if let Some(pauses) = pauses {
-            pauses.paused.send(()).unwrap();
-            pauses.resume.recv().unwrap();
-        }
-    });
-}
+use crate::pauses::{PAUSES, PausedThread, pause_point};
 
 #[derive(Clone, Debug, PartialEq)]
 enum Act {

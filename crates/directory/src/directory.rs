@@ -1,0 +1,204 @@
+//! The operations of the store, which block. The store runs them on its threads.
+
+use std::collections::HashMap;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures::future;
+use futures::stream::{self, StreamExt};
+use object_store::path::Path;
+use object_store::{
+    Error, GetOptions, GetResult, GetResultPayload, PutMode, PutOptions, PutPayload, PutResult,
+    Result,
+};
+
+use crate::error::{file_error, generic, is_missing_file, not_found};
+use crate::file_system::FileSystem;
+use crate::object::{self, DirectoryObject, ObservedObject, Staged};
+use crate::path::Root;
+use crate::threads::{IsAwaited, Threads, abandoned};
+use crate::version::NewVersion;
+
+const SWEEP_EVERY_SECONDS: u64 = 60;
+/// This only bounds the memory. A directory that we forget is swept once more.
+const MAX_SWEPT_DIRECTORIES: usize = 1024;
+/// How often a write makes its directories, if other processes keep removing them while they are empty.
+const MAX_PUT_ATTEMPTS: u32 = 5;
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    pub(crate) threads: Threads,
+    pub(crate) root: Root,
+    pub(crate) file_system: FileSystem,
+    /// Whether the last timestamp had a fraction of a second.
+    pub(crate) has_fractions: AtomicBool,
+    /// The time of the last sweep of each directory, in seconds by the file system's clock.
+    pub(crate) swept: Mutex<HashMap<PathBuf, i64>>,
+}
+
+impl Directory {
+    pub(crate) fn put(
+        &self,
+        location: &Path,
+        payload: PutPayload,
+        options: &PutOptions,
+        is_awaited: IsAwaited<'_>,
+    ) -> Result<PutResult> {
+        let new = NewVersion::new(payload, &options.attributes)?;
+        for _ in 1..MAX_PUT_ATTEMPTS {
+            match self.try_put(location, &new, options, is_awaited) {
+                // Another process has removed an empty directory that we were about to use.
+                Err(error) if is_missing_file(&error) => {}
+                result => return result,
+            }
+        }
+        self.try_put(location, &new, options, is_awaited)
+    }
+
+    fn try_put(
+        &self,
+        location: &Path,
+        new: &NewVersion,
+        options: &PutOptions,
+        is_awaited: IsAwaited<'_>,
+    ) -> Result<PutResult> {
+        let object = self.object(location, true)?;
+        let failed = |error| file_error(&object.path, error);
+        while is_awaited() {
+            let observed = object.observe().map_err(failed)?;
+            // This saves a write that is certain to fail. The rename decides the others.
+            check_mode(location, &options.mode, observed.as_ref())?;
+            let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
+                Some(observed) => object.replace(observed, new),
+                None => object.create(new, &self.root.0),
+            };
+            if let Some(tag) = written.map_err(failed)? {
+                if observed.is_none() {
+                    self.sweep_beside(&object);
+                }
+                let e_tag = Some(tag.e_tag());
+                return Ok(PutResult { e_tag, version: None, extensions: Default::default() });
+            }
+        }
+        Err(abandoned())
+    }
+
+    pub(crate) fn get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
+        let object = self.object(location, false)?;
+        let failed = |error| file_error(&object.path, error);
+        let Some((tag, version)) = object.current().map_err(failed)? else {
+            return Err(not_found(location, format!("{:?} holds no object", object.path)));
+        };
+        let meta = version.object_meta(location.clone(), tag);
+        options.check_preconditions(&meta)?;
+        let range = match &options.range {
+            Some(range) => range.as_range(meta.size).map_err(generic)?,
+            None => 0..meta.size,
+        };
+        let body = if options.head {
+            Bytes::new()
+        } else {
+            version.body(range.clone()).map_err(failed)?
+        };
+        Ok(GetResult {
+            payload: GetResultPayload::Stream(stream::once(future::ready(Ok(body))).boxed()),
+            attributes: version.attributes(),
+            meta,
+            range,
+            extensions: Default::default(),
+        })
+    }
+
+    pub(crate) fn delete(&self, location: Path, is_awaited: IsAwaited<'_>) -> Result<Path> {
+        let object = self.object(&location, false)?;
+        let failed = |error| file_error(&object.path, error);
+        while is_awaited() {
+            let observed = object.observe().map_err(failed)?.filter(|it| it.current().is_some());
+            let observed = observed.ok_or_else(|| not_found(&location, "there is no object"))?;
+            if object.delete(&observed).map_err(failed)? {
+                return Ok(location);
+            }
+        }
+        Err(abandoned())
+    }
+
+    pub(crate) fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
+        let object = self.object(location, false)?;
+        let failed = |error| file_error(&object.path, error);
+
+        // A frozen creator could otherwise publish its version after the deletion, with the time at
+        // which it wrote it. Readers could then not tell that the creation has arrived late.
+        let parent = object.path.parent().unwrap_or(&self.root.0);
+        let now = Staged::clock(parent).map_err(failed)?;
+        self.sweep(parent, &now).map_err(failed)?;
+
+        // The deletion renames the reference of the observed version, and fails if a writer was faster.
+        if let Some(observed) = object.observe().map_err(failed)?
+            && observed.current().is_some_and(|tag| tag.e_tag() == e_tag)
+            && object.delete(&observed).map_err(failed)?
+        {
+            return Ok(());
+        }
+        let source = "that version is not current".into();
+        Err(Error::Precondition { path: location.to_string(), source })
+    }
+
+    fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {
+        let path = self.root.locate(&self.file_system, location, create)?;
+        Ok(DirectoryObject { path, file_system: &self.file_system })
+    }
+
+    fn sweep_beside(&self, object: &DirectoryObject<'_>) {
+        if let (Some(parent), Ok(meta)) = (object.path.parent(), object.path.metadata()) {
+            self.try_sweep(parent, &meta);
+        }
+    }
+
+    /// As `sweep`, for callers that do not depend on its success.
+    pub(crate) fn try_sweep(&self, directory: &FilePath, now: &Metadata) {
+        if let Err(error) = self.sweep(directory, now) {
+            tracing::debug!(directory = %directory.display(), %error, "sweep failed");
+        }
+    }
+
+    /// Removes leftovers of killed and frozen processes, if the last sweep was long enough ago.
+    fn sweep(&self, directory: &FilePath, now: &Metadata) -> std::io::Result<()> {
+        let now = now.mtime();
+        let swept = || self.swept.lock().unwrap_or_else(PoisonError::into_inner);
+        if swept().get(directory).is_some_and(|last| now.abs_diff(*last) < SWEEP_EVERY_SECONDS) {
+            return Ok(());
+        }
+        object::sweep(directory, now)?;
+
+        // We note the sweep only now, or a deletion in another thread could overtake it.
+        let mut swept = swept();
+        if swept.len() >= MAX_SWEPT_DIRECTORIES {
+            swept.clear();
+        }
+        swept.insert(directory.to_owned(), now);
+        Ok(())
+    }
+}
+
+/// Refuses a write that `mode` does not allow over the `observed` object.
+fn check_mode(location: &Path, mode: &PutMode, observed: Option<&ObservedObject>) -> Result<()> {
+    let current = observed.and_then(ObservedObject::current).map(|tag| tag.e_tag());
+    let path = location.to_string();
+    match (mode, current) {
+        (PutMode::Overwrite, _) | (PutMode::Create, None) => Ok(()),
+        (PutMode::Create, Some(_)) => {
+            Err(Error::AlreadyExists { path, source: "the object exists".into() })
+        }
+        (PutMode::Update(expected), _) if expected.e_tag.is_none() => {
+            Err(generic(format!("updating {location} requires an ETag")))
+        }
+        (PutMode::Update(expected), current) if expected.e_tag == current => Ok(()),
+        (PutMode::Update(_), _) => {
+            Err(Error::Precondition { path, source: "that version is not current".into() })
+        }
+    }
+}
