@@ -11,10 +11,10 @@ use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::internals::machine::{LeaseConfig, LeaseOp, LockOptions, Wait};
 use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
 use leaselock::internals::record::{Identity, Kind, Mode};
-use leaselock::{ErrorKind, HolderId, Owner, PollPolicy};
+use leaselock::{ErrorKind, FencingToken, HolderId, Owner, PollPolicy};
 
-use crate::locks::actions::Action;
-use crate::locks::mutants::Mutant;
+use crate::locks::terms::action::Action;
+use crate::locks::terms::mutant::Mutant;
 
 /// A clock that is slow by the full margin, in parts per million of the true rate.
 pub(super) const SLOW_RATE: u32 = 940_000;
@@ -166,5 +166,16 @@ impl Config {
         let process = HolderId::from_random(life.into());
         let identity = options.identity.map(|name| Identity { name, process });
         Arc::new(LeaseConfig { owner: Owner::default(), identity, ..lease_config })
+    }
+}
+
+impl Config {
+    pub(super) fn has_pruners(&self) -> bool {
+        self.budget.prunes > 0
+    }
+
+    /// The store's time at `tick`, as the counter of a new record.
+    pub(super) fn token_at(&self, tick: u8) -> FencingToken {
+        FencingToken::new(self.store_time(tick).micros().unsigned_abs()).expect("is a token")
     }
 }

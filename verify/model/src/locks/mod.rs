@@ -13,39 +13,28 @@
 //! Each world has a [budget](config::Budget) of ticks, delays and faults, and a number of
 //! acquisitions. Within these, the search takes every order of events. It computes each transition
 //! of a machine once, and compares states by fingerprints of 64 bits.
+//!
+//! # Layers
+//! Each module imports only those below it, which `tests/it/architecture.rs` checks.
+//!
+//! | module | what it is |
+//! | --- | --- |
+//! | this one | the search |
+//! | `worlds` | the worlds to explore, and those in which each mutant must be found |
+//! | `world` | the steps from one state to the next, and the checks after each |
+//! | `driver` | one step of one state machine |
+//! | `judge` | whether a process trusts a guard |
+//! | `state` | one point of the search, as plain data |
+//! | `config` | the processes, clocks and bounds of a world |
+//! | `terms` | the names of steps, records, invariants, milestones and mutants |
+//! | `shared` | values that many states have in common |
 
-/// An enum whose variants have a description.
-macro_rules! described {
-    ($(#[$said:meta])* $name:ident { $($variant:ident: $text:literal,)* }) => {
-        $(#[$said])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub(super) enum $name { $($variant,)* }
-
-        impl $name {
-            /// In the order of the variants.
-            pub(super) const TEXTS: &[&str] = &[$($text,)*];
-
-            pub(super) fn text(self) -> &'static str {
-                Self::TEXTS[self as usize]
-            }
-        }
-    };
-}
-
-mod actions;
 mod config;
 mod driver;
-mod guard;
-mod invariants;
-mod milestones;
-mod mutants;
-mod node;
-mod progress;
-mod pruning;
-mod quorum;
+mod judge;
 mod shared;
-mod store;
-mod tickets;
+mod state;
+mod terms;
 mod world;
 mod worlds;
 
@@ -54,12 +43,14 @@ use std::collections::{HashSet, VecDeque};
 use foldhash::fast::FixedState;
 
 use crate::check::{Checked, Counterexample};
-use crate::locks::actions::Action;
 use crate::locks::config::Config;
-use crate::locks::invariants::Invariant;
-use crate::locks::node::Key;
 use crate::locks::shared::fingerprint;
-use crate::locks::world::{State, World};
+use crate::locks::state::State;
+use crate::locks::terms::action::Action;
+use crate::locks::terms::address::Key;
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::world::World;
+
 pub(crate) use crate::locks::worlds::{mutants, worlds};
 
 /// Explores a world breadth-first, and stops at the first broken invariant.

@@ -10,15 +10,15 @@ use leaselock::ErrorKind;
 use leaselock::internals::machine::{LeaseOp, Wait};
 use leaselock::internals::record::{Kind, Mode};
 
-use crate::locks::actions::Action::{
+use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
+use crate::locks::terms::action::Action::{
     self, Acquire, AcquireRefused, AcquireUnheard, Disperse, Exit, Quorum, Tick, Wake,
 };
-use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
-use crate::locks::milestones::{Milestone, Milestone as Seen};
-use crate::locks::mutants::{Mutant, Mutant as M};
-use crate::locks::node::Ending::Release;
-use crate::locks::node::{AcquisitionId, Address};
-use crate::locks::quorum::QuorumAction::{PreVote, Vote};
+use crate::locks::terms::action::Ending::Release;
+use crate::locks::terms::action::QuorumAction::{PreVote, Vote};
+use crate::locks::terms::address::{AcquisitionId, Address};
+use crate::locks::terms::milestone::{Milestone, Milestone as Seen};
+use crate::locks::terms::mutant::{Mutant, Mutant as M};
 
 /// This tick shows a missing contender margin. After one tick the slow holder still trusts its lease (8.93 s of
 /// 9 s). A contender without its margin would already take over (10.07 s of 10 s).

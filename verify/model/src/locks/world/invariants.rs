@@ -1,109 +1,24 @@
-//! The invariants: what must hold after every write and in every state.
+//! Checks the invariants after every write and in every state.
 //!
 //! The checks of a state look at the guards that their processes trust, for example that an
 //! exclusive holder is alone. The checks of a write compare the record before and after it, for
-//! example that tokens rise. Some need facts that the record no longer shows, so each state carries
-//! a [`Past`]. That also keeps the first invariant that was broken, where the search finds it.
+//! example that tokens rise.
 
 use leaselock::internals::record::{EndReason, Kind, Mode, Record};
-use leaselock::{FencingToken, HolderId};
 
-use crate::locks::guard::Guard;
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Key};
-use crate::locks::store::{Body, Object};
-use crate::locks::tickets::TicketStage;
-use crate::locks::world::{State, World};
+use crate::locks::state::State;
+use crate::locks::state::node::Guard;
+use crate::locks::state::past::Note;
+use crate::locks::state::store::{Body, Object};
+use crate::locks::state::ticket::TicketStage;
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
 /// Requests in a row after which a process counts as spinning.
 const MOST_REQUESTS: usize = 100;
-
-described! {
-    /// A property that always holds.
-    Invariant {
-        HolderIsAlone: "an exclusive holder is alone",
-        PermitsWithinLimit: "held permits stay within the limit",
-        EntryIsInRecord: "a guard's entry is in the record",
-        NoneContinuesAfterAnother: "no holder continues after another",
-        TokensRise: "tokens rise",
-        CounterNeverFalls: "a record's counter never decreases",
-        LeftNeverReturns: "an entry that left never returns",
-        AbandonedStaysOut: "an abandoned acquisition never gets the lock",
-        OwnWriteIsNoRival: "no process takes its own write for a rival's",
-        OwnWritesRecognised: "a process recognises its own writes",
-        LostStaysLost: "a lost lease stays lost",
-        GuardsLearnTheirEnd: "the machine forgets no guard that is in use",
-        MachineRests: "no machine spins",
-        WaitsEnd: "each entry delays waiters for a bounded time",
-        OneResult: "at most one result is recorded",
-        ResultStays: "a result stays in the record",
-        OnlyTheRunRecords: "only the run in the record records a result",
-        RecordedIsInRecord: "a result reported recorded is in the record",
-        RefusedIsNeverRecorded: "a result reported refused is never recorded",
-        ReportedIsInRecord: "a reported result is the one in the record",
-        FinishedWorkRests: "no process runs finished work",
-        SessionStaysEnded: "an ended session never opens again",
-        EndedSessionNotTrusted: "no process trusts an ended session",
-        NoWaiterPassed: "no holder passes a live waiter",
-        OnlyDeadRemoved: "an entry is only removed after its session",
-        TicketsAreClosed: "no ticket is renewed for nobody",
-        MarkedEndsAsBroken: "a marked entry ends as broken",
-        OneMajority: "one holds a majority at a time",
-        HolderHasLastToken: "the holder has the last token",
-        OneToken: "an acquisition has one token",
-        UndisturbedRoundWins: "an undisturbed round is won",
-    }
-}
-
-/// A fact about the past that an invariant needs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Note {
-    Left(HolderId),
-    /// An operator has removed the entry, and its holder may not know.
-    Overridden(HolderId),
-    /// The machine has finished with an acquisition that ended without a guard.
-    Undone(AcquisitionId),
-    /// The session of a caller has been ended. A late write may have brought it back since.
-    Ended(AcquisitionId),
-    /// The run with this token has had its result in the record, or has reported that it never
-    /// will.
-    Recorded(FencingToken),
-    Refused(FencingToken),
-}
-
-#[derive(Clone, Default, Hash)]
-pub(super) struct Past {
-    notes: Vec<Note>,
-    /// The largest token of an exclusive guard, and the largest counter of the lock's record.
-    pub(super) granted: Option<FencingToken>,
-    counter: Option<FencingToken>,
-    pub(super) broken: Option<Invariant>,
-}
-
-impl Past {
-    pub(super) fn add(&mut self, note: Note) {
-        if let Err(index) = self.notes.binary_search(&note) {
-            self.notes.insert(index, note);
-        }
-        if let Note::Recorded(token) | Note::Refused(token) = note {
-            let is_both = self.has(Note::Recorded(token)) && self.has(Note::Refused(token));
-            self.check(!is_both, Invariant::RefusedIsNeverRecorded);
-        }
-    }
-
-    pub(super) fn has(&self, note: Note) -> bool {
-        self.notes.contains(&note)
-    }
-
-    pub(super) fn is_undone(&self, acquisition: AcquisitionId) -> bool {
-        self.has(Note::Undone(acquisition))
-    }
-
-    pub(super) fn check(&mut self, holds: bool, invariant: Invariant) {
-        self.broken = self.broken.or((!holds).then_some(invariant));
-    }
-}
 
 impl World {
     /// Checks the state after this number of requests in a row.

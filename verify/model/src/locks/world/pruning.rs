@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use leaselock::FencingToken;
 use leaselock::clock::ClockReading;
 use leaselock::internals::protocol::expiry::{
     Evidence, Expiry, Observations, SessionStatus, Sessions, StoreTime, session,
@@ -19,36 +18,20 @@ use leaselock::internals::protocol::late_creation::lifted_counter;
 use leaselock::internals::protocol::prune::{Rules, Verdict, decide};
 use leaselock::internals::record::Record;
 
-use crate::locks::actions::Action;
-use crate::locks::config::{BOOTED, Config};
-use crate::locks::invariants::{Invariant, Note};
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Key};
-use crate::locks::store::{Body, Object};
-use crate::locks::world::{State, World};
+use crate::locks::config::BOOTED;
+use crate::locks::state::past::Note;
+use crate::locks::state::store::{Body, Object};
+use crate::locks::state::{Deletion, State};
+use crate::locks::terms::action::Action;
+use crate::locks::terms::address::{AcquisitionId, Key};
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
 /// Pruners delete as much as the options can allow.
 const RULES: Rules =
     Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true, latches: true };
-
-/// A conditional delete that has been sent.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Deletion {
-    key: Key,
-    version: u64,
-}
-
-impl Config {
-    pub(super) fn has_pruners(&self) -> bool {
-        self.budget.prunes > 0
-    }
-
-    /// The store's time at `tick`, as the counter of a new record.
-    pub(super) fn token_at(&self, tick: u8) -> FencingToken {
-        FencingToken::new(self.store_time(tick).micros().unsigned_abs()).expect("is a token")
-    }
-}
 
 impl World {
     /// Begins with a free record whose counter is several ticks ahead of the store's clock, as a

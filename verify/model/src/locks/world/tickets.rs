@@ -21,48 +21,19 @@ use leaselock::internals::protocol::expiry::{session, takeover_delay};
 use leaselock::internals::record::{Mode, Record, Ticket};
 use leaselock::{Error, ErrorKind, FencingToken, HolderId, Owner, Result};
 
-use crate::locks::invariants::Note;
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Input, Key};
 use crate::locks::shared::Shared;
-use crate::locks::store::{Fate, Operation};
-use crate::locks::world::{State, World, set};
+use crate::locks::state::node::Input;
+use crate::locks::state::store::Operation;
+use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
+use crate::locks::state::{State, set};
+use crate::locks::terms::action::Fate;
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
-/// The ticket that all bystanders share. They are holders without a machine, which only serve to
-/// make the record crowded.
-pub(super) const BYSTANDERS: AcquisitionId = AcquisitionId::ticket(3, 0);
 /// No path takes that long, so the bystanders need no renewals.
 const BYSTANDERS_TTL: Duration = Duration::from_secs(3600);
-
-/// What the world knows of one ticket, until nothing is left of it.
-#[derive(Clone, Hash)]
-pub(super) struct TicketState {
-    pub(super) ticket: Shared<Ticket>,
-    pub(super) stage: TicketStage,
-    /// The tickets with an earlier place that were open before this one existed. A listing that
-    /// shows this one cannot have been too early for them.
-    pub(super) behind: Vec<AcquisitionId>,
-    pub(super) was_admitted: bool,
-    /// Whether it has ever been ended or deleted. A late write may have brought it back since.
-    pub(super) has_ended: bool,
-}
-
-/// How far its owner has come with a ticket.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum TicketStage {
-    /// Its creation began at this tick.
-    Opening(u8),
-    Open,
-    /// Its owner has been told not to use it.
-    Failed,
-    /// Its owner waits for its renewals to stop, and then for its deletion.
-    Closing {
-        deletes: bool,
-    },
-    /// Its owner has finished with it, or has crashed.
-    Closed,
-}
 
 // What the owner of a ticket does.
 impl World {
@@ -251,52 +222,5 @@ impl World {
             has_ended: false,
         };
         set(&mut state.tickets, BYSTANDERS, known);
-    }
-}
-
-impl State {
-    pub(super) fn ticket(&self, id: AcquisitionId) -> Option<&TicketState> {
-        self.tickets.iter().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
-    }
-
-    pub(super) fn ticket_mut(&mut self, id: AcquisitionId) -> Option<&mut TicketState> {
-        self.tickets.iter_mut().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
-    }
-
-    /// The tickets that are in the folder.
-    pub(super) fn stored_tickets(&self) -> impl Iterator<Item = AcquisitionId> {
-        let ids = self.tickets.iter().map(|(id, _)| *id);
-        ids.filter(|id| self.object(Key::Session(*id)).is_some())
-    }
-
-    /// How many bystanders still work.
-    pub(super) fn bystanders(&self) -> u32 {
-        if self.object(Key::Session(BYSTANDERS)).is_some() { MAX_OWN_LEASES as u32 } else { 0 }
-    }
-
-    /// Notes that a session has been ended or deleted.
-    pub(super) fn on_session_ended(&mut self, id: AcquisitionId) {
-        if let Some(ticket) = self.ticket_mut(id) {
-            ticket.has_ended = true;
-            self.allow_polls();
-        } else if !id.is_ticket() {
-            self.past.add(Note::Ended(id));
-        }
-    }
-
-    /// Forgets the tickets that are gone and cannot come back, with the machines that knew them.
-    pub(super) fn forget_tickets(&mut self) {
-        for index in (0..self.tickets.len()).rev() {
-            let (id, known) = &self.tickets[index];
-            let key = Key::Session(*id);
-            let is_gone = known.stage == TicketStage::Closed
-                && self.object(key).is_none()
-                && self.requests.iter().all(|request| request.at.key != key)
-                && self.nodes.iter().all(|(at, node)| at.key != key || node.is_idle());
-            if is_gone {
-                self.tickets.remove(index);
-                self.nodes.retain(|(at, _)| at.key != key);
-            }
-        }
     }
 }

@@ -4,9 +4,6 @@
 //! tries each of them with [`World::act`]. Most actions become one input for one state machine. A
 //! request that can only succeed is completed as part of the action that sent it, so that it adds
 //! no states.
-//!
-//! These are the steps of the search. The `Action` of the library's machine is another type, which
-//! names a request to send.
 
 use leaselock::HolderId;
 use leaselock::internals::machine::Role;
@@ -14,62 +11,25 @@ use leaselock::internals::protocol::expiry::session::add_breaks;
 use leaselock::internals::protocol::lock::{break_lease, remove};
 use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
 
-use crate::locks::invariants::Note;
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key, Node, Output};
-use crate::locks::quorum::QuorumAction;
 use crate::locks::shared::Shared;
-use crate::locks::store::{Body, Fate, Operation, Stage};
-use crate::locks::tickets::{BYSTANDERS, TicketStage};
-use crate::locks::world::{State, World};
+use crate::locks::state::State;
+use crate::locks::state::node::{Input, Node, Output};
+use crate::locks::state::past::Note;
+use crate::locks::state::store::{Body, Operation, Stage};
+use crate::locks::state::ticket::{BYSTANDERS, TicketStage};
+use crate::locks::terms::action::{Action, Ending, Fate};
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
 const LOCK: Key = Key::Lock(0);
 /// No process draws this nonce. Each write with it changes more than the nonce.
 const OPERATOR: Nonce = Nonce::from_random(u128::MAX);
 
-/// The first number is that of a process. The second one is the index of its acquisition or guard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    Acquire(u8),
-    /// Only in an opening: the same, but the creation of its ticket is applied without an answer.
-    AcquireUnheard(u8),
-    /// Only in an opening: its first write of the lock fails, so that it takes a ticket, and its
-    /// second stays on its way.
-    AcquireRefused(u8),
-    Cancel(u8, u8),
-    Submit(u8, u8, u8),
-    Exit(u8, u8, Ending),
-    /// A waiter reads the record, because that or the queue has changed.
-    Poll(u8),
-    /// A timer runs a machine. Until then, its process is paused.
-    Wake(Address),
-    /// A process restarts without its memory.
-    Crash(u8),
-    /// With the index of the request.
-    Request(Address, u8, Fate),
-    Quorum(u8, QuorumAction),
-    /// A watchdog frees the lease of its crashed holder.
-    Expire,
-    /// An operator removes the holder's entry.
-    Break,
-    /// An operator makes the next write of a break that waits.
-    Mark,
-    Delete,
-    /// A pruner reads the record at this member, and may send a conditional delete.
-    Prune(u8),
-    /// With the index of such a delete.
-    DeleteArrives(u8),
-    /// The record forgets its history.
-    Forget,
-    /// The bystanders release, by deleting their ticket.
-    Disperse,
-    Tick,
-}
-
 impl World {
     /// The state after the opening.
-    pub(super) fn start(&mut self) -> State {
+    pub(crate) fn start(&mut self) -> State {
         let mut state = State { budget: self.config.budget, ..State::default() };
         if self.config.has_bystanders {
             self.add_bystanders(&mut state);
@@ -116,7 +76,7 @@ impl World {
         }
     }
 
-    pub(super) fn actions(&mut self, state: &State) -> Vec<Action> {
+    pub(crate) fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(16);
         let first = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent));
         for (index, request) in state.requests.iter().enumerate() {
@@ -216,7 +176,7 @@ impl World {
     }
 
     /// Takes an action, and completes the requests that have no other fate.
-    pub(super) fn act(&mut self, state: &mut State, action: Action) {
+    pub(crate) fn act(&mut self, state: &mut State, action: Action) {
         self.apply(state, action);
         for step in 0.. {
             self.drop_refused(state);

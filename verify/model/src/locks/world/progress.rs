@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use leaselock::internals::protocol::expiry::takeover_delay;
 
-use crate::locks::actions::Action;
 use crate::locks::config::SLOW_RATE;
-use crate::locks::invariants::Invariant;
-use crate::locks::node::{Address, Ending, Key};
-use crate::locks::store::Fate;
-use crate::locks::tickets::BYSTANDERS;
-use crate::locks::world::{State, World};
+use crate::locks::state::State;
+use crate::locks::state::ticket::BYSTANDERS;
+use crate::locks::terms::action::{Action, Ending, Fate};
+use crate::locks::terms::address::{Address, Key};
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::world::World;
 
 const MOST_ACTIONS: usize = 1000;
 
 impl World {
     /// Continues a quiet state beyond its budget. Returns a broken invariant, with the actions that lead to it.
-    pub(super) fn check_progress(
+    pub(crate) fn check_progress(
         &mut self,
         state: &State,
         actions: &[Action],

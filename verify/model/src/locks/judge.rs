@@ -1,40 +1,19 @@
-//! The model's lock guard, and the rules by which its process trusts it.
+//! The rules by which a process trusts its guards.
 //!
 //! A guard is valid for most of a TTL from the time at which its last confirmed write was sent.
 //! Under a session, the last renewal of the session counts instead. A [`Judge`] applies these rules
 //! with the clock and the sessions of one process. The library keeps them in `lease/state`, which is
 //! outside the state machine, so the model has to restate them.
 
+use leaselock::LossReason;
 use leaselock::clock::ClockReading;
-use leaselock::internals::machine::OpId;
 use leaselock::internals::protocol::expiry::remaining;
-use leaselock::internals::record::Mode;
-use leaselock::{FencingToken, HolderId, LossReason};
 
 use crate::locks::config::Config;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address};
-use crate::locks::world::State;
-
-#[derive(Clone, Debug)]
-pub(super) struct Guard {
-    pub(super) number: OpId,
-    pub(super) entry: HolderId,
-    pub(super) token: FencingToken,
-    pub(super) mode: Mode,
-    pub(super) sent: ClockReading,
-    /// The session or ticket whose renewals count for it.
-    pub(super) session: Option<AcquisitionId>,
-    /// Whether a renewal after its deadline continues it.
-    pub(super) renews_late: bool,
-    /// Whether it is a session or a ticket that has never been renewed, and so cannot be renewed late.
-    pub(super) is_new_session: bool,
-    pub(super) is_released: bool,
-    /// The loss that the machine has reported.
-    pub(super) loss: Option<LossReason>,
-    /// For a session: the broken entry under it, and the last renewal that counts for that entry.
-    pub(super) broken: Option<(HolderId, ClockReading)>,
-}
+use crate::locks::state::State;
+use crate::locks::state::node::{Guard, Node};
+use crate::locks::terms::address::{AcquisitionId, Address};
+use crate::locks::terms::mutant::Mutant;
 
 /// The facts by which a process checks its guards for expiry.
 #[derive(Clone, Copy)]
@@ -110,5 +89,17 @@ impl<'a> Judge<'a> {
         let ttl = self.config.ttl;
         let ttl = if self.config.has(Mutant::NoHolderMargin) { ttl * 10 / 9 } else { ttl };
         !remaining(ttl, sent, self.now).is_zero()
+    }
+}
+
+impl Node {
+    /// Whether the timer of its process has a reason to run it.
+    pub(super) fn is_due(&self, judge: &Judge<'_>) -> bool {
+        let tickets = judge.state.tickets.iter().map(|(id, known)| (*id, known.ticket.id));
+        let own = AcquisitionId::session(judge.process);
+        let mut sessions = tickets.chain([(own, own.first_id())]);
+        self.wake.is_some_and(|wake| wake <= judge.now.boot)
+            || self.guards.iter().any(|guard| judge.loss(guard) != guard.loss)
+            || sessions.any(|(key, id)| self.machine.uses_session(id) && !judge.holds_session(key))
     }
 }

@@ -1,9 +1,18 @@
-//! The state of a world, and the way from its state machines to its store.
+//! The steps from one state to the next.
 //!
-//! A [`State`] is one point of the search: the time, the nodes, the stored objects and the requests
-//! in flight. The [`World`] holds what all states have in common, which is the configuration and a
-//! cache of the transitions of nodes. [`World::feed`] gives an input to one node and carries out
-//! its outputs: it sends requests, answers queries and checks invariants.
+//! The [`World`] holds what all states have in common, which is the configuration and a cache of
+//! the transitions of nodes. [`World::feed`] gives an input to one node and carries out its
+//! outputs: it sends requests, answers queries and checks invariants.
+
+mod actions;
+mod invariants;
+mod milestones;
+mod mutants;
+mod progress;
+mod pruning;
+mod quorum;
+mod store;
+mod tickets;
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -11,53 +20,20 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use leaselock::internals::machine::{LeaseConfig, Query, QueryResult, Response};
-use leaselock::internals::record::Record;
-use leaselock::{FencingToken, HolderId, Result};
+use leaselock::{FencingToken, Result};
 
-use crate::locks::config::{Budget, Config};
+use crate::locks::config::Config;
 use crate::locks::driver::{Circumstances, Driver};
-use crate::locks::guard::{Guard, Judge};
-use crate::locks::invariants::{Note, Past};
-use crate::locks::milestones::{Milestone, Milestones};
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Input, Key, Node, Output, Purpose, Transition};
-use crate::locks::pruning::Deletion;
-use crate::locks::quorum::Round;
+use crate::locks::judge::Judge;
 use crate::locks::shared::{Shared, fingerprint};
-use crate::locks::store::{Object, Request, Stage};
-use crate::locks::tickets::{TicketStage, TicketState};
-
-/// The last of them are the bystanders.
-const MOST_PROCESSES: usize = 4;
-
-#[derive(Clone, Default, Hash)]
-pub(super) struct State {
-    pub(super) tick: u8,
-    /// What is left of it.
-    pub(super) budget: Budget,
-    pub(super) processes: [ProcessState; MOST_PROCESSES],
-    /// These five are sorted, so that the order of events leaves no trace.
-    pub(super) nodes: Vec<(Address, Shared<Node>)>,
-    pub(super) objects: Vec<(Key, Object)>,
-    pub(super) requests: Vec<Request>,
-    pub(super) tickets: Vec<(AcquisitionId, TicketState)>,
-    pub(super) deletions: Vec<Deletion>,
-    /// The entry that a watchdog is going to free.
-    pub(super) witnessed: Option<HolderId>,
-    /// The entry whose break has had the first of two writes, with the session that it was under.
-    pub(super) breaking: Option<(HolderId, AcquisitionId)>,
-    pub(super) past: Past,
-}
-
-#[derive(Clone, Copy, Default, Hash)]
-pub(super) struct ProcessState {
-    /// The number of its acquisitions so far, and of its restarts.
-    pub(super) acquisitions: u8,
-    pub(super) life: u8,
-    /// Whether a poll could tell it something about the queue, even if the record is the same.
-    pub(super) has_news: bool,
-    pub(super) round: Option<Round>,
-}
+use crate::locks::state::node::{Input, Node, Output, Purpose, Transition};
+use crate::locks::state::past::Note;
+use crate::locks::state::store::Stage;
+use crate::locks::state::ticket::TicketStage;
+use crate::locks::state::{State, set};
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::milestone::{Milestone, Milestones};
+use crate::locks::terms::mutant::Mutant;
 
 /// A world, with all transitions of machines that it has computed.
 pub(super) struct World {
@@ -232,72 +208,5 @@ impl World {
                 state.objects.retain(|(key, _)| *key != session.key);
             }
         }
-    }
-}
-
-impl State {
-    pub(super) fn process(&self, process: u8) -> &ProcessState {
-        &self.processes[usize::from(process)]
-    }
-
-    pub(super) fn process_mut(&mut self, process: u8) -> &mut ProcessState {
-        &mut self.processes[usize::from(process)]
-    }
-
-    pub(super) fn node(&self, at: Address) -> Option<&Shared<Node>> {
-        self.nodes.iter().find(|(other, _)| *other == at).map(|(_, node)| node)
-    }
-
-    pub(super) fn guards(&self, at: Address) -> &[Guard] {
-        self.node(at).map_or(&[], |node| &node.guards)
-    }
-
-    /// A fingerprint of all that a [`Judge`] can learn about the sessions of a process.
-    fn sessions_of(&self, process: u8) -> u64 {
-        let own = self.nodes.iter().filter(|(at, _)| at.process == process && !at.is_lock());
-        let mut sum = 0;
-        for (at, node) in own {
-            let Some(guard) = node.guards.first() else { continue };
-            let broken = guard.broken.map(|(id, sent)| (id, sent.boot));
-            let flags = (guard.renews_late, guard.is_new_session, guard.loss.is_some());
-            sum = fingerprint((sum, at, guard.sent.boot, broken, flags));
-        }
-        sum
-    }
-
-    /// Lets all waiters poll, although the record has not changed. That is how they notice that a
-    /// ticket has gone, or that the queue has stood still for too long.
-    pub(super) fn allow_polls(&mut self) {
-        self.processes.iter_mut().take(MOST_PROCESSES - 1).for_each(|it| it.has_news = true);
-    }
-
-    /// Whether an acquisition of this process waits.
-    pub(super) fn waits(&self, process: u8) -> bool {
-        self.node(Address::lock(process)).is_some_and(|node| !node.acquisitions.is_empty())
-    }
-
-    pub(super) fn object(&self, key: Key) -> Option<&Object> {
-        self.objects.iter().find(|(other, _)| *other == key).map(|(_, object)| object)
-    }
-
-    pub(super) fn record(&self, key: Key) -> Option<&Record> {
-        self.object(key).map(|object| &*object.body.record)
-    }
-
-    /// Whether the store has this session, and nobody has ended it.
-    pub(super) fn is_open(&self, session: AcquisitionId) -> bool {
-        self.record(Key::Session(session)).is_some_and(|record| !record.holders.is_empty())
-    }
-
-    pub(super) fn version(&self, key: Key) -> Option<u64> {
-        self.object(key).map(|object| object.body.version)
-    }
-}
-
-/// Sets a value in a sorted list.
-pub(super) fn set<K: Ord, V>(list: &mut Vec<(K, V)>, key: K, value: V) {
-    match list.binary_search_by(|(other, _)| other.cmp(&key)) {
-        Ok(index) => list[index].1 = value,
-        Err(index) => list.insert(index, (key, value)),
     }
 }

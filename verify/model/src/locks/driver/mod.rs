@@ -8,6 +8,8 @@
 //! Nothing here changes the world, and a counter takes the place of random numbers. The same node,
 //! input and [`Circumstances`] therefore always give the same result, and the world can cache it.
 
+mod mutants;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,22 +22,24 @@ use leaselock::internals::machine::{
     WriteOutcome,
 };
 use leaselock::internals::protocol::admission::Access;
-use leaselock::internals::protocol::expiry::session;
-use leaselock::internals::protocol::expiry::{Expiry, SessionStatus, Sessions, holder_validity};
+use leaselock::internals::protocol::expiry::{
+    Expiry, SessionStatus, Sessions, holder_validity, session,
+};
 use leaselock::internals::protocol::once::{self, Completion, Standing};
 use leaselock::internals::record::{EndReason, Kind, Mode, Record, StoredResult};
 use leaselock::{Error, FencingToken, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
-use crate::locks::guard::{Guard, Judge};
-use crate::locks::invariants::{Invariant, Note};
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{
-    AcquisitionId, Address, Ending, Finishing, Input, Key, Node, Output, Purpose,
-};
+use crate::locks::judge::Judge;
 use crate::locks::shared::Shared;
-use crate::locks::store::{Body, Object, Operation, from_version, to_version};
+use crate::locks::state::node::{Finishing, Guard, Input, Node, Output, Purpose};
+use crate::locks::state::past::Note;
+use crate::locks::state::store::{Body, Object, Operation, from_version, to_version};
+use crate::locks::terms::action::Ending;
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
 
 /// Calls of `poll_action` for one input after which the machine counts as spinning.
 const MOST_ACTIONS: usize = 64;

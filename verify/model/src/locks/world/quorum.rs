@@ -7,46 +7,15 @@
 use leaselock::FencingToken;
 use leaselock::internals::machine::Role;
 
-use crate::locks::actions::Action;
-use crate::locks::guard::Guard;
-use crate::locks::invariants::Invariant;
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key};
 use crate::locks::shared::Shared;
-use crate::locks::world::{State, World};
-
-/// Sets of members have one bit for each.
-#[derive(Clone, Copy, Default, Hash)]
-pub(super) struct Round {
-    pre_voted: u8,
-    /// The free members that have had no vote yet.
-    open: u8,
-    joined: u8,
-    /// The members whose guard came while the lease was overdue (hazard H43).
-    unwanted: u8,
-    /// The largest token that members have reported, until it is proposed.
-    floor: Option<FencingToken>,
-    is_proposed: bool,
-    is_won: bool,
-}
-
-/// The numbers are those of members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum QuorumAction {
-    /// The first pre-vote begins a round.
-    PreVote(u8),
-    Vote(u8),
-    Join(u8),
-    /// The contender gives up its round, or releases the lock.
-    End,
-}
-
-impl Round {
-    fn token(self) -> Option<FencingToken> {
-        FencingToken::new(self.floor?.get() + 1)
-    }
-}
+use crate::locks::state::State;
+use crate::locks::state::node::{Guard, Input};
+use crate::locks::terms::action::{Action, Ending, QuorumAction};
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::invariant::Invariant;
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
 impl World {
     pub(super) fn is_quorum(&self) -> bool {

@@ -7,129 +7,19 @@
 //! After an ambiguous write, the library reads the record back to learn the outcome. That happens
 //! in `storage`, outside the state machine, so the model restates it here.
 
-use std::sync::Arc;
-
 use leaselock::Error;
-use leaselock::internals::machine::{Response, Version};
-use leaselock::internals::record::{Nonce, Record};
+use leaselock::internals::machine::Response;
 
-use crate::locks::config::{ANY, Config};
-use crate::locks::milestones::Milestone;
-use crate::locks::mutants::Mutant;
-use crate::locks::node::{AcquisitionId, Address, Input, Key};
+use crate::locks::config::ANY;
 use crate::locks::shared::Shared;
-use crate::locks::world::{State, World, set};
-
-#[derive(Debug)]
-pub(super) struct Body {
-    pub(super) record: Arc<Record>,
-    /// A digest, as the ETags of S3 are.
-    pub(super) version: u64,
-    /// The acquisitions of its holders, and the sessions that these are under.
-    pub(super) acquisitions: Vec<AcquisitionId>,
-    pub(super) sessions: Vec<Option<AcquisitionId>>,
-}
-
-#[derive(Clone, Hash)]
-pub(super) struct Object {
-    pub(super) body: Shared<Body>,
-    /// The tick of its write, in worlds with the store-clock rule.
-    pub(super) written: u8,
-}
-
-#[derive(Clone, Hash)]
-pub(super) struct Request {
-    pub(super) at: Address,
-    pub(super) operation: Operation,
-    pub(super) stage: Stage,
-}
-
-#[derive(Clone, Hash)]
-pub(super) enum Operation {
-    /// With the version that the sender knows.
-    Read(Option<u64>),
-    /// With the version that it expects.
-    Write(Option<u64>, Shared<Body>),
-    /// Lists the tickets of the lock.
-    List,
-    /// The owner of a ticket deletes it.
-    DeleteOwn,
-    /// A process deletes a session or a ticket that it has found dead.
-    DeleteDead,
-}
-
-#[derive(Clone, Hash)]
-pub(super) enum Stage {
-    /// Only late writes arrive before its fate is chosen.
-    Sent,
-    /// It is on its way. A read has the tick since which it has been.
-    Delayed(u8),
-    /// The store has read this object at this tick. The answer is on its way.
-    Served(Option<Object>, u8),
-    /// The store has made this listing. The answer is on its way.
-    Listed(Shared<Response>),
-    /// The store has applied the write. The sender does not know yet.
-    Applied,
-    /// The write is on its way, and its sender no longer waits.
-    Orphaned,
-}
-
-/// What happens next to a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// It reaches the store, if it has not yet, and the answer arrives.
-    Complete,
-    Delay,
-    /// The store reads now, and the answer comes later.
-    Serve,
-    /// The write is applied, and the answer is late, lost or wrong.
-    ApplyUnheard,
-    /// The write is applied, and a duplicate of it stays on its way.
-    ApplyTwice,
-    /// The sender reads its write back. If that shows no change, the write may still be applied.
-    ReadBack,
-    /// The sender gets no answer, and cannot read its write back.
-    TimeOut,
-    /// It certainly has no effect.
-    Fail,
-    /// The listing misses this ticket.
-    Omit(AcquisitionId),
-    /// The listing shows this ticket as expired.
-    Backdate(AcquisitionId),
-}
-
-impl Body {
-    pub(super) fn new(record: Arc<Record>, config: &Config) -> Shared<Self> {
-        let mut digested = Arc::clone(&record);
-        if config.has(Mutant::ETagReused) {
-            Arc::make_mut(&mut digested).nonce = Nonce::from_random(0);
-        }
-        let acquisitions = record.holders.iter().map(|it| AcquisitionId::of(it.id)).collect();
-        let sessions = record.holders.iter().map(|it| it.session.map(AcquisitionId::of)).collect();
-        let version = Shared::new(digested).fingerprint();
-        Shared::new(Self { record, version, acquisitions, sessions })
-    }
-}
-
-pub(super) fn to_version(digest: u64) -> Version {
-    serde_json::from_str(&format!(r#"{{"e_tag":"{digest}"}}"#)).expect("is a version")
-}
-
-pub(super) fn from_version(version: &Version) -> u64 {
-    let text = serde_json::to_string(version).expect("is JSON");
-    text.trim_matches(|it: char| !it.is_ascii_digit()).parse().expect("has one number")
-}
-
-impl Request {
-    pub(super) fn is_awaited(&self) -> bool {
-        !matches!(self.stage, Stage::Orphaned)
-    }
-
-    pub(super) fn may_be_applied(&self) -> bool {
-        !matches!(self.operation, Operation::Read(_) | Operation::List)
-            && !matches!(self.stage, Stage::Applied)
-    }
-}
+use crate::locks::state::node::Input;
+use crate::locks::state::store::{Body, Object, Operation, Request, Stage};
+use crate::locks::state::{State, set};
+use crate::locks::terms::action::Fate;
+use crate::locks::terms::address::{Address, Key};
+use crate::locks::terms::milestone::Milestone;
+use crate::locks::terms::mutant::Mutant;
+use crate::locks::world::World;
 
 impl World {
     pub(super) fn send(&mut self, state: &mut State, at: Address, operation: Operation) {

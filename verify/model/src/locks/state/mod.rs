@@ -1,0 +1,193 @@
+//! A [`State`] is one point of the search: the time, the nodes, the stored objects and the requests
+//! in flight.
+
+pub(super) mod node;
+pub(super) mod past;
+pub(super) mod store;
+pub(super) mod ticket;
+
+use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
+use leaselock::internals::record::Record;
+use leaselock::{FencingToken, HolderId};
+
+use crate::locks::config::Budget;
+use crate::locks::shared::{Shared, fingerprint};
+use crate::locks::state::node::{Guard, Node};
+use crate::locks::state::past::{Note, Past};
+use crate::locks::state::store::{Object, Request};
+use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
+
+/// The last of them are the bystanders.
+pub(crate) const MOST_PROCESSES: usize = 4;
+
+#[derive(Clone, Default, Hash)]
+pub(crate) struct State {
+    pub(crate) tick: u8,
+    /// What is left of it.
+    pub(crate) budget: Budget,
+    pub(crate) processes: [ProcessState; MOST_PROCESSES],
+    /// These five are sorted, so that the order of events leaves no trace.
+    pub(crate) nodes: Vec<(Address, Shared<Node>)>,
+    pub(crate) objects: Vec<(Key, Object)>,
+    pub(crate) requests: Vec<Request>,
+    pub(crate) tickets: Vec<(AcquisitionId, TicketState)>,
+    pub(crate) deletions: Vec<Deletion>,
+    /// The entry that a watchdog is going to free.
+    pub(crate) witnessed: Option<HolderId>,
+    /// The entry whose break has had the first of two writes, with the session that it was under.
+    pub(crate) breaking: Option<(HolderId, AcquisitionId)>,
+    pub(crate) past: Past,
+}
+
+#[derive(Clone, Copy, Default, Hash)]
+pub(crate) struct ProcessState {
+    /// The number of its acquisitions so far, and of its restarts.
+    pub(crate) acquisitions: u8,
+    pub(crate) life: u8,
+    /// Whether a poll could tell it something about the queue, even if the record is the same.
+    pub(crate) has_news: bool,
+    pub(crate) round: Option<Round>,
+}
+
+/// Sets of members have one bit for each.
+#[derive(Clone, Copy, Default, Hash)]
+pub(crate) struct Round {
+    pub(crate) pre_voted: u8,
+    /// The free members that have had no vote yet.
+    pub(crate) open: u8,
+    pub(crate) joined: u8,
+    /// The members whose guard came while the lease was overdue (hazard H43).
+    pub(crate) unwanted: u8,
+    /// The largest token that members have reported, until it is proposed.
+    pub(crate) floor: Option<FencingToken>,
+    pub(crate) is_proposed: bool,
+    pub(crate) is_won: bool,
+}
+
+impl Round {
+    pub(crate) fn token(self) -> Option<FencingToken> {
+        FencingToken::new(self.floor?.get() + 1)
+    }
+}
+
+/// A conditional delete that has been sent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Deletion {
+    pub(crate) key: Key,
+    pub(crate) version: u64,
+}
+
+impl State {
+    pub(crate) fn process(&self, process: u8) -> &ProcessState {
+        &self.processes[usize::from(process)]
+    }
+
+    pub(crate) fn process_mut(&mut self, process: u8) -> &mut ProcessState {
+        &mut self.processes[usize::from(process)]
+    }
+
+    pub(crate) fn node(&self, at: Address) -> Option<&Shared<Node>> {
+        self.nodes.iter().find(|(other, _)| *other == at).map(|(_, node)| node)
+    }
+
+    pub(crate) fn guards(&self, at: Address) -> &[Guard] {
+        self.node(at).map_or(&[], |node| &node.guards)
+    }
+
+    /// A fingerprint of all that a `Judge` can learn about the sessions of a process.
+    pub(crate) fn sessions_of(&self, process: u8) -> u64 {
+        let own = self.nodes.iter().filter(|(at, _)| at.process == process && !at.is_lock());
+        let mut sum = 0;
+        for (at, node) in own {
+            let Some(guard) = node.guards.first() else { continue };
+            let broken = guard.broken.map(|(id, sent)| (id, sent.boot));
+            let flags = (guard.renews_late, guard.is_new_session, guard.loss.is_some());
+            sum = fingerprint((sum, at, guard.sent.boot, broken, flags));
+        }
+        sum
+    }
+
+    /// Lets all waiters poll, although the record has not changed. That is how they notice that a
+    /// ticket has gone, or that the queue has stood still for too long.
+    pub(crate) fn allow_polls(&mut self) {
+        self.processes.iter_mut().take(MOST_PROCESSES - 1).for_each(|it| it.has_news = true);
+    }
+
+    /// Whether an acquisition of this process waits.
+    pub(crate) fn waits(&self, process: u8) -> bool {
+        self.node(Address::lock(process)).is_some_and(|node| !node.acquisitions.is_empty())
+    }
+
+    pub(crate) fn object(&self, key: Key) -> Option<&Object> {
+        self.objects.iter().find(|(other, _)| *other == key).map(|(_, object)| object)
+    }
+
+    pub(crate) fn record(&self, key: Key) -> Option<&Record> {
+        self.object(key).map(|object| &*object.body.record)
+    }
+
+    /// Whether the store has this session, and nobody has ended it.
+    pub(crate) fn is_open(&self, session: AcquisitionId) -> bool {
+        self.record(Key::Session(session)).is_some_and(|record| !record.holders.is_empty())
+    }
+
+    pub(crate) fn version(&self, key: Key) -> Option<u64> {
+        self.object(key).map(|object| object.body.version)
+    }
+}
+
+impl State {
+    pub(crate) fn ticket(&self, id: AcquisitionId) -> Option<&TicketState> {
+        self.tickets.iter().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
+    }
+
+    pub(crate) fn ticket_mut(&mut self, id: AcquisitionId) -> Option<&mut TicketState> {
+        self.tickets.iter_mut().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
+    }
+
+    /// The tickets that are in the folder.
+    pub(crate) fn stored_tickets(&self) -> impl Iterator<Item = AcquisitionId> {
+        let ids = self.tickets.iter().map(|(id, _)| *id);
+        ids.filter(|id| self.object(Key::Session(*id)).is_some())
+    }
+
+    /// How many bystanders still work.
+    pub(crate) fn bystanders(&self) -> u32 {
+        if self.object(Key::Session(BYSTANDERS)).is_some() { MAX_OWN_LEASES as u32 } else { 0 }
+    }
+
+    /// Notes that a session has been ended or deleted.
+    pub(crate) fn on_session_ended(&mut self, id: AcquisitionId) {
+        if let Some(ticket) = self.ticket_mut(id) {
+            ticket.has_ended = true;
+            self.allow_polls();
+        } else if !id.is_ticket() {
+            self.past.add(Note::Ended(id));
+        }
+    }
+
+    /// Forgets the tickets that are gone and cannot come back, with the machines that knew them.
+    pub(crate) fn forget_tickets(&mut self) {
+        for index in (0..self.tickets.len()).rev() {
+            let (id, known) = &self.tickets[index];
+            let key = Key::Session(*id);
+            let is_gone = known.stage == TicketStage::Closed
+                && self.object(key).is_none()
+                && self.requests.iter().all(|request| request.at.key != key)
+                && self.nodes.iter().all(|(at, node)| at.key != key || node.is_idle());
+            if is_gone {
+                self.tickets.remove(index);
+                self.nodes.retain(|(at, _)| at.key != key);
+            }
+        }
+    }
+}
+
+/// Sets a value in a sorted list.
+pub(crate) fn set<K: Ord, V>(list: &mut Vec<(K, V)>, key: K, value: V) {
+    match list.binary_search_by(|(other, _)| other.cmp(&key)) {
+        Ok(index) => list[index].1 = value,
+        Err(index) => list.insert(index, (key, value)),
+    }
+}

@@ -1,0 +1,113 @@
+//! The names of records, of acquisitions, and of the machine that a process has for a record.
+
+use std::fmt;
+
+use leaselock::HolderId;
+
+/// A record: the lock at one store, or a session. A ticket is a session too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Key {
+    Lock(u8),
+    Session(AcquisitionId),
+}
+
+/// The machine of one record in one process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Address {
+    pub(crate) process: u8,
+    pub(crate) key: Key,
+}
+
+/// An acquisition, a session or a ticket. All of its ids begin with these numbers, and so do those
+/// of the entries that are made from a ticket.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct AcquisitionId {
+    pub(crate) process: u8,
+    pub(crate) serial: u8,
+    /// Distinguishes the votes and joins of a round, or the tickets of a process.
+    pub(crate) part: u8,
+}
+
+impl Key {
+    pub(crate) fn session(self) -> Option<AcquisitionId> {
+        match self {
+            Self::Lock(_) => None,
+            Self::Session(id) => Some(id),
+        }
+    }
+
+    pub(crate) fn is_ticket(self) -> bool {
+        self.session().is_some_and(AcquisitionId::is_ticket)
+    }
+}
+
+impl Address {
+    pub(crate) const fn lock(process: u8) -> Self {
+        Self::member(process, 0)
+    }
+
+    pub(crate) const fn member(process: u8, member: u8) -> Self {
+        Self { process, key: Key::Lock(member) }
+    }
+
+    /// The machine that opens and renews a session.
+    pub(crate) const fn owner_of(session: AcquisitionId) -> Self {
+        Self { process: session.process, key: Key::Session(session) }
+    }
+
+    pub(crate) fn is_lock(self) -> bool {
+        matches!(self.key, Key::Lock(_))
+    }
+}
+
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "process {} at {:?}", self.process, self.key)
+    }
+}
+
+impl fmt::Debug for AcquisitionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { process, serial, part } = self;
+        match *serial {
+            Self::SESSION => write!(f, "session of {process}"),
+            Self::TICKET => write!(f, "ticket {process}.{part}"),
+            _ => write!(f, "acquisition {process}.{serial}.{part}"),
+        }
+    }
+}
+
+impl AcquisitionId {
+    /// The serial numbers that stand for the session of a process, and for its tickets.
+    const SESSION: u8 = u8::MAX;
+    const TICKET: u8 = u8::MAX - 1;
+
+    /// The only session that a process opens itself.
+    pub(crate) const fn session(process: u8) -> Self {
+        Self { process, serial: Self::SESSION, part: 0 }
+    }
+
+    pub(crate) const fn ticket(process: u8, number: u8) -> Self {
+        Self { process, serial: Self::TICKET, part: number }
+    }
+
+    pub(crate) fn is_ticket(self) -> bool {
+        self.serial == Self::TICKET
+    }
+
+    pub(crate) fn of(id: HolderId) -> Self {
+        let text = id.to_string();
+        let bits = u32::from_str_radix(&text[..8], 16).expect("an id is hexadecimal");
+        let [process, serial, part, _] = bits.to_be_bytes();
+        Self { process, serial, part }
+    }
+
+    pub(crate) fn first_id(self) -> HolderId {
+        HolderId::from_random(self.bits())
+    }
+
+    /// The bits with which its ids begin. All others are zero.
+    pub(crate) fn bits(self) -> u128 {
+        u128::from(u32::from_be_bytes([self.process, self.serial, self.part, 0])) << 96
+    }
+}
