@@ -1,13 +1,15 @@
 //! The checker. It sees every write that is applied and everything that users observe, and checks
 //! what `docs/PROTOCOL.md` promises. It relies only on facts: the objects on the store, the status
 //! of guards, and the true time.
+//!
+//! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
 
 mod calls;
 mod guards;
-mod history;
 mod holders;
 mod knowledge;
 mod latch;
+mod ledger;
 mod local_handoff;
 mod multi_lock;
 mod once;
@@ -16,37 +18,28 @@ mod queue;
 mod quorum;
 mod sessions;
 mod shards;
+mod summary;
 mod table;
 mod writes;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use leaselock::internals::record::{EndReason, Kind, Record};
-use leaselock::{HolderId, LeaseStatus};
+use leaselock::internals::record::Kind;
 
-use crate::Options;
 use crate::clock::{ClockControl, Time};
 use crate::counts::Counts;
 use crate::objects::Operation;
+use crate::options::Options;
 use crate::plan::Plan;
-use calls::Vacancy;
-use history::Recording;
-use local_handoff::HandoffLease;
-use once::Results;
-use queue::Tickets;
-use quorum::QuorumRole;
-use sessions::Sessions;
-use shards::ShardGroup;
-use table::Table;
+use ledger::locks::TrackedLock;
+use ledger::sessions::{Sessions, Tickets};
+use ledger::shards::ShardGroup;
+use ledger::table::Table;
+use ledger::users::{TrackedCall, TrackedGuard};
 
-pub(crate) use calls::{Mode, Outcome};
-pub(crate) use guards::Observer;
-pub(crate) use latch::{LatchCall, Latches};
-pub(crate) use local_handoff::HandoffGroup;
-pub(crate) use sessions::Claim;
-pub(crate) use writes::Writer;
+pub(crate) use ledger::latches::{LatchCall, Latches};
+pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
+pub(crate) use summary::summary;
 
 /// A broken promise.
 #[derive(Clone, Debug)]
@@ -63,19 +56,6 @@ impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "at {:.6} s: {} ({})", self.at.as_secs_f64(), self.promise, self.what)
     }
-}
-
-/// A check that is due later.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Check {
-    /// No process may have left this acquisition's entry behind.
-    Orphan { lock: usize, id: HolderId },
-    /// A contender must have replaced the entry of a dead holder, or taken a free lock.
-    Successor(Vacancy),
-    /// No process may keep this ticket without need.
-    Ticket(HolderId),
-    /// Others must have taken the shards of this dead worker.
-    Shards { member: HolderId, died: Time },
 }
 
 #[derive(Debug)]
@@ -99,110 +79,6 @@ pub(crate) struct Checker {
     is_calm: bool,
     pub(crate) latches: Latches,
     shards: ShardGroup,
-}
-
-/// A lock, or work that runs once, as the checker tracks it.
-#[derive(Debug)]
-struct TrackedLock {
-    kind: Kind,
-    key: String,
-    record: Option<Record>,
-    /// Every acquisition that was ever in the record.
-    acquisitions: BTreeMap<HolderId, Acquisition>,
-    highest: u64,
-    /// The largest token of any trusted guard.
-    highest_trusted: u64,
-    /// Time of the last deletion of its record.
-    deleted: Option<Time>,
-    /// Whether pruners have deleted it. No person does in the same run.
-    was_pruned: bool,
-    /// The entries that its last late creation has brought.
-    late_entries: Vec<HolderId>,
-    recording: Recording,
-    results: Results,
-    /// Whether its history need not be that of a lock: several users may hold it, or its record was
-    /// deleted or broken while held.
-    history_unchecked: bool,
-    /// Whether the checker polls its guards, because they may follow a session.
-    is_polled: bool,
-    /// The largest limit that its record has had.
-    largest_limit: u32,
-    quorum_role: QuorumRole,
-}
-
-/// One acquisition, as the store has seen it.
-#[derive(Clone, Debug)]
-struct Acquisition {
-    sent: Time,
-    applied: Time,
-    left: Option<Time>,
-    /// How it ended, if the author of that write proves it.
-    ended: Option<EndReason>,
-    call: Option<usize>,
-    token: u64,
-    /// The session or ticket that it is under, or was under when it left.
-    session: Option<HolderId>,
-    /// Whether others may have written it for a waiter, who learns of that by a poll.
-    is_admitted: bool,
-    /// Since this time its holder may be wrong about it, because its lease was broken or its record
-    /// deleted.
-    excused: Option<Time>,
-    /// Its hand-offs inside a process.
-    handoff: Option<HandoffLease>,
-}
-
-/// One guard.
-#[derive(Debug)]
-struct TrackedGuard {
-    lock: usize,
-    process: usize,
-    user: usize,
-    id: HolderId,
-    ttl: Duration,
-    observer: Observer,
-    status: LeaseStatus,
-    /// Whether the guard has ended.
-    over: bool,
-    /// Whether it has ever reported that it is not held.
-    said_lost: bool,
-    /// Whether its holder has begun to release it.
-    releasing: bool,
-    /// Whether its holder has marked it as failed.
-    has_failed: bool,
-    last_check: usize,
-    /// The share of the lock that its holder relies on.
-    claim: Claim,
-    /// Whether its holder waits for the result of a downgrade.
-    busy: bool,
-    /// Token of a guard whose lease was handed on.
-    handoff_token: Option<u64>,
-}
-
-/// One call that acquires a lock.
-#[derive(Debug)]
-struct TrackedCall {
-    lock: usize,
-    process: usize,
-    incarnation: u32,
-    user: usize,
-    mode: Mode,
-    /// The same call's number for the other lock, if it acquires two.
-    with: Option<usize>,
-    /// Whether a hold limit applies. A lock that is lost to its limit expires instead of being
-    /// released.
-    limited: bool,
-    /// The group that it shares a lease with.
-    group: Option<HandoffGroup>,
-    began: Time,
-    state: CallState,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CallState {
-    Pending,
-    Acquired(HolderId),
-    GivenUp(Time),
-    Dead,
 }
 
 impl Checker {
@@ -318,53 +194,5 @@ impl Checker {
 
     fn lock_of(&self, key: &str) -> Option<usize> {
         self.locks.iter().position(|tracked| tracked.key == key)
-    }
-}
-
-impl TrackedLock {
-    fn new(kind: Kind, key: String) -> Self {
-        Self {
-            kind,
-            key,
-            record: None,
-            acquisitions: BTreeMap::new(),
-            highest: 0,
-            highest_trusted: 0,
-            deleted: None,
-            was_pruned: false,
-            late_entries: Vec::new(),
-            recording: Recording::default(),
-            results: Results::default(),
-            history_unchecked: false,
-            is_polled: false,
-            largest_limit: 0,
-            quorum_role: QuorumRole::None,
-        }
-    }
-}
-
-/// Summary of a record.
-pub(crate) fn summary(body: &Bytes) -> String {
-    let kinds = [Kind::Lock, Kind::Once, Kind::Session];
-    let shows_queue = |record: &Record| {
-        record.wanted_since.is_some() || record.holders.iter().any(|lease| lease.ticket.is_some())
-    };
-    match kinds.into_iter().find_map(|kind| Record::decode_of(kind, body).ok()) {
-        None => format!("{} bytes", body.len()),
-        Some(record) if record.holders.len() > 1 || shows_queue(&record) => {
-            holders::summary(&record)
-        }
-        Some(record) => match (record.holders.first(), &record.done) {
-            (None, Some(done)) => {
-                let result = done.result.value().map(leaselock::Payload::to_json);
-                format!("done, {} of token {}", result.unwrap_or_default(), done.token)
-            }
-            (None, None) => format!("free, token {}", record.token),
-            (Some(lease), _) => {
-                let lingers = if lease.released_at.is_some() { " lingering" } else { "" };
-                let (label, renewals) = (&lease.owner.label, lease.renewals);
-                format!("{label} token {} renewals {renewals}{lingers}", lease.token)
-            }
-        },
     }
 }

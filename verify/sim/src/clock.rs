@@ -2,20 +2,12 @@
 //!
 //! The simulation has one true time, which no process can read. A [`ClockControl`] derives a
 //! monotonic clock and a wall clock from it, with their own rate and offsets. The first can be
-//! frozen and the second can jump. The library sees them through [`SimClock`], whose sleeps
-//! register with the world and take no real time.
+//! frozen and the second can jump.
 
 use std::cell::Cell;
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
-
-use crate::world::{Shared, lock};
+use leaselock::clock::{BootTime, ClockReading, WallTime};
 
 /// True time, since the simulation began.
 pub(crate) type Time = Duration;
@@ -88,19 +80,6 @@ impl ClockControl {
     }
 }
 
-/// The clock that the library gets.
-#[derive(Clone)]
-pub(crate) struct SimClock {
-    pub(crate) world: Shared,
-    pub(crate) process: usize,
-}
-
-impl std::fmt::Debug for SimClock {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SimClock({})", self.process)
-    }
-}
-
 thread_local! {
     /// The reading that all clocks return while [`with_fixed_reading`] runs.
     static FIXED_READING: Cell<Option<ClockReading>> = const { Cell::new(None) };
@@ -115,56 +94,7 @@ pub(crate) fn with_fixed_reading<T>(reading: ClockReading, work: impl FnOnce() -
     result
 }
 
-impl Clock for SimClock {
-    fn now(&self) -> ClockReading {
-        FIXED_READING.get().unwrap_or_else(|| lock(&self.world).read_clock(self.process))
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        Box::pin(Sleep { clock: self.clone(), until, number: None })
-    }
-}
-
-impl SimClock {
-    /// Sleeps for a duration by this clock.
-    pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        self.sleep_until(self.now().boot.plus(time))
-    }
-
-    pub(crate) fn shared(&self) -> Arc<dyn Clock> {
-        Arc::new(self.clone())
-    }
-}
-
-struct Sleep {
-    clock: SimClock,
-    until: BootTime,
-    number: Option<u64>,
-}
-
-impl Future for Sleep {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let (process, until) = (self.clock.process, self.until);
-        let mut world = lock(&self.clock.world);
-        if world.read_clock(process).boot >= until {
-            return Poll::Ready(());
-        }
-        let number = world.sleep(process, until, self.number, context.waker());
-        drop(world);
-        self.number = Some(number);
-        Poll::Pending
-    }
-}
-
-impl Drop for Sleep {
-    fn drop(&mut self) {
-        if let Some(number) = self.number {
-            let waker =
-                lock(&self.clock.world).cancel_sleep(self.clock.process, self.until, number);
-            // The last reference to a task must not drop while the world is locked.
-            drop(waker);
-        }
-    }
+/// The reading of the [`with_fixed_reading`] that is running, if one is.
+pub(crate) fn fixed_reading() -> Option<ClockReading> {
+    FIXED_READING.get()
 }

@@ -7,7 +7,8 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use crate::checker::Check;
+use leaselock::HolderId;
+
 use crate::clock::Time;
 use crate::objects::Reply;
 
@@ -93,4 +94,38 @@ impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.at, self.number).cmp(&(other.at, other.number))
     }
+}
+
+/// A check that is due later.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Check {
+    /// No process may have left this acquisition's entry behind.
+    Orphan { lock: usize, id: HolderId },
+    /// A contender must have replaced the entry of a dead holder, or taken a free lock.
+    Successor(Vacancy),
+    /// No process may keep this ticket without need.
+    Ticket(HolderId),
+    /// Others must have taken the shards of this dead worker.
+    Shards { member: HolderId, died: Time },
+}
+
+/// A lock that nobody uses, so that a waiter should get it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Vacancy {
+    pub(crate) lock: usize,
+    /// When its holder died or released it.
+    pub(crate) since: Time,
+    /// The record's counter at that time. The next holder raises it.
+    pub(crate) token: u64,
+    /// The first entry of the dead holder, if there is one.
+    pub(crate) dead: Option<DeadEntry>,
+    /// When it has to be taken, unless other waiters hold up the queue.
+    pub(crate) due: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeadEntry {
+    pub(crate) id: HolderId,
+    pub(crate) renewals: u64,
+    pub(crate) ticket: Option<HolderId>,
 }

@@ -15,6 +15,24 @@
 //! allows 0.92 and 1.08 together. That is outside the promise, and the checker must then find
 //! overlaps.
 //!
+//! # Layers
+//!
+//! Each module imports only those below it, which `tests/it/architecture.rs` checks.
+//!
+//! | module | what it is |
+//! | --- | --- |
+//! | `shrink`, `report`, `svg` | what is made of the outcomes of runs |
+//! | `sim` | the main loop of one run |
+//! | `workload` | the users, operators and pruners, which call the library |
+//! | `process` | a runtime, and the clock and the store that the library gets in it |
+//! | `world` | what all processes share: it moves time on, carries requests and applies faults |
+//! | `checker` | the promises. It is told what happens, and cannot reach the world |
+//! | `events`, `host`, `objects`, `trace`, `counts` | the parts of the world, as plain data |
+//! | `plan` | all that is drawn from the seed before a run begins, with its faults |
+//! | `clock`, `rng`, `options` | times, random numbers, and the options of a run |
+//!
+//! # Example
+//!
 //! ```
 //! use leaselock_sim::{Options, run};
 //!
@@ -27,56 +45,25 @@ mod checker;
 mod clock;
 mod counts;
 mod events;
-mod faults;
 mod host;
 mod objects;
-mod observations;
+mod options;
 mod plan;
 mod process;
-mod pruning;
 mod report;
 mod rng;
-mod route;
 mod shrink;
 mod sim;
-mod store;
 mod svg;
 mod trace;
-mod wire;
 mod workload;
 mod world;
 
 pub use checker::Violation;
 pub use counts::Counts;
+pub use options::{Mutant, Options};
 pub use report::{missing, table};
 pub use shrink::{Shrunk, shrink};
 pub use sim::{Outcome, run};
 pub use svg::draw;
 pub use trace::Timeline;
-
-/// A fault of the store, made on purpose to show that the simulation notices it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// ETags repeat although the bodies differ (hazard H3).
-    ReusedEtag,
-    /// The store applies updates without checking their condition (hazard H14).
-    IgnoredIfMatch,
-    /// The store passes the check of its conditional delete, but then deletes records whatever their
-    /// version (hazard H59).
-    PlainDelete,
-}
-
-/// Options of a run.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Numbers of the faults to apply. `None` applies the whole schedule.
-    pub keep: Option<Vec<usize>>,
-    /// Lets clock rates differ by more than the protocol tolerates.
-    pub rates_beyond: bool,
-    /// Breaks the store in this way.
-    pub mutant: Option<Mutant>,
-    /// Records a timeline to read and to draw.
-    pub timeline: bool,
-    /// Checks only the histories of seeds that this number divides. 0 and 1 check all.
-    pub histories_of: u64,
-}

@@ -1,12 +1,11 @@
 //! The simulated object store itself: a map of objects with conditional writes.
 //!
 //! It executes a request at once when that arrives, and dates objects by its own clock. Delays,
-//! losses and duplicates belong to the network, in `wire`. The store is correct unless a [`Mutant`]
+//! losses and duplicates belong to the network, in `world::wire`. The store is correct unless a [`Mutant`]
 //! breaks it on purpose.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Duration;
 
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
@@ -14,9 +13,9 @@ use leaselock::clock::WallTime;
 use object_store::path::Path;
 use object_store::{Attributes, Error, ObjectMeta, PutMode};
 
-use crate::Mutant;
 use crate::clock::{ClockControl, Time};
-use crate::faults::Failure;
+use crate::options::Mutant;
+use crate::plan::faults::Failure;
 use crate::plan::{Plan, StorePlan};
 
 /// A request to the store.
@@ -39,15 +38,6 @@ pub(crate) enum Answer {
     Found { meta: ObjectMeta, attributes: Attributes, body: Bytes },
     Deleted,
     Listed(Vec<ObjectMeta>),
-}
-
-/// The way in which a listing of a queue is wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListingFault {
-    /// It shows the folder as it was this long ago.
-    Stale(Duration),
-    /// It leaves out this percentage of the objects.
-    Incomplete(u32),
 }
 
 /// One object.

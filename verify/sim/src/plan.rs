@@ -2,19 +2,21 @@
 //!
 //! It has the processes and their clocks, the behaviour of the store, the latency of the network,
 //! the habits of the users, and the faults. Each run uses only some of the library's features, so
-//! that different seeds try different combinations. A change to the order of the draws gives every
-//! seed another run.
+//! that different seeds try different combinations.
+
+mod draw;
+pub(crate) mod faults;
+mod pruning;
+mod schedule;
 
 use std::time::Duration;
 
 use leaselock::internals::record::Kind;
 use rand::rngs::SmallRng;
 
-use crate::Options;
-use crate::clock::{ClockControl, EPOCH, Rate};
-use crate::faults::{self, Fault};
-use crate::pruning::PruningPlan;
-use crate::rng::{Draw, stream};
+use crate::clock::{ClockControl, EPOCH, Rate, Time};
+use crate::rng::Draw;
+use faults::Fault;
 
 /// Everything that is decided before a run begins.
 #[derive(Clone, Debug)]
@@ -171,108 +173,7 @@ pub(crate) struct Habits {
     pub(crate) check_interval: Duration,
 }
 
-/// Ratio of the fastest to the slowest clock rate. `docs/PROTOCOL.md` promises safety below 1.02 /
-/// 0.9 = 1.133.
-const WITHIN: (Rate, Rate) = (113, 100);
-const SLOWEST: Rate = 920_000;
-const FASTEST: Rate = 1_080_000;
-const DAY: i64 = 86_400_000_000;
-
 impl Plan {
-    pub(crate) fn of_seed(seed: u64, options: &Options) -> Self {
-        let mut rng = stream(seed, &[1]);
-        let seconds = rng.one_of(&[1, 2, 3, 5, 10, 10, 10, 20, 20, 30, 30, 60]);
-        let ttl = Duration::from_secs(seconds);
-        let exact = rng.chance(5);
-        let rates = Rates::draw(&mut rng, options.rates_beyond, exact);
-        let processes = processes(&mut rng, &rates, ttl);
-        let store = store(&mut rng, &rates);
-        let latency = latency(&mut rng, ttl);
-        let turns = if seconds < 10 { 9 } else { 5 };
-        let length = (ttl * turns).clamp(Duration::from_secs(11), Duration::from_secs(180));
-        let habits = habits(&mut rng, ttl);
-        let mut plan = Self {
-            seed,
-            locks: if rng.chance(80) { 1 } else { 2 },
-            once: once(&mut stream(seed, &[8]), ttl),
-            session_locks: session_locks(&mut stream(seed, &[10])),
-            quorum: stream(seed, &[12]).chance(15),
-            elections: stream(seed, &[15]).chance(10),
-            multi_lock: false,
-            local_handoff: None,
-            latches: None,
-            shards: None,
-            pruning: None,
-            detaches: stream(seed, &[19]).chance(30),
-            table: stream(seed, &[9]).chance(30),
-            is_calm: false,
-            ttl,
-            processes,
-            store,
-            latency,
-            length,
-            habits,
-            faults: Vec::new(),
-        };
-        plan.multi_lock = plan.locks > 1 && stream(seed, &[16]).chance(50);
-        plan.add_local_handoff(&mut stream(seed, &[17]));
-        plan.latches = latches(&mut stream(seed, &[14]), &plan);
-        plan.shards = shards(&mut stream(seed, &[20]), &plan);
-        plan.store.updates_create = stream(seed, &[21]).chance(15);
-        plan.add_crowd(&mut stream(seed, &[22]));
-        plan.add_late_renewals(&mut stream(seed, &[41]));
-
-        let calm_runs = if plan.session_locks.is_some() { 12 } else { 2 };
-        if stream(seed, &[23]).chance(calm_runs) {
-            plan.calm_down();
-            return plan;
-        }
-        plan.faults = faults::schedule(&plan, &mut stream(seed, &[2]));
-        plan.faults.extend(faults::session_lock_breaks(&plan, &mut stream(seed, &[11])));
-        plan.faults.extend(faults::quorum_outages(&plan, &mut stream(seed, &[13])));
-        plan.faults.extend(faults::slow_reader(&plan, &mut stream(seed, &[18])));
-        plan.faults.extend(faults::queue_faults(&plan, &mut stream(seed, &[24])));
-        plan.faults.extend(faults::crowd_faults(&plan, &mut stream(seed, &[25])));
-        plan.faults.extend(faults::slow_table(&plan, &mut stream(seed, &[26])));
-        plan.add_pruning(&mut stream(seed, &[27]));
-        plan
-    }
-
-    /// Gives a crowd its users. They make many requests, so the run is shorter and has no quorum.
-    fn add_crowd(&mut self, rng: &mut SmallRng) {
-        if !self.has_crowd() {
-            return;
-        }
-        let least = 7_usize.div_ceil(self.processes.len());
-        for process in &mut self.processes {
-            process.users = (least + rng.below(2)).div_ceil(process.handles);
-        }
-        self.quorum = false;
-        self.once = None;
-        self.length = self.length * 2 / 3;
-        self.habits.idle = self.habits.idle.min(self.habits.hold / 4);
-    }
-
-    /// In some runs, most processes renew late.
-    fn add_late_renewals(&mut self, rng: &mut SmallRng) {
-        if rng.chance(30) {
-            for process in &mut self.processes {
-                process.renews_late = rng.chance(80);
-            }
-        }
-    }
-
-    /// Makes all clocks agree and all requests quick.
-    fn calm_down(&mut self) {
-        self.is_calm = true;
-        self.latency = self.latency.calm(self.ttl);
-        self.store.rate = 1_000_000;
-        for process in &mut self.processes {
-            process.rate = 1_000_000;
-            process.wall_offset = self.store.wall_offset;
-        }
-    }
-
     /// Whether more than four users hold one lock at times.
     pub(crate) fn has_crowd(&self) -> bool {
         self.session_locks.is_some_and(|plan| plan.has_crowd)
@@ -282,24 +183,6 @@ impl Plan {
     pub(crate) fn number_of(&self, lock: SessionLock) -> usize {
         let place = self.all_session_locks().iter().position(|one| *one == lock);
         self.first_session_lock() + place.unwrap_or_default()
-    }
-
-    /// Adds hand-offs only to runs with plain locks, because they need many users. Other runs turn
-    /// hand-offs off for some processes.
-    fn add_local_handoff(&mut self, rng: &mut SmallRng) {
-        let plain = self.once.is_none() && self.session_locks.is_none() && !self.quorum;
-        let plan = HandoffPlan {
-            share: rng.one_of(&[50, 90, 100]),
-            usual_hold: Duration::from_millis(rng.one_of(&[2, 10, 50, 200])),
-        };
-        self.local_handoff = (plain && rng.chance(40)).then_some(plan);
-        for process in &mut self.processes {
-            let (users, hands_off) = (rng.one_of(&[2, 3, 5]), rng.chance(50));
-            process.hands_off = hands_off;
-            if self.local_handoff.is_some() && rng.chance(70) {
-                process.users = users;
-            }
-        }
     }
 
     /// The participants, as text.
@@ -421,137 +304,38 @@ impl StorePlan {
     }
 }
 
-/// Draws from a stream of its own, so the rest of the run does not depend on it.
-fn once(rng: &mut SmallRng, ttl: Duration) -> Option<OncePlan> {
-    let second = Duration::from_secs(1);
-    let retention = match rng.below(4) {
-        0 => None,
-        1 => Some(second),
-        _ => Some(second.max(rng.up_to(ttl))),
-    };
-    // A record stores whole milliseconds.
-    let whole = |time: Duration| Duration::from_millis(time.as_millis() as u64);
-    rng.chance(25).then_some(OncePlan { retention: retention.map(whole) })
+/// Long enough for an hour to pass on the slowest clock after the last lease has ended.
+const LULL: Duration = Duration::from_secs(90 * 60);
+const LULLS: u32 = 2;
+
+/// When pruners run, and what they may delete.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PruningPlan {
+    /// The length of each busy period.
+    pub(crate) busy: Duration,
+    /// How long the pruners are ahead of the first user after a lull.
+    head_start: Duration,
+    pub(crate) payloads: bool,
+    pub(crate) crashes: bool,
 }
 
-/// Draws from a stream of its own, too.
-fn session_locks(rng: &mut SmallRng) -> Option<SessionLocksPlan> {
-    let mut plan = SessionLocksPlan {
-        permits: rng.one_of(&[2, 3]),
-        sessions: rng.one_of(&[0, 20, 50]),
-        has_crowd: false,
-    };
-    if !rng.chance(25) {
-        return None;
+impl PruningPlan {
+    /// When the lull with this `number` ends, counted from one.
+    fn end_of_lull(self, number: u32) -> Time {
+        (self.busy + LULL) * number
     }
-    if rng.chance(25) {
-        plan = SessionLocksPlan { permits: 6, sessions: rng.one_of(&[0, 10]), has_crowd: true };
+
+    /// The end of the lull that has begun, or else of the next. `None` after the last.
+    pub(crate) fn next_end_of_lull(self, now: Time) -> Option<Time> {
+        (1..=LULLS).map(|number| self.end_of_lull(number)).find(|end| now < *end)
     }
-    Some(plan)
-}
 
-/// Adds a latch and a barrier only to runs with plain locks.
-fn latches(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
-    let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
-    let plain = plain && plan.local_handoff.is_none();
-    let members = rng.one_of(&[2, 3]).min(plan.processes.len() as u32);
-    (plain && rng.chance(20)).then_some(members)
-}
-
-/// Adds a group of workers only to runs with plain locks, too.
-fn shards(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
-    let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
-    let plain = plain && plan.local_handoff.is_none() && plan.latches.is_none();
-    let count = rng.one_of(&[1, 3, 5, 8]);
-    (plain && rng.chance(40)).then_some(count)
-}
-
-struct Rates {
-    least: Rate,
-    most: Rate,
-    spread: bool,
-}
-
-impl Rates {
-    fn draw(rng: &mut SmallRng, beyond: bool, exact: bool) -> Self {
-        if beyond {
-            return Self { least: SLOWEST, most: FASTEST, spread: true };
+    /// For how long a user has to rest that would begin a round `now`.
+    pub(crate) fn rest(self, now: Time, plan: &Plan, rng: &mut SmallRng) -> Option<Duration> {
+        let left = self.next_end_of_lull(now)? - now;
+        if left > LULL {
+            return None;
         }
-        let least = rng.one_of(&[SLOWEST, 940_000, FASTEST * WITHIN.1 / WITHIN.0]);
-        Self { least, most: least * WITHIN.0 / WITHIN.1, spread: !exact && rng.chance(75) }
-    }
-
-    fn one(&self, rng: &mut SmallRng) -> Rate {
-        if !self.spread {
-            return 1_000_000;
-        }
-        let middle =
-            rng.between(Duration::from_micros(self.least), Duration::from_micros(self.most));
-        rng.one_of(&[self.least, self.least, self.most, self.most, middle.as_micros() as Rate])
-    }
-}
-
-fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPlan> {
-    let count = rng.one_of(&[2, 2, 3, 3, 4]);
-    let synchronized = rng.chance(50);
-    (0..count)
-        .map(|_| ProcessPlan {
-            rate: rates.one(rng),
-            wall_offset: if synchronized { 0 } else { wall_offset(rng) },
-            boot: rng.between(Duration::from_secs(1), Duration::from_secs(90_000)),
-            ttl: if rng.chance(15) { ttl * 2 } else { ttl },
-            handles: if rng.chance(20) { 2 } else { 1 },
-            users: if rng.chance(20) { 2 } else { 1 },
-            hands_off: true,
-            renews_late: false,
-            max_timer_delay: rng.one_of(&[Duration::ZERO, Duration::from_millis(3)]),
-        })
-        .collect()
-}
-
-fn wall_offset(rng: &mut SmallRng) -> i64 {
-    match rng.below(4) {
-        0 => 0,
-        1 => rng.up_to(Duration::from_secs(10)).as_micros() as i64 - 5_000_000,
-        2 => DAY,
-        _ => rng.up_to(Duration::from_secs(2 * 86_400)).as_micros() as i64 - DAY,
-    }
-}
-
-fn store(rng: &mut SmallRng, rates: &Rates) -> StorePlan {
-    StorePlan {
-        rate: rates.one(rng),
-        wall_offset: rng.up_to(Duration::from_secs(2)).as_micros() as i64,
-        whole_seconds: rng.chance(60),
-        skew: if rng.chance(30) { Duration::from_secs(1) } else { Duration::ZERO },
-        digests: rng.chance(50),
-        ignores_if_none_match: rng.chance(15),
-        checked: rng.chance(10),
-        updates_create: false,
-    }
-}
-
-fn latency(rng: &mut SmallRng, ttl: Duration) -> Latency {
-    let millis = rng.one_of(&[1, 5, 20, 50]);
-    let usual = Duration::from_millis(millis).min(ttl / 60);
-    let spread = match rng.below(4) {
-        // Reads and writes overtake each other, and time out.
-        0 => ttl.min(Duration::from_secs(30)) / 8,
-        1 => ttl.min(Duration::from_secs(30)) / 16,
-        _ => usual,
-    };
-    Latency { least: usual / 2, spread, tail: if rng.chance(50) { 2 } else { 0 } }
-}
-
-fn habits(rng: &mut SmallRng, ttl: Duration) -> Habits {
-    Habits {
-        store_clock: rng.one_of(&[0, 50, 100, 100]),
-        manual: rng.one_of(&[0, 0, 20, 60]),
-        min_hold: rng.one_of(&[0, 0, 0, 30]),
-        max_hold: rng.one_of(&[0, 0, 10]),
-        heartbeat: rng.one_of(&[0, 0, 10]),
-        hold: ttl.mul_f64(rng.one_of(&[0.3, 1.0, 3.0])),
-        idle: ttl.mul_f64(rng.one_of(&[0.02, 0.5, 1.5])),
-        check_interval: ttl.mul_f64(rng.one_of(&[0.1, 0.25, 0.6])),
+        Some(left + self.head_start + rng.up_to(plan.round_trip() * 3))
     }
 }

@@ -1,5 +1,8 @@
 //! One simulated process: a runtime that runs until it is idle, and that dies when it is dropped.
 
+mod clock;
+mod store;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
@@ -8,11 +11,12 @@ use futures::task::AtomicWaker;
 use leaselock::{Quorum, Store, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::clock::SimClock;
 use crate::plan::Plan;
 use crate::rng::number;
-use crate::store::{Role, SimStore};
 use crate::world::{Shared, lock};
+use store::{Role, SimStore};
+
+pub(crate) use clock::SimClock;
 
 /// A live process.
 #[derive(Debug)]

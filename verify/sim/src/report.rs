@@ -3,7 +3,7 @@
 //! Runs without a violation prove little if, for example, no lease was ever taken over in them. So
 //! a long run also fails if one of the events listed here is missing.
 
-use crate::Counts;
+use crate::counts::Counts;
 
 /// Events that a run of many seeds must contain. A promise that no event tested was not shown to
 /// hold.

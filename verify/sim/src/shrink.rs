@@ -4,7 +4,8 @@
 //! Shrinking repeats the same seed with fewer and fewer of them, and keeps each removal after which
 //! the same promise is still broken.
 
-use crate::{Options, Outcome, run};
+use crate::options::Options;
+use crate::sim::{Outcome, run};
 
 /// A violation with a minimal fault schedule.
 #[derive(Clone, Debug)]

@@ -10,17 +10,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::Options;
 use crate::checker::Violation;
 use crate::counts::{Counts, Meter};
 use crate::events::Event;
-use crate::faults::{FaultKind, Target};
 use crate::host::State;
+use crate::options::Options;
 use crate::plan::Plan;
+use crate::plan::faults::{FaultKind, Target};
 use crate::process::Process;
-use crate::pruning::prune;
 use crate::trace::{Kind, Timeline};
-use crate::workload::{User, break_lease, shut_down};
+use crate::workload::{User, break_lease, prune, shut_down};
 use crate::world::{Shared, World, lock};
 
 /// Result of a run.

@@ -8,6 +8,7 @@ mod lock_or_election;
 mod multi_lock;
 mod once;
 mod overdue;
+mod pruner;
 mod quorum;
 mod session_locks;
 mod shards;
@@ -27,12 +28,15 @@ use leaselock::{
 use rand::rngs::SmallRng;
 
 use crate::checker::{HandoffGroup, Mode, Observer, Outcome};
-use crate::clock::{SimClock, scaled};
+use crate::clock::scaled;
 use crate::plan::{Habits, Plan};
+use crate::process::SimClock;
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
 use crate::world::{World, lock};
 use lock_or_election::{AnyGuard, LockOrElection};
+
+pub(crate) use pruner::prune;
 
 /// One user of one store.
 pub(crate) struct User {
@@ -600,7 +604,7 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
         let Some(holder) = info.holders.first() else { return };
         Break::expecting(holder.token)
     };
-    let order = if crate::faults::breaks_now(clock.process) { order.now() } else { order };
+    let order = if crate::plan::faults::breaks_now(clock.process) { order.now() } else { order };
     let result = lock_.break_lease(order.reason("the simulation").by("an operator")).await;
     let mut world = lock(&clock.world);
     match result {

@@ -5,22 +5,30 @@
 //! behind a mutex, although a run has only one thread. Code that holds this mutex must not call
 //! into the library in a way that reads a clock, because the clock would wait for the same mutex.
 
+mod hosts;
+mod observations;
+mod pruning;
+mod request;
+mod route;
+mod wire;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::Options;
 use crate::checker::Checker;
 use crate::clock::Time;
 use crate::counts::Counts;
 use crate::events::{Event, Events};
-use crate::faults::{FaultTime, FaultWindow, NetworkFaults, Target};
 use crate::host::Host;
 use crate::objects::Objects;
+use crate::options::Options;
 use crate::plan::Plan;
+use crate::plan::faults::{FaultTime, NetworkFaults, Target};
 use crate::trace::{Kind, Trace};
-use crate::wire::{QueuedRequest, Request};
+use request::{QueuedRequest, Request};
+use route::FaultWindow;
 
 /// The shared world. The simulation has one thread, so the lock is always free.
 pub(crate) type Shared = Arc<Mutex<World>>;

@@ -10,69 +10,14 @@ use std::time::Duration;
 use leaselock::internals::record::Kind;
 use leaselock::{ErrorKind, HolderId};
 
-use super::history::UserEvent;
+use super::Checker;
+use super::ledger::history::UserEvent;
+use super::ledger::locks::{Acquisition, QuorumRole};
+use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
 use super::queue::{BENEFIT_OF_DOUBT, Obstacles, POLL};
-use super::quorum::QuorumRole;
-use super::{Acquisition, CallState, Check, Checker, TrackedCall};
 use crate::clock::Time;
-use crate::events::{Event, Events};
+use crate::events::{Check, DeadEntry, Event, Events, Vacancy};
 use crate::host::{Host, State};
-
-/// How a user acquires a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// `acquire`.
-    Forever,
-    /// `try_acquire`.
-    Once,
-    /// `acquire_timeout`.
-    Until,
-    /// `acquire`, dropped before it ends.
-    Dropped,
-}
-
-/// Result of a call that acquires nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// Another user holds the lock.
-    Held,
-    /// The work is done.
-    Done,
-    /// The caller dropped the future.
-    Dropped,
-    /// The call failed.
-    Failed(ErrorKind),
-}
-
-/// A lock that nobody uses, so that a waiter should get it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Vacancy {
-    lock: usize,
-    /// When its holder died or released it.
-    since: Time,
-    /// The record's counter at that time. The next holder raises it.
-    token: u64,
-    /// The first entry of the dead holder, if there is one.
-    dead: Option<DeadEntry>,
-    /// When it has to be taken, unless other waiters hold up the queue.
-    due: Time,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct DeadEntry {
-    id: HolderId,
-    renewals: u64,
-    ticket: Option<HolderId>,
-}
-
-impl Outcome {
-    pub(crate) fn of_error(error: &leaselock::Error) -> Self {
-        match error.kind() {
-            ErrorKind::Busy => Self::Held,
-            kind => Self::Failed(kind),
-        }
-    }
-}
 
 impl Checker {
     pub(crate) fn call_begins(

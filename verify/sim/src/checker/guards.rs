@@ -7,32 +7,23 @@
 //! held again, and that an overdue one is held again only after a renewal.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use leaselock::clock::WallTime;
 use leaselock::internals::record::Mode;
-use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
+use leaselock::{HolderId, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
 
-use super::history::UserEvent;
-use super::quorum::QuorumRole;
-use super::{Acquisition, CallState, Checker, Claim, TrackedGuard};
+use super::Checker;
+use super::ledger::history::UserEvent;
+use super::ledger::locks::{Acquisition, QuorumRole};
+use super::ledger::users::{CallState, Claim, Observer, TrackedGuard};
 use crate::clock::{Time, with_fixed_reading};
 use crate::host::{Host, State};
 
 /// Time in which the library notices a clock jump or a pause. It checks the clocks every
 /// second.
 pub(super) const NOTICING: Duration = Duration::from_millis(1200);
-
-/// How the checker follows the status of a guard.
-#[derive(Debug)]
-pub(crate) enum Observer {
-    /// The library updates this watch, and the checker takes each change from it.
-    Watch(LeaseWatch),
-    /// A guard under a session follows the session's lease, so the checker polls its status.
-    Polled(Arc<LeaseWatch>),
-}
 
 impl Checker {
     /// A call has acquired a lock.

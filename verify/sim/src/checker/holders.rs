@@ -6,9 +6,10 @@
 
 use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
 
-use super::local_handoff::HandoffGroup;
-use super::writes::{Writer, call_of};
-use super::{Checker, TrackedLock};
+use super::Checker;
+use super::ledger::locks::TrackedLock;
+use super::ledger::users::{HandoffGroup, Writer, call_of};
+use super::summary::summary_of_holders;
 use crate::clock::Time;
 use crate::plan::SessionLock;
 
@@ -80,7 +81,7 @@ impl Checker {
             _ => after.holders.len() == 1 || !alone,
         };
         if !fits {
-            self.violate(now, "a new holder has room", || summary(after));
+            self.violate(now, "a new holder has room", || summary_of_holders(after));
         }
     }
 
@@ -206,17 +207,4 @@ impl Checker {
             None => HandoffGroup::of(&lease.owner).map(|group| group.process),
         }
     }
-}
-
-/// Summary of a record with several holders, or with a sign of its queue.
-pub(super) fn summary(record: &Record) -> String {
-    let holders = record.holders.iter().map(|lease| {
-        let alone = if lease.mode == Mode::Exclusive { "!" } else { "" };
-        let under = lease.session.map(|id| format!(" under {:.8}", id.to_string()));
-        let (label, under) = (&lease.owner.label, under.unwrap_or_default());
-        format!("{label}{alone} token {} of {}{under}", lease.token, lease.permits)
-    });
-    let holders: Vec<_> = holders.collect();
-    let wanted = record.wanted_since.map(|since| format!(", wanted since {}", since.micros()));
-    format!("held by [{}]{}", holders.join("; "), wanted.unwrap_or_default())
 }

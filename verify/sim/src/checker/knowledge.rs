@@ -4,7 +4,8 @@
 use leaselock::clock::WallTime;
 use leaselock::internals::record::{EndReason, HolderEntry, PastHolder};
 
-use super::{CallState, Checker, Writer};
+use super::Checker;
+use super::ledger::users::{CallState, Writer};
 use crate::clock::Time;
 
 impl Checker {

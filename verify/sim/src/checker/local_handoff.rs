@@ -4,61 +4,19 @@
 //! their guards. Each token must have been reserved by a write, and tokens must rise. A process may
 //! pass a lease on for only a limited time, and must hand on or release a lease that has no holder.
 
-use leaselock::{HolderId, LeaseStatus, LossReason, Owner};
+use leaselock::{HolderId, LeaseStatus, LossReason};
 
+use super::Checker;
 use super::guards::{is_held, trusts};
-use super::{Acquisition, CallState, Check, Checker};
+use super::ledger::locks::Acquisition;
+use super::ledger::users::{CallState, HandoffGroup};
 use crate::clock::Time;
-use crate::events::{Event, Events};
+use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
 
 /// A process hands a lease on for at most 5 s before other processes get a chance (hazard H29).
 /// The rest allows for rounding of the simulated clocks.
 const MAX_BATCH: Time = Time::from_micros(5_000_010);
-
-/// The users of one opened store. They share leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HandoffGroup {
-    pub(crate) process: usize,
-    pub(crate) incarnation: u32,
-    pub(crate) handle: usize,
-}
-
-/// A lease that is handed on.
-#[derive(Clone, Debug)]
-pub(super) struct HandoffLease {
-    pub(super) group: HandoffGroup,
-    /// The largest token that a write has reserved.
-    reserved: u64,
-    /// Time at which its first holder got it.
-    began: Option<Time>,
-    /// Time at which its last holder left it.
-    left: Option<Time>,
-    /// Whether it was lost. A lost lease is not released.
-    lost: bool,
-}
-
-impl HandoffGroup {
-    /// Owner label in the record. All users of the group have the same, because hand-offs need
-    /// equal owners.
-    pub(crate) fn label(self) -> String {
-        format!("s{}.{}.{}", self.process, self.incarnation, self.handle)
-    }
-
-    pub(super) fn of(owner: &Owner) -> Option<Self> {
-        let mut numbers = owner.label.strip_prefix('s')?.split('.');
-        let process = numbers.next()?.parse().ok()?;
-        let incarnation = numbers.next()?.parse().ok()?;
-        let handle = numbers.next()?.parse().ok()?;
-        Some(Self { process, incarnation, handle })
-    }
-}
-
-impl HandoffLease {
-    pub(super) fn new(group: HandoffGroup, token: u64) -> Self {
-        Self { group, reserved: token, began: None, left: None, lost: false }
-    }
-}
 
 impl Checker {
     /// Notes that a call may share its group's lease.

@@ -3,8 +3,9 @@
 
 use leaselock::{HolderId, Owner};
 
-use super::writes::call_of;
-use super::{Acquisition, Checker, Mode};
+use super::Checker;
+use super::ledger::locks::Acquisition;
+use super::ledger::users::{Mode, call_of};
 use crate::clock::Time;
 
 impl Checker {

@@ -5,30 +5,13 @@
 //! refused must never get there, not even by a late write. Each run has a result of its own, by
 //! which we know it also when it is recorded under a later entry, with another token.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leaselock::internals::record::{Payload, Record};
 
 use super::Checker;
+use super::ledger::locks::Recorded;
 use crate::clock::Time;
-
-/// Every result that was ever in the record.
-#[derive(Debug, Default)]
-pub(super) struct Results {
-    recorded: Vec<Recorded>,
-    /// The results of runs that learned that they are not in the record.
-    refused: BTreeSet<String>,
-}
-
-#[derive(Debug)]
-struct Recorded {
-    token: u64,
-    result: String,
-    retention: Option<Duration>,
-    from: Time,
-    until: Option<Time>,
-}
 
 impl Checker {
     /// Checks what a write does to the result in the record.

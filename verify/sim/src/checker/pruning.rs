@@ -7,7 +7,7 @@ use leaselock::HolderId;
 use leaselock::internals::record::Record;
 
 use super::Checker;
-use super::quorum::QuorumRole;
+use super::ledger::locks::QuorumRole;
 use crate::clock::Time;
 use crate::host::Host;
 

@@ -5,44 +5,24 @@
 //! behind when it shuts down. And in a run without faults, nobody may pass a waiter whose ticket has
 //! been in the queue for some time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::HolderId;
 use leaselock::clock::WallTime;
 use leaselock::internals::record::{HolderEntry, Mode, Ticket};
 
-use super::writes::Writer;
-use super::{CallState, Check, Checker, TrackedCall};
+use super::Checker;
+use super::ledger::sessions::TrackedTicket;
+use super::ledger::users::{CallState, TrackedCall, Writer};
 use crate::clock::Time;
-use crate::events::{Event, Events};
-use crate::host::{Host, State};
+use crate::events::{Check, Event, Events};
+use crate::host::Host;
 
 /// The longest pause between two polls of a waiter: 5 s, or 7.5 s after many polls.
 pub(super) const POLL: Duration = Duration::from_millis(7500);
 
 /// For how long waiters assume that one who could have the lock is about to take it.
 pub(super) const BENEFIT_OF_DOUBT: Duration = Duration::from_secs(1);
-
-/// All tickets of the run, by their ids.
-pub(super) type Tickets = BTreeMap<HolderId, TrackedTicket>;
-
-#[derive(Debug)]
-pub(super) struct TrackedTicket {
-    ticket: Ticket,
-    lock: usize,
-    process: usize,
-    incarnation: u32,
-    /// The call that took it. `None` for a call of a group that shares its leases.
-    call: Option<usize>,
-    /// When its creation was sent, and when that was applied.
-    sent: Time,
-    created: Time,
-    /// Whether it has had a turn.
-    is_served: bool,
-    /// The first of the checks in a row at which nothing needed it.
-    unneeded_since: Option<Time>,
-}
 
 /// The tickets that may have held up a waiter.
 pub(super) enum Obstacles {
@@ -297,15 +277,5 @@ impl Checker {
             acquisition.session == Some(id) && may_be_lost
         });
         host.troubled_until() <= tracked.sent && !may_be_lost
-    }
-}
-
-impl TrackedTicket {
-    pub(super) fn lock(&self) -> usize {
-        self.lock
-    }
-
-    fn has_lost_its_process(&self, host: &Host) -> bool {
-        host.incarnation != self.incarnation || host.state == State::Dead
     }
 }

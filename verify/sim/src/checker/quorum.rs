@@ -4,22 +4,11 @@
 use leaselock::HolderId;
 use leaselock::internals::record::{Kind, Record};
 
-use super::writes::call_of;
-use super::{Acquisition, CallState, Checker, TrackedLock};
+use super::Checker;
+use super::ledger::locks::{Acquisition, QuorumRole, TrackedLock};
+use super::ledger::users::{CallState, call_of};
 use crate::clock::Time;
 use crate::plan::Plan;
-
-/// Role of a lock in a lock over several stores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum QuorumRole {
-    /// None.
-    #[default]
-    None,
-    /// The quorum lock, which has no record of its own.
-    Lock,
-    /// Its record on one store.
-    Member,
-}
 
 impl TrackedLock {
     /// The quorum lock, followed by its member records.

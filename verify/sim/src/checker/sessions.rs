@@ -6,153 +6,23 @@
 //! sessions are polled at the same instant. Those that are trusted must be in the record, have an
 //! open session, and be allowed to hold the lock together.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
+use leaselock::internals::record::{EndReason, Kind, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 
-use super::guards::{NOTICING, Observer, is_overdue, trusts};
-use super::queue::{TrackedTicket, ticket_at};
-use super::shards::ShardGroup;
-use super::writes::Writer;
-use super::{Acquisition, Checker};
+use super::Checker;
+use super::guards::{NOTICING, is_overdue, trusts};
+use super::ledger::locks::Acquisition;
+use super::ledger::sessions::{Renewal, TrackedSession, TrackedTicket};
+use super::ledger::shards::ShardGroup;
+use super::ledger::users::{Claim, Observer, Writer};
+use super::queue::ticket_at;
 use crate::clock::Time;
 use crate::events::Events;
 use crate::host::{Host, State};
-use crate::world::World;
-
-/// The share of a lock that a holder relies on.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
-    pub(crate) mode: Mode,
-    pub(crate) permits: u32,
-}
-
-impl Claim {
-    pub(crate) const ALONE: Self = Self { mode: Mode::Exclusive, permits: 1 };
-}
-
-/// All sessions of the run.
-#[derive(Debug, Default)]
-pub(super) struct Sessions {
-    all: BTreeMap<HolderId, TrackedSession>,
-    /// The acquisitions that an operator has broken, in their record or in their session.
-    marked: BTreeSet<HolderId>,
-    /// Whether an event since the last poll may affect guards under sessions.
-    poll_pending: bool,
-}
-
-/// The write that has opened or renewed a session.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Renewal {
-    pub(super) sent: Time,
-    pub(super) applied: Time,
-}
-
-#[derive(Debug)]
-struct TrackedSession {
-    /// The process that owns it.
-    process: usize,
-    /// When that process sent its creation.
-    opened: Time,
-    /// Whether its lease is in the record.
-    is_open: bool,
-    /// Its lease, as it was last in the record.
-    lease: Option<HolderEntry>,
-    /// Time of its owner's last write.
-    renewed: Time,
-    last_renewal: Renewal,
-    /// Whether a lock's record names it, so that others rely on it.
-    named: bool,
-    /// Whether its record is deleted.
-    deleted: bool,
-    /// When it was ended or deleted. Others may remember that, even if a late write brings it back.
-    ended_at: Option<Time>,
-    /// Whether it was ended because it had expired.
-    has_expired: bool,
-    /// Whether its record is only a late duplicate of its creation. A late duplicate of its
-    /// deletion may remove that: the guarantees do not rule out late writes, and all locks under
-    /// the session have ended with it before.
-    is_copy: bool,
-}
-
-impl TrackedSession {
-    /// Until a record names it, nobody relies on its end, and its creation may be tried again.
-    fn is_over(&self) -> bool {
-        !self.is_open || self.is_copy || (self.named && self.ended_at.is_some())
-    }
-}
-
-impl Sessions {
-    /// Requests a poll of the guards under sessions after the current event.
-    pub(super) fn request_poll(&mut self) {
-        self.poll_pending = true;
-    }
-
-    /// Whether the session has ended on the store, or never was there.
-    pub(super) fn is_over(&self, session: HolderId) -> bool {
-        self.all.get(&session).is_none_or(|tracked| tracked.is_over())
-    }
-
-    /// The process that has opened the session, and when it sent that write.
-    pub(super) fn origin(&self, session: HolderId) -> Option<(usize, Time)> {
-        self.all.get(&session).map(|tracked| (tracked.process, tracked.opened))
-    }
-
-    /// When the session's record was deleted, if it is gone.
-    pub(super) fn deleted_at(&self, session: HolderId) -> Option<Time> {
-        self.all.get(&session).filter(|tracked| tracked.deleted)?.ended_at
-    }
-
-    /// Whether its record has been deleted, or released by its owner.
-    pub(super) fn was_deleted(&self, session: HolderId) -> bool {
-        self.all.get(&session).is_some_and(|tracked| {
-            tracked.deleted || tracked.is_copy || (tracked.is_over() && !tracked.has_expired)
-        })
-    }
-
-    /// Whether a contender has ended it.
-    pub(super) fn has_expired(&self, session: HolderId) -> bool {
-        self.all.get(&session).is_some_and(|tracked| tracked.has_expired)
-    }
-
-    /// Whether a late write has brought its record back.
-    pub(super) fn is_copy(&self, session: HolderId) -> bool {
-        self.all.get(&session).is_some_and(|tracked| tracked.is_copy)
-    }
-
-    /// Time of the last renewal of an open session.
-    pub(super) fn renewed(&self, session: HolderId) -> Option<Time> {
-        self.all.get(&session).filter(|tracked| !tracked.is_over()).map(|tracked| tracked.renewed)
-    }
-
-    /// The last renewal of a session, which may have ended since.
-    pub(super) fn last_renewal(&self, session: HolderId) -> Renewal {
-        self.all.get(&session).map(|tracked| tracked.last_renewal).unwrap_or_default()
-    }
-
-    pub(super) fn note_marks(&mut self, writer: Writer, record: &Record) {
-        if writer.operator {
-            let ended = record.history.iter().filter(|past| past.ended == EndReason::Broken);
-            self.marked
-                .extend(record.breaks.iter().map(|mark| mark.id).chain(ended.map(|past| past.id)));
-        }
-    }
-
-    pub(super) fn is_marked(&self, id: HolderId) -> bool {
-        self.marked.contains(&id)
-    }
-
-    /// Notes that a lock's record names the session.
-    pub(super) fn mark_named(&mut self, session: HolderId) {
-        if let Some(tracked) = self.all.get_mut(&session) {
-            tracked.named = true;
-        }
-    }
-}
 
 impl Checker {
     /// A write of a session's record has been applied.
@@ -355,7 +225,7 @@ impl Checker {
     }
 
     /// The guards to poll, if an event may have affected one.
-    fn guards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
+    pub(crate) fn guards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
         if !std::mem::take(&mut self.sessions.poll_pending) {
             return Vec::new();
         }
@@ -371,7 +241,12 @@ impl Checker {
     }
 
     /// Checks the status of the polled guards, all at the same instant.
-    fn judge_answers(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
+    pub(crate) fn judge_answers(
+        &mut self,
+        now: Time,
+        answers: Vec<(usize, LeaseStatus)>,
+        hosts: &[Host],
+    ) {
         for (number, status) in answers {
             self.update_guard_status(now, number, status);
             // With late renewals, "`lost()` then waits for the store's answer".
@@ -469,18 +344,6 @@ impl Checker {
                 _ => "times with several readers",
             });
         }
-    }
-}
-
-impl World {
-    /// The guards to poll now. The caller polls them after it has unlocked the world.
-    pub(crate) fn guards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
-        self.checker.guards_to_poll(&self.hosts)
-    }
-
-    /// Checks the status of the polled guards.
-    pub(crate) fn judge_polled_guards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
-        self.checker.judge_answers(self.now, answers, &self.hosts);
     }
 }
 

@@ -9,65 +9,14 @@ use leaselock::internals::protocol::shards::Assignment;
 use leaselock::internals::record::{Kind, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch};
 
+use super::Checker;
 use super::guards::is_trusted;
-use super::{Check, Checker, Writer};
+use super::ledger::shards::{AssignedShard, GroupMember, ShardGroup, TrackedShard};
+use super::ledger::users::Writer;
 use crate::clock::Time;
-use crate::events::{Event, Events};
+use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
 use crate::plan::Plan;
-use crate::world::World;
-
-/// A shard with the token under which a worker got it.
-type ShardToken = (u32, u64);
-
-/// The group, as the checker tracks it.
-#[derive(Debug, Default)]
-pub(super) struct ShardGroup {
-    /// Every assignment that was ever in the record.
-    assigned: BTreeMap<ShardToken, AssignedShard>,
-    highest: BTreeMap<u32, u64>,
-    /// The members in the record.
-    members: BTreeMap<HolderId, GroupMember>,
-    /// The members that have left the record.
-    departed: BTreeMap<HolderId, GroupMember>,
-    /// When each process died last.
-    deaths: BTreeMap<usize, Time>,
-    guards: Vec<TrackedShard>,
-    /// Whether an event since the last poll may affect a guard.
-    poll_pending: bool,
-}
-
-#[derive(Debug)]
-struct AssignedShard {
-    member: HolderId,
-    session: HolderId,
-    /// Whether its member still has it in the record.
-    is_current: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct GroupMember {
-    /// The process of its worker.
-    process: usize,
-    session: HolderId,
-    joined: Time,
-    /// Whether its process has died since. The next start of that process does not continue it.
-    is_dead: bool,
-    /// Since when the record has named it as silent.
-    reported: Option<Time>,
-    left: Option<Time>,
-}
-
-/// The guard of one shard.
-#[derive(Debug)]
-struct TrackedShard {
-    process: usize,
-    held: ShardToken,
-    watch: Arc<LeaseWatch>,
-    status: LeaseStatus,
-    /// Whether its worker gives it up, or its process is dead.
-    over: bool,
-}
 
 impl Checker {
     /// A write of the group's record has been applied.
@@ -201,7 +150,7 @@ impl Checker {
     }
 
     /// Whether each shard has a worker that may trust its guard.
-    fn all_shards_attended(&self, now: Time, count: u32, hosts: &[Host]) -> bool {
+    pub(crate) fn all_shards_attended(&self, now: Time, count: u32, hosts: &[Host]) -> bool {
         let guards = self.shards.guards.iter();
         let trusted = guards
             .filter(|guard| !guard.over && is_trusted(guard.process, &guard.status, now, hosts));
@@ -210,7 +159,12 @@ impl Checker {
     }
 
     /// Checks the status of all guards at the same instant.
-    fn judge_shards(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
+    pub(crate) fn judge_shards(
+        &mut self,
+        now: Time,
+        answers: Vec<(usize, LeaseStatus)>,
+        hosts: &[Host],
+    ) {
         for (number, status) in answers {
             self.shards.guards[number].status = status;
         }
@@ -325,37 +279,17 @@ impl Checker {
         }
         until
     }
-}
 
-impl World {
-    /// The guards of shards to poll now. The caller polls them after it has unlocked the world.
-    pub(crate) fn shards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
-        if !std::mem::take(&mut self.checker.shards.poll_pending) {
+    /// The guards to poll, if an event may have affected one.
+    pub(crate) fn shards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
+        if !std::mem::take(&mut self.shards.poll_pending) {
             return Vec::new();
         }
-        let guards = self.checker.shards.guards.iter().enumerate();
+        let guards = self.shards.guards.iter().enumerate();
         guards
-            .filter(|(_, guard)| !guard.over && self.hosts[guard.process].state == State::Running)
+            .filter(|(_, guard)| !guard.over && hosts[guard.process].state == State::Running)
             .map(|(number, guard)| (number, Arc::clone(&guard.watch)))
             .collect()
-    }
-
-    pub(crate) fn judge_polled_shards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
-        self.checker.judge_shards(self.now, answers, &self.hosts);
-    }
-
-    pub(crate) fn all_shards_attended(&self) -> bool {
-        let count = self.plan.shards.unwrap_or_default();
-        self.checker.all_shards_attended(self.now, count, &self.hosts)
-    }
-}
-
-impl ShardGroup {
-    pub(super) const KEY: &str = "crew.lock";
-
-    /// Drops the guards, which own clocks.
-    pub(super) fn forget_guards(&mut self) {
-        self.guards.clear();
     }
 }
 

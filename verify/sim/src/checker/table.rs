@@ -8,22 +8,8 @@ use leaselock::ErrorKind;
 use object_store::{Attribute, Attributes};
 
 use super::Checker;
+use super::ledger::table::Row;
 use crate::clock::Time;
-use crate::world::World;
-
-type Row = u64;
-
-/// The table, as the store has it and as users see it.
-#[derive(Debug, Default)]
-pub(super) struct Table {
-    rows: Vec<Row>,
-    token: u64,
-    /// The largest token of an acknowledged claim.
-    relied_on: u64,
-    acknowledged: BTreeSet<Row>,
-    refused: BTreeSet<Row>,
-    given: Row,
-}
 
 impl Checker {
     /// Returns the number of a new row.
@@ -95,36 +81,33 @@ impl Checker {
             self.violate(now, "no row is in the table twice", || format!("{rows:?}"));
         }
     }
-}
 
-impl World {
     /// A row was refused, or its result is unknown.
-    pub(crate) fn row_not_written(&mut self, token: u64, row: Row, kind: ErrorKind) {
+    pub(crate) fn row_not_written(&mut self, now: Time, token: u64, row: Row, kind: ErrorKind) {
         match kind {
-            ErrorKind::Unconfirmed => return self.count("rows unconfirmed"),
+            ErrorKind::Unconfirmed => return self.counts.add("rows unconfirmed"),
             ErrorKind::Fenced { by_token } => {
-                self.count("rows fenced out");
-                self.judge_fence(token, by_token.get());
+                self.counts.add("rows fenced out");
+                self.judge_fence(now, token, by_token.get());
             }
-            _ => self.count("rows refused otherwise"),
+            _ => self.counts.add("rows refused otherwise"),
         }
-        let now = self.now;
-        self.checker.table.refused.insert(row);
-        self.checker.check_table(now);
+        self.table.refused.insert(row);
+        self.check_table(now);
     }
 
     /// A claim of the table has failed.
-    pub(crate) fn table_not_claimed(&mut self, token: u64, kind: ErrorKind) {
+    pub(crate) fn table_not_claimed(&mut self, now: Time, token: u64, kind: ErrorKind) {
         if let ErrorKind::Fenced { by_token } = kind {
-            self.count("claims fenced out");
-            self.judge_fence(token, by_token.get());
+            self.counts.add("claims fenced out");
+            self.judge_fence(now, token, by_token.get());
         }
     }
 
-    fn judge_fence(&mut self, token: u64, by: u64) {
-        let highest = self.checker.table.token;
+    fn judge_fence(&mut self, now: Time, token: u64, by: u64) {
+        let highest = self.table.token;
         if by <= token || by > highest {
-            self.violate("only a later holder fences out an earlier one", || {
+            self.violate(now, "only a later holder fences out an earlier one", || {
                 format!("{token} was refused for {by}, where {highest} is")
             });
         }

@@ -5,37 +5,16 @@
 //! back, and no other holder may acquire the lock while an earlier guard is still trusted.
 
 use bytes::Bytes;
-use leaselock::Owner;
 use leaselock::internals::record::{EndReason, HolderEntry, Kind, Record};
 
-use super::local_handoff::HandoffLease;
-use super::quorum::QuorumRole;
-use super::shards::ShardGroup;
-use super::{Acquisition, Checker, HandoffGroup, Latches};
+use super::Checker;
+use super::ledger::latches::Latches;
+use super::ledger::locks::{Acquisition, HandoffLease, QuorumRole};
+use super::ledger::shards::ShardGroup;
+use super::ledger::users::{HandoffGroup, Writer};
 use crate::clock::Time;
 use crate::events::Events;
-use crate::faults::breaks_now;
 use crate::host::Host;
-
-/// Author of a write.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Writer {
-    pub(crate) process: usize,
-    pub(crate) incarnation: u32,
-    /// Whether it is an operator, who breaks leases.
-    pub(crate) operator: bool,
-    /// When it sent the write.
-    pub(crate) sent: Time,
-}
-
-impl Writer {
-    /// Whether it may remove this entry while its holder trusts it. The guarantees do not promise "exclusion after a
-    /// break that frees the lock at once", which is one with `--now` or "of a lease that nothing renews".
-    pub(super) fn may_free(self, lease: &HolderEntry) -> bool {
-        let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || lease.renewals > 0;
-        self.operator && (breaks_now(self.process) || !is_renewed)
-    }
-}
 
 impl Checker {
     /// A write of a record has been applied.
@@ -240,9 +219,4 @@ impl Checker {
             self.counts.add(&format!("holds ended: {word}"));
         }
     }
-}
-
-/// The call behind an acquisition.
-pub(super) fn call_of(owner: &Owner) -> Option<usize> {
-    owner.label.strip_prefix('c').and_then(|number| number.parse().ok())
 }

@@ -7,7 +7,8 @@ use std::pin::pin;
 
 use leaselock::{ErrorKind, HolderId, Lock, Result};
 
-use super::{AnyGuard, Held, User};
+use super::lock_or_election::AnyGuard;
+use super::{Held, User};
 use crate::checker::Observer;
 use crate::rng::Draw;
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
-use crate::faults::{Failure, NetworkFaults, RequestFault};
-use crate::objects::ListingFault;
-use crate::plan::Latency;
+use crate::clock::Time;
+use crate::objects::Operation;
+use crate::plan::faults::{Failure, ListingFault, NetworkFaults, RequestFault, Target};
+use crate::plan::{Latency, Plan};
 use crate::rng::Draw;
 
 /// Route of one request.
@@ -130,5 +131,44 @@ impl Route {
             }
         };
         self.with_fault(fate)
+    }
+}
+
+/// Network faults during a window of time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FaultWindow {
+    pub(crate) until: Time,
+    /// Affects only this process.
+    pub(crate) process: Option<usize>,
+    pub(crate) target: Target,
+    pub(crate) network_faults: NetworkFaults,
+}
+
+impl FaultWindow {
+    /// Whether it affects this request of this process.
+    pub(crate) fn hits(&self, now: Time, process: usize, operation: &Operation) -> bool {
+        self.until > now
+            && self.process.is_none_or(|whose| whose == process)
+            && self.target.includes(operation)
+    }
+}
+
+impl Target {
+    fn includes(self, operation: &Operation) -> bool {
+        let key = operation.key();
+        let writes = matches!(operation, Operation::Put { .. });
+        match self {
+            Self::Everything => true,
+            Self::QuorumStore(store) => Plan::quorum_store_of(key) == Some(store),
+            Self::WritesOf(name) => writes && key.strip_suffix(".lock") == Some(name),
+            Self::TableWrites => writes && key == Plan::TABLE,
+            Self::Queues => operation.is_in_queue(),
+            Self::Listings => {
+                operation.is_in_queue() && matches!(operation, Operation::List { .. })
+            }
+            Self::Deletions => {
+                operation.is_in_queue() && matches!(operation, Operation::Delete { .. })
+            }
+        }
     }
 }

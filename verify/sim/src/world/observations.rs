@@ -4,16 +4,19 @@
 //! only add what it needs, such as the true time and the hosts with their clocks. The others delete
 //! records, follow shutdowns, and decide when a run is over.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{ErrorKind, HolderId, LeaseStatus, LossReason, ReleaseOutcome};
+use leaselock::{
+    ErrorKind, HolderId, LatchInfo, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome,
+};
 
-use crate::checker::{Check, Observer, Outcome};
+use super::World;
+use crate::checker::{LatchCall, Observer, Outcome};
 use crate::clock::Time;
-use crate::events::Event;
+use crate::events::{Check, Event};
 use crate::plan::Plan;
 use crate::trace::Kind;
-use crate::world::World;
 
 impl World {
     pub(crate) fn violate(&mut self, promise: &'static str, what: impl FnOnce() -> String) {
@@ -257,5 +260,41 @@ impl World {
         let turn = Duration::from_secs(5) + self.plan.round_trip() * 4;
         let lease = self.plan.longest_ttl() * 5 + Duration::from_secs(40);
         self.plan.on_slowest_clock(lease + turn * turns)
+    }
+
+    pub(crate) fn latch_call_ends(
+        &mut self,
+        call: &LatchCall,
+        reply: &leaselock::Result<Option<LatchInfo>>,
+    ) {
+        match reply {
+            Ok(info) => {
+                self.checker.latch_call_ends(self.now, call, info.as_ref(), self.faults_ended());
+            }
+            Err(error) => self.judge_error(call.process, "a latch", error.kind()),
+        }
+    }
+
+    /// The guards to poll now. The caller polls them after it has unlocked the world.
+    pub(crate) fn guards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
+        self.checker.guards_to_poll(&self.hosts)
+    }
+
+    pub(crate) fn judge_polled_guards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
+        self.checker.judge_answers(self.now, answers, &self.hosts);
+    }
+
+    /// As [`guards_to_poll`](Self::guards_to_poll), for shards.
+    pub(crate) fn shards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
+        self.checker.shards_to_poll(&self.hosts)
+    }
+
+    pub(crate) fn judge_polled_shards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
+        self.checker.judge_shards(self.now, answers, &self.hosts);
+    }
+
+    pub(crate) fn all_shards_attended(&self) -> bool {
+        let count = self.plan.shards.unwrap_or_default();
+        self.checker.all_shards_attended(self.now, count, &self.hosts)
     }
 }

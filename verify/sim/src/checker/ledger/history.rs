@@ -8,10 +8,10 @@ use leaselock_history::{History, NotLinearizable};
 
 /// Recorded events, with reserved slots for ends whose time becomes known later.
 #[derive(Debug, Default)]
-pub(super) struct Recording(Vec<Option<(usize, UserEvent)>>);
+pub(crate) struct Recording(Vec<Option<(usize, UserEvent)>>);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum UserEvent {
+pub(crate) enum UserEvent {
     Acquiring,
     Acquired(Option<u64>),
     Trusted(u64),
@@ -20,22 +20,22 @@ pub(super) enum UserEvent {
 }
 
 impl Recording {
-    pub(super) fn add(&mut self, user: usize, seen: UserEvent) {
+    pub(crate) fn add(&mut self, user: usize, seen: UserEvent) {
         self.0.push(Some((user, seen)));
     }
 
     /// Reserves a slot for an end that is reported later. A holder that loses its lease begins to
     /// end at its last check.
-    pub(super) fn reserve_slot(&mut self) -> usize {
+    pub(crate) fn reserve_slot(&mut self) -> usize {
         self.0.push(None);
         self.0.len() - 1
     }
 
-    pub(super) fn fill_slot(&mut self, place: usize, user: usize, seen: UserEvent) {
+    pub(crate) fn fill_slot(&mut self, place: usize, user: usize, seen: UserEvent) {
         self.0[place] = Some((user, seen));
     }
 
-    pub(super) fn check(&self) -> Result<(), NotLinearizable> {
+    pub(crate) fn check(&self) -> Result<(), NotLinearizable> {
         let mut history = History::default();
         for (user, seen) in self.0.iter().flatten() {
             match *seen {

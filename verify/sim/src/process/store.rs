@@ -1,6 +1,6 @@
 //! The [`ObjectStore`] that the library gets in the simulation.
 //!
-//! It holds no objects. It hands each request of its process to the simulated network, in `wire`,
+//! It holds no objects. It hands each request of its process to the simulated network, in `world::wire`,
 //! and waits for the answer, which may never come.
 
 use std::fmt;

@@ -13,49 +13,25 @@ use object_store::{ObjectMeta, PutMode};
 use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 
+use super::World;
+use super::request::{QueuedRequest, Request};
+use super::route::{FaultWindow, Response, Route, plain};
 use crate::checker::{Latches, Writer};
-use crate::clock::Time;
 use crate::events::Event;
-use crate::faults::{Failure, Fault, FaultKind, FaultTime, FaultWindow, NetworkFaults, Target};
 use crate::host::State;
-use crate::objects::{Answer, ListingFault, Operation, Reply, failure};
+use crate::objects::{Answer, Operation, Reply, failure};
 use crate::plan::Plan;
+use crate::plan::faults::{
+    Failure, Fault, FaultKind, FaultTime, ListingFault, NetworkFaults, Target,
+};
 use crate::rng::{Draw, stream};
-use crate::route::{Response, Route, plain};
 use crate::trace::Kind;
-use crate::world::World;
 
 /// The store's client fails a listing after this time. The library sets no limit of its own.
 const LISTING: Duration = Duration::from_secs(30);
 /// The check of a store waits 30 s for a request without an answer, by a clock that may be slow. Promise 4 does not
 /// apply meanwhile, because its condition is that "the store answers".
 const UNANSWERED_CHECK: Duration = Duration::from_secs(35);
-
-/// A request that was sent.
-#[derive(Debug)]
-pub(crate) struct Request {
-    process: usize,
-    incarnation: u32,
-    operator: bool,
-    operation: Operation,
-    /// Number of earlier requests of its kind from the same process.
-    nth: u64,
-    route: Route,
-    sent: Time,
-    answer: Option<oneshot::Sender<Reply>>,
-    /// Whether the store applied a copy of it.
-    applied: bool,
-}
-
-/// A request that the process has not sent yet.
-#[derive(Debug)]
-pub(crate) struct QueuedRequest {
-    process: usize,
-    incarnation: u32,
-    operator: bool,
-    operation: Operation,
-    answer: oneshot::Sender<Reply>,
-}
 
 impl World {
     /// Queues a request. The returned channel receives its answer.

@@ -1,0 +1,10 @@
+//! What the checker remembers of a run, as plain data. The modules above fill it in and judge by
+//! it.
+
+pub(super) mod history;
+pub(super) mod latches;
+pub(super) mod locks;
+pub(super) mod sessions;
+pub(super) mod shards;
+pub(super) mod table;
+pub(super) mod users;

@@ -1,0 +1,132 @@
+//! The locks, and every acquisition that the store has seen in their records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use leaselock::HolderId;
+use leaselock::internals::record::{EndReason, Kind, Record};
+
+use super::history::Recording;
+use super::users::HandoffGroup;
+use crate::clock::Time;
+
+/// A lock, or work that runs once, as the checker tracks it.
+#[derive(Debug)]
+pub(crate) struct TrackedLock {
+    pub(crate) kind: Kind,
+    pub(crate) key: String,
+    pub(crate) record: Option<Record>,
+    /// Every acquisition that was ever in the record.
+    pub(crate) acquisitions: BTreeMap<HolderId, Acquisition>,
+    pub(crate) highest: u64,
+    /// The largest token of any trusted guard.
+    pub(crate) highest_trusted: u64,
+    /// Time of the last deletion of its record.
+    pub(crate) deleted: Option<Time>,
+    /// Whether pruners have deleted it. No person does in the same run.
+    pub(crate) was_pruned: bool,
+    /// The entries that its last late creation has brought.
+    pub(crate) late_entries: Vec<HolderId>,
+    pub(crate) recording: Recording,
+    pub(crate) results: Results,
+    /// Whether its history need not be that of a lock: several users may hold it, or its record was
+    /// deleted or broken while held.
+    pub(crate) history_unchecked: bool,
+    /// Whether the checker polls its guards, because they may follow a session.
+    pub(crate) is_polled: bool,
+    /// The largest limit that its record has had.
+    pub(crate) largest_limit: u32,
+    pub(crate) quorum_role: QuorumRole,
+}
+
+impl TrackedLock {
+    pub(crate) fn new(kind: Kind, key: String) -> Self {
+        Self {
+            kind,
+            key,
+            record: None,
+            acquisitions: BTreeMap::new(),
+            highest: 0,
+            highest_trusted: 0,
+            deleted: None,
+            was_pruned: false,
+            late_entries: Vec::new(),
+            recording: Recording::default(),
+            results: Results::default(),
+            history_unchecked: false,
+            is_polled: false,
+            largest_limit: 0,
+            quorum_role: QuorumRole::None,
+        }
+    }
+}
+
+/// One acquisition, as the store has seen it.
+#[derive(Clone, Debug)]
+pub(crate) struct Acquisition {
+    pub(crate) sent: Time,
+    pub(crate) applied: Time,
+    pub(crate) left: Option<Time>,
+    /// How it ended, if the author of that write proves it.
+    pub(crate) ended: Option<EndReason>,
+    pub(crate) call: Option<usize>,
+    pub(crate) token: u64,
+    /// The session or ticket that it is under, or was under when it left.
+    pub(crate) session: Option<HolderId>,
+    /// Whether others may have written it for a waiter, who learns of that by a poll.
+    pub(crate) is_admitted: bool,
+    /// Since this time its holder may be wrong about it, because its lease was broken or its record
+    /// deleted.
+    pub(crate) excused: Option<Time>,
+    /// Its hand-offs inside a process.
+    pub(crate) handoff: Option<HandoffLease>,
+}
+
+/// Role of a lock in a lock over several stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum QuorumRole {
+    /// None.
+    #[default]
+    None,
+    /// The quorum lock, which has no record of its own.
+    Lock,
+    /// Its record on one store.
+    Member,
+}
+
+/// A lease that is handed on.
+#[derive(Clone, Debug)]
+pub(crate) struct HandoffLease {
+    pub(crate) group: HandoffGroup,
+    /// The largest token that a write has reserved.
+    pub(crate) reserved: u64,
+    /// Time at which its first holder got it.
+    pub(crate) began: Option<Time>,
+    /// Time at which its last holder left it.
+    pub(crate) left: Option<Time>,
+    /// Whether it was lost. A lost lease is not released.
+    pub(crate) lost: bool,
+}
+
+impl HandoffLease {
+    pub(crate) fn new(group: HandoffGroup, token: u64) -> Self {
+        Self { group, reserved: token, began: None, left: None, lost: false }
+    }
+}
+
+/// Every result that was ever in the record.
+#[derive(Debug, Default)]
+pub(crate) struct Results {
+    pub(crate) recorded: Vec<Recorded>,
+    /// The results of runs that learned that they are not in the record.
+    pub(crate) refused: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Recorded {
+    pub(crate) token: u64,
+    pub(crate) result: String,
+    pub(crate) retention: Option<Duration>,
+    pub(crate) from: Time,
+    pub(crate) until: Option<Time>,
+}

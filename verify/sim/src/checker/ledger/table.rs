@@ -1,0 +1,17 @@
+//! The rows of the fenced table.
+
+use std::collections::BTreeSet;
+
+pub(crate) type Row = u64;
+
+/// The table, as the store has it and as users see it.
+#[derive(Debug, Default)]
+pub(crate) struct Table {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) token: u64,
+    /// The largest token of an acknowledged claim.
+    pub(crate) relied_on: u64,
+    pub(crate) acknowledged: BTreeSet<Row>,
+    pub(crate) refused: BTreeSet<Row>,
+    pub(crate) given: Row,
+}

@@ -1,0 +1,36 @@
+//! Pruners, which run the real `Store::prune` beside the users.
+
+use leaselock::{PruneOptions, Store};
+
+use crate::process::SimClock;
+use crate::world::lock;
+
+/// A pruner runs once over the whole store, which includes the members of a quorum.
+pub(crate) async fn prune(store: Store, clock: SimClock) {
+    let pruning = lock(&clock.world).plan.pruning.expect("only such a run has pruners");
+    let options = PruneOptions::new()
+        .older_than(PruneOptions::MIN_AGE)
+        .payloads(pruning.payloads)
+        .crashes(pruning.crashes);
+    let result = store.prune("", &options).await;
+
+    let mut world = lock(&clock.world);
+    let report = match result {
+        Ok(report) => report,
+        Err(error) => return world.judge_error(clock.process, "pruning", error.kind()),
+    };
+    world.count("runs of a pruner");
+    for (kind, count) in report.deleted {
+        world.counts.add_many(&format!("pruners deleted: {}", kind.as_str()), count);
+    }
+    for (reason, count) in report.kept {
+        world.counts.add_many(&format!("pruners kept: {}", reason.as_str()), count);
+    }
+
+    // An update that creates would bring a pruned record back with its old counter.
+    if report.unfit.is_some() != world.plan.store.updates_create {
+        world.violate("pruning refuses exactly the stores on which it is unsafe", || {
+            format!("{:?}", report.unfit)
+        });
+    }
+}

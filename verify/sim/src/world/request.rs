@@ -1,0 +1,33 @@
+//! A request on its way from a process to the store.
+
+use tokio::sync::oneshot;
+
+use super::route::Route;
+use crate::clock::Time;
+use crate::objects::{Operation, Reply};
+
+/// A request that was sent.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) process: usize,
+    pub(crate) incarnation: u32,
+    pub(crate) operator: bool,
+    pub(crate) operation: Operation,
+    /// Number of earlier requests of its kind from the same process.
+    pub(crate) nth: u64,
+    pub(crate) route: Route,
+    pub(crate) sent: Time,
+    pub(crate) answer: Option<oneshot::Sender<Reply>>,
+    /// Whether the store applied a copy of it.
+    pub(crate) applied: bool,
+}
+
+/// A request that the process has not sent yet.
+#[derive(Debug)]
+pub(crate) struct QueuedRequest {
+    pub(crate) process: usize,
+    pub(crate) incarnation: u32,
+    pub(crate) operator: bool,
+    pub(crate) operation: Operation,
+    pub(crate) answer: oneshot::Sender<Reply>,
+}
