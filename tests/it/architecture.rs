@@ -96,9 +96,28 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("python/src")).upward(&layers), [""; 0]);
 }
 
+/// The crate's root says what each layer is for. For the model, `locks/mod.rs` does.
+#[test]
+fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers() {
+    let simulation = "shrink report svg sim workload process world checker checker/ledger \
+                      events host objects trace counts plan clock rng options";
+    let model = "catalogue fence latch locks locks/worlds locks/world locks/driver locks/judge \
+                 locks/state locks/config locks/terms locks/shared check";
+    let directory = "list folders directory path object version threads file_system error pauses";
+
+    for (src, layers) in [
+        ("verify/sim/src", simulation),
+        ("verify/model/src", model),
+        ("crates/directory/src", directory),
+    ] {
+        let layers: Vec<_> = layers.split_whitespace().collect();
+        assert_eq!(Imports::read(&root().join(src)).upward(&layers), [""; 0], "in {src}");
+    }
+}
+
 #[test]
 fn files_import_each_other_without_a_circle() {
-    for src in ["src", "python/src"] {
+    for src in ["src", "python/src", "verify/sim/src", "verify/model/src", "crates/directory/src"] {
         assert_eq!(Imports::read(&root().join(src)).in_circles(), [""; 0], "in {src}");
     }
 }

@@ -31,15 +31,23 @@ impl Imports {
     }
 
     /// The imports that go against the order of `layers`, which names the folders and files of the
-    /// crate's root from the top. Each may import only itself and those after it.
+    /// crate's root from the top. Each may import only itself and those after it. A path such as
+    /// `locks/state` makes a layer of a folder further down.
     ///
     /// # Panics
     /// When a folder or file is missing from `layers`.
     pub fn upward(&self, layers: &[&str]) -> Vec<String> {
         let depth = |module: &str| {
-            let folder = module.split('/').next().unwrap_or_default();
-            let depth = [""].iter().chain(layers).position(|layer| *layer == folder);
-            depth.unwrap_or_else(|| panic!("{folder} is missing from the layers"))
+            let mut folder = module;
+            loop {
+                if let Some(depth) = [""].iter().chain(layers).position(|layer| *layer == folder) {
+                    return depth;
+                }
+                let Some((parent, _)) = folder.rsplit_once('/') else {
+                    panic!("{folder} is missing from the layers");
+                };
+                folder = parent;
+            }
         };
 
         let mut upward = Vec::new();
@@ -161,6 +169,15 @@ mod tests {
 
         assert_eq!(imports.in_circles(), ["b", "c"]);
         assert_eq!(imports.upward(&["a", "b", "c"]), ["c imports \"b\""]);
+    }
+
+    #[test]
+    fn folder_inside_a_layer_can_be_a_layer_of_its_own() {
+        let imports = [("a", "a/b/c"), ("a/b/c", "a/d")];
+        let imports = Imports(imports.map(|(from, to)| (from.into(), [to.into()].into())).into());
+
+        assert_eq!(imports.upward(&["a"]), [""; 0]);
+        assert_eq!(imports.upward(&["a", "a/b"]), ["a/b/c imports \"a/d\""]);
     }
 
     #[test]
