@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use leaselock::Store;
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::{Quorum, Store};
+use leaselock::quorum::Quorum;
 use leaselock_test_support::remote::RemoteStore;
 
 /// The latencies of the stores, in milliseconds.

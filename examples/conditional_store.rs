@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{executor::block_on, lock::Mutex};
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::{ConditionalStore, LeaseRequest, LeaseStore, StoredObject};
+use leaselock::conditional_store::{ConditionalStore, StoredObject};
+use leaselock::lease_store::{LeaseRequest, LeaseStore};
 
 type Reply<T> = Result<T, Box<dyn Error + Send + Sync>>;
 

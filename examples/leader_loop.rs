@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use leaselock::{Break, Election, FencingToken, Leadership, Payload};
+use leaselock::election::{Election, Leadership};
+use leaselock::{Break, FencingToken, Payload};
 
 const WORK: Duration = Duration::from_millis(1000);
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::fencing::Claimed;
-use leaselock::{ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, Result};
+use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
+use leaselock::{ErrorKind, Result};
 use object_store::memory::InMemory;
 use tokio::time::sleep;
 

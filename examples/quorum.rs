@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leaselock::directory::DirectoryStore;
-use leaselock::{FencingToken, Quorum, QuorumLock, ReleaseOutcome, Store};
+use leaselock::quorum::{Quorum, QuorumLock};
+use leaselock::{FencingToken, ReleaseOutcome, Store};
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use tokio::process::Command;
@@ -144,7 +145,7 @@ async fn all_take_part(stores: &Stores) -> Result<bool> {
     let guard = lock.acquire().await?;
     let mut count = 0;
     for _ in 0..300 {
-        let has_entry = |info: &leaselock::LockInfo| -> Option<FencingToken> {
+        let has_entry = |info: &leaselock::inspect::LockInfo| -> Option<FencingToken> {
             Some(info.holders.first()?.token)
         };
         let members = lock.inspect().await?.members;

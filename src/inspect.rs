@@ -1,14 +1,14 @@
 //! What readers see of a lock, or of work that runs once.
 //!
-//! [`LockInfo`] is the public view of a record. `inspect` and `list` return it, the command prints
-//! it as JSON, and the error for a busy lock carries it. It is a type of its own so that the format
-//! of records can grow without changing the API. Its field names are part of the `--json` output.
-//!
-//! The view only informs. It may be out of date as soon as it is returned, and no acquisition is
-//! decided by it.
-//!
-//! A reader sees a record only once, so it cannot time a lease as a waiter does. It can only tell
-//! the age of a lease by comparing the store's current time with the record's Last-Modified time.
+//! [`Lock::inspect`](crate::Lock::inspect) and [`Store::listing`](crate::Store::listing) return a
+//! [`LockInfo`], and the error for a busy lock carries one. It only informs: it may be out of date as
+//! soon as it is returned, and no acquisition is decided by it.
+
+// `LockInfo` is a type of its own so that the format of records can grow without changing the API.
+// Its field names are part of the `--json` output.
+//
+// A reader sees a record only once, so it cannot time a lease as a waiter does. It can only tell
+// the age of a lease by comparing the store's current time with the record's Last-Modified time.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,13 +19,14 @@ use serde::Serialize;
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
-    self, EndReason, HolderEntry, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms,
-    rfc3339_or_null, to_pretty_json,
+    self, HolderEntry, Payload, Record, StoredResult, ms, rfc3339_or_null, to_pretty_json,
 };
+pub use crate::record::{EndReason, Kind, Mode, PastHolder};
 use crate::runtime::clock::WallTime;
 use crate::storage::{ListedRecord, RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind};
-use crate::types::holder::{HolderId, Owner};
+use crate::types::holder::HolderId;
+pub use crate::types::holder::Owner;
 use crate::types::token::FencingToken;
 
 /// The record of a lock, or of work that runs once, at the time of a read.
@@ -206,7 +207,7 @@ pub struct Completed {
     /// Why the result could not be stored, if it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result_missing: Option<String>,
-    /// The SHA-256 digest of the run's [fingerprint](crate::Once::fingerprint) in hexadecimal, if
+    /// The SHA-256 digest of the run's [fingerprint](crate::once::Once::fingerprint) in hexadecimal, if
     /// it had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,

@@ -9,11 +9,14 @@ use std::sync::Arc;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use crate::record::Kind;
 #[cfg(feature = "__http")]
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
 use crate::storage::open;
 use crate::types::error::Result;
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
 
 /// The client that the library builds for `url`, and the prefix that the URL names.
 ///
@@ -25,6 +28,21 @@ use crate::types::error::Result;
 pub fn raw_client(url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
     let (store, _) = open::url(url, open::OpenOptions::default())?;
     Ok((store.raw_client(), store.prefix.clone()))
+}
+
+/// The id that the library makes of these random bits.
+pub const fn id_from_random(bits: u128) -> HolderId {
+    HolderId::from_random(bits)
+}
+
+/// The id of the entry that the ticket `id` gets with `token`, or of the ticket of the entry `id`.
+pub fn id_at_token(id: HolderId, token: FencingToken) -> HolderId {
+    id.at_token(token)
+}
+
+/// Whether the same name leads to the same object on the store for both kinds.
+pub fn share_keys(one: Kind, other: Kind) -> bool {
+    one.shares_keys_with(other)
 }
 
 /// The state machine of one record, and the types of its inputs and outputs.

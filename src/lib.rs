@@ -56,14 +56,14 @@
 //! - [`Store::semaphore`]: a limited number of permits.
 //! - [`Store::session`]: one lease for thousands of locks of one process.
 //! - [`Store::lock_all`]: several locks together, all of them or none.
-//! - [`Quorum`]: a lock over several independent stores, which survives the failure of a minority.
+//! - [`quorum`]: a lock over several independent stores, which survives the failure of a minority.
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
 //! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
 //! - [`Store::barrier`]: a latch for each round.
 //! - [`Store::prune`]: deletes the records of names that are no longer used.
-//! - [`LeaseStore`]: a lease as plain data, without threads or timers, for storage engines.
+//! - [`lease_store`]: a lease as plain data, without threads or timers, for storage engines.
 //! - [`block_on`]: all of this in programs without async.
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
 //!   outage.
@@ -111,12 +111,12 @@ compile_error!(
 mod blocking;
 mod driver;
 pub mod fencing;
-mod inspect;
+pub mod inspect;
 #[cfg(feature = "__internals")]
 #[doc(hidden)]
 pub mod internals;
 mod lease;
-mod lease_store;
+pub mod lease_store;
 // The items of some private modules are `pub` only so that `internals` can export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod machine;
@@ -124,7 +124,7 @@ mod platform;
 mod primitives;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod protocol;
-mod quorum;
+pub mod quorum;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod record;
 mod runtime;
@@ -136,39 +136,30 @@ mod types;
 
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
-pub use inspect::{HolderInfo, ListedName, LockInfo, LockState, WaiterInfo};
 pub use lease::guard::{LockGuard, ReleaseOutcome};
 pub use lease::options::PollPolicy;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
-pub use lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 #[cfg(unix)]
 pub use leaselock_directory as directory;
+/// The version of `object_store` whose types appear in this API.
+pub use object_store;
 pub use primitives::break_lease::{Break, BreakOutcome};
 pub use primitives::detached::DetachedLease;
-pub use primitives::election::{Election, Leader, Leadership};
-pub use primitives::forget::Forget;
-pub use primitives::latch::{Barrier, Latch, LatchInfo};
 pub use primitives::listing::Listing;
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
-pub use primitives::once::Once;
-pub use primitives::prune::{PruneOptions, PruneProgress, PruneReport, PrunedKind};
 pub use primitives::rwlock::{RwLock, RwLockWriteGuard};
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};
-pub use primitives::shards::{Member, Shard, ShardWorker, Shards};
-pub use primitives::{election, once};
-pub use protocol::prune::KeptReason;
-pub use quorum::{Quorum, QuorumInfo, QuorumLock, QuorumMember};
+pub use primitives::{election, latch, once, prune, shards};
+pub use record::Payload;
 pub use record::escape::escape;
-pub use record::{EndReason, Kind, Mode, PastHolder, Payload};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
-pub use storage::conditional_store::{ConditionalStore, StoredObject};
-pub use storage::diagnosis;
+pub use storage::{conditional_store, diagnosis};
 pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};
-pub use types::holder::{HolderId, Owner};
+pub use types::holder::HolderId;
 pub use types::token::FencingToken;
 
 /// Compiles the examples in the documents, so that they stay correct.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures::{Stream, TryStreamExt};
 use leaselock_check::Depth;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -19,14 +18,13 @@ use tokio::sync::oneshot;
 
 use crate::driver::client::{Client, Features, ShutdownReport};
 use crate::fencing::Objects;
-use crate::inspect::LockInfo;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::listing::Listing;
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::{Once, UnrecordedSuccesses};
-use crate::primitives::prune::{self, PruneOptions, PruneProgress, PruneReport};
+use crate::primitives::prune::{self, PruneOptions, PruneReport};
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::session::SessionBuilder;
@@ -288,39 +286,9 @@ impl Store {
     }
 
     /// A listing of the locks and of the work that runs [once](Self::once) whose names start with
-    /// `prefix`, which may be any text. The three methods below are short forms of it.
+    /// `prefix`, which may be any text.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
-    }
-
-    /// Reads the record of every lock whose name starts with `prefix`.
-    ///
-    /// # Errors
-    /// Errors are items of the stream, as in [`Listing::records`].
-    pub fn list(
-        &self,
-        prefix: &str,
-    ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
-        self.listing(prefix).only_locks().records()
-    }
-
-    /// As [`list`](Self::list), for the keys of work that runs [once](Self::once).
-    pub fn list_once(
-        &self,
-        prefix: &str,
-    ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
-        self.listing(prefix).only_once().records()
-    }
-
-    /// Lists the names of all locks that start with `prefix`, and reads no records.
-    ///
-    /// # Errors
-    /// An error is the last item, as in [`Listing::names`].
-    pub fn list_names(
-        &self,
-        prefix: &str,
-    ) -> impl Stream<Item = Result<String>> + Send + Unpin + use<> {
-        self.listing(prefix).only_locks().names().map_ok(|listed| listed.name)
     }
 
     /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.
@@ -333,7 +301,7 @@ impl Store {
     /// It is safe while the locks are in use, and beside other pruners, because a record is only
     /// deleted if it has not changed since it was read. A pruned name can be used again. It has lost
     /// its history, its kind and its limit, but its fencing tokens go on rising. Prune each store of
-    /// a [`Quorum`](crate::Quorum) by itself.
+    /// a [`Quorum`](crate::quorum::Quorum) by itself.
     ///
     /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
     /// seconds and some 350 requests. If the store fails it, no record is deleted, and
@@ -345,7 +313,7 @@ impl Store {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// use leaselock::{KeptReason, PruneOptions};
+    /// use leaselock::prune::{KeptReason, PruneOptions};
     ///
     /// store.lock("payments/42").acquire().await?.release().await?;
     ///
@@ -368,24 +336,7 @@ impl Store {
     /// Cancel safe. Dropping the future ends the run, although the check is completed in the
     /// background, and deletions that were sent may still be applied. Call it again for the rest.
     pub async fn prune(&self, prefix: &str, options: &PruneOptions) -> Result<PruneReport> {
-        self.prune_with_progress(prefix, options, &PruneProgress::new()).await
-    }
-
-    /// As [`prune`](Self::prune), and keeps `progress` up to date. That shows the counts while the
-    /// run goes on, and also after it has failed or been dropped.
-    ///
-    /// # Errors
-    /// As [`prune`](Self::prune).
-    ///
-    /// # Cancel safety
-    /// As [`prune`](Self::prune).
-    pub async fn prune_with_progress(
-        &self,
-        prefix: &str,
-        options: &PruneOptions,
-        progress: &PruneProgress,
-    ) -> Result<PruneReport> {
-        prune::run(&self.client, prefix, options, progress).await
+        prune::run(&self.client, prefix, options).await
     }
 
     /// Releases every lock that is held through this store, and waits for the writes of dropped
@@ -395,7 +346,7 @@ impl Store {
     /// those that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
     /// where it awaits. The history says `interrupted` for every guard that still exists, so release
     /// or drop those whose work is done first, and let workers of shards
-    /// [leave](crate::ShardWorker::leave).
+    /// [leave](crate::shards::ShardWorker::leave).
     ///
     /// A run of [`once`](Self::once) is the exception, because the next caller would repeat work
     /// that was cut off. It keeps its key and records its success as usual, so let it end before
@@ -539,6 +490,7 @@ impl StoreBuilder {
 
     /// Makes all randomness repeatable, for simulations only: in production, nonces and ids must
     /// never repeat.
+    #[doc(hidden)]
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.rng = Arc::new(SeededRandomness::new(seed));
         self

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leaselock::{FencingToken, Shard};
+use leaselock::FencingToken;
+use leaselock::shards::Shard;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,7 @@ impl Source {
     /// Waits for the rows of a batch.
     pub(crate) async fn read(&self, shard: &Shard, number: u64) -> Rows {
         sleep(Duration::from_millis(fastrand::u64(100..300))).await;
-        let (partition, token) = (shard.number(), shard.token());
+        let (partition, token) = (shard.number(), shard.guard().token());
         let rows = Rows { partition, number, token, read_at: now() };
         if self.freeze.swap(false, Ordering::Relaxed) {
             Event::Frozen { at: now() }.report();

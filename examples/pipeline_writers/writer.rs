@@ -1,6 +1,7 @@
 //! **The part to copy**: a worker appends to its partitions of a table, while others append to theirs.
 
-use leaselock::{ErrorKind, Shard, Shards};
+use leaselock::ErrorKind;
+use leaselock::shards::{Shard, Shards};
 
 use crate::source::Source;
 use crate::table::{Error, Table, Term, batch, manifest};
@@ -43,9 +44,12 @@ pub(crate) async fn append(table: &Table, shard: &Shard, source: &Source) -> Res
         let rows = source.read(shard, number).await;
         // This process may pause here, and write after another worker has taken over. Readers ignore such a
         // batch.
-        table.objects.put_new(batch(shard.number(), shard.token(), number), rows.text()).await?;
+        table
+            .objects
+            .put_new(batch(shard.number(), shard.guard().token(), number), rows.text())
+            .await?;
         // `Ok` proves that this batch was applied before any other worker took over. So it counts.
-        shard.confirm().await?;
+        shard.guard().confirm().await?;
         source.acknowledge(rows);
         number += 1;
     }
@@ -56,10 +60,10 @@ pub(crate) async fn append(table: &Table, shard: &Shard, source: &Source) -> Res
 pub(crate) async fn take_over(table: &Table, shard: &Shard) -> Result<u64, Error> {
     let partition = shard.number();
     // The store refuses `put` if a later worker has claimed the manifest in the meantime.
-    let mut claimed = shard.fence(&table.objects).claim(manifest(partition)).await?;
+    let mut claimed = shard.guard().fence(&table.objects).claim(manifest(partition)).await?;
     let mut terms = Term::parse(claimed.bytes())?;
     let first = table.end(partition, &terms).await?;
-    terms.push(Term { token: shard.token(), first });
+    terms.push(Term { token: shard.guard().token(), first });
     claimed.put(serde_json::to_vec(&terms)?).await?;
     Ok(first)
 }

@@ -23,7 +23,7 @@ pub fn record_decode(input: &[u8]) {
 
 fn check_record(kind: Kind, limit: usize, input: &[u8]) {
     let Ok(record) = Record::decode_of(kind, input) else { return };
-    assert!(record.kind.shares_keys_with(kind));
+    assert!(leaselock::internals::share_keys(record.kind, kind));
     assert_plausible(&record);
     // Numbers with an exponent get longer, so the new record may be over its limit.
     let Ok(written) = record.encode() else { return };

@@ -130,7 +130,7 @@ impl LockGuard {
     }
 
     /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
-    /// [may be half done](crate::EndReason::may_be_half_done) before you build on it.
+    /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
     ///
     /// `None` for the first holder, and for a lock that was handed off within this process, where
     /// the last holder released it.
@@ -139,8 +139,8 @@ impl LockGuard {
     }
 
     /// Notes that the work has failed. This sends nothing, and the lock stays held. But its
-    /// release, also by a drop, then leaves [`Failed`](crate::EndReason::Failed) and `reason` for
-    /// the [history](crate::LockInfo::history) and the next holder's [`previous`](Self::previous).
+    /// release, also by a drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for
+    /// the [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).
     ///
     /// A panic marks the guard by itself. An `Err` does not, because the guard never sees it:
     ///
@@ -155,7 +155,7 @@ impl LockGuard {
     ///     .await?;
     ///
     /// let previous = lock.acquire().await?.previous().expect("was held before");
-    /// assert_eq!(previous.ended, leaselock::EndReason::Failed);
+    /// assert_eq!(previous.ended, leaselock::inspect::EndReason::Failed);
     /// assert_eq!(previous.reason.as_deref(), Some("the disk is full"));
     /// # assert!(imported.is_err());
     /// # Ok(())
@@ -170,7 +170,7 @@ impl LockGuard {
     }
 
     /// As [`mark_failed`](Self::mark_failed), for work that was stopped before its end. The history
-    /// says [`Interrupted`](crate::EndReason::Interrupted).
+    /// says [`Interrupted`](crate::inspect::EndReason::Interrupted).
     ///
     /// It says that without this call if work given to [`run`](Self::run) has not returned by the
     /// time of the release, or if a [shutdown](crate::Store::shutdown) releases the guard.

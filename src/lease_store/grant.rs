@@ -28,7 +28,7 @@ use crate::types::token::FencingToken;
 /// A lease, as data that serde can store. Tasks share it by reference or in an `Arc`: no call waits
 /// for another.
 ///
-/// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm)
+/// Store it after each renewal, and restore it once. Call [`confirm`](crate::lease_store::LeaseStore::confirm)
 /// before you trust a restored lease: it may have been released since. Of two copies, one is lost
 /// at its next renewal. Until then, both hold the lock.
 ///
@@ -116,7 +116,7 @@ impl LeaseGrant {
         self.token
     }
 
-    /// For how long the lock is still held at [`now`](crate::LeaseStore::now): at most 0.9 × TTL,
+    /// For how long the lock is still held at [`now`](crate::lease_store::LeaseStore::now): at most 0.9 × TTL,
     /// measured from before the last confirmed write. Zero means that another process may hold it.
     /// It then stays zero until a renewal succeeds, even if the wall clock is set back.
     ///
@@ -152,14 +152,14 @@ impl LeaseGrant {
         self.state.lock().sent.wall.plus(holder_validity(self.ttl)).into()
     }
 
-    /// Writes [`objects`](crate::LeaseStore::objects) with this token: see
+    /// Writes [`objects`](crate::lease_store::LeaseStore::objects) with this token: see
     /// [`fencing`](crate::fencing). Only the store checks these claims and writes. It refuses them
     /// once a later holder has claimed the object.
     pub fn fence(&self, objects: &Objects) -> Fence {
         Fence::new(objects.clone(), self.token, None)
     }
 
-    /// Makes the [release](crate::LeaseStore::release) say that the work has failed: see
+    /// Makes the [release](crate::lease_store::LeaseStore::release) say that the work has failed: see
     /// [`LockGuard::mark_failed`](crate::LockGuard::mark_failed).
     pub fn mark_failed(&self, reason: impl Into<String>) {
         self.state.lock().explanation = Some(Explanation::failed(reason));

@@ -1,13 +1,15 @@
 //! Leases as plain data, for storage engines that have a loop, a clock and a runtime of their own.
 //!
-//! The driver needs a timer, and tasks that outlive their caller. A [`LeaseStore`] may have
-//! neither. So each of its methods reads the record, asks `protocol` for a decision, and writes the
-//! result by compare-and-swap, all in the caller's future. The records and the rules are the same
-//! as for guards, so the two exclude each other.
-//!
-//! - [`request`] and [`grant`] are what goes into an acquisition, and what comes out.
-//! - [`records`] sends the requests.
-//! - [`ambiguous`] lets an acquisition continue one whose outcome is unknown.
+//! A [`LeaseStore`] answers a [`LeaseRequest`] with a [`LeaseGrant`], which you renew yourself.
+
+// The driver needs a timer, and tasks that outlive their caller. A `LeaseStore` may have
+// neither. So each of its methods reads the record, asks `protocol` for a decision, and writes the
+// result by compare-and-swap, all in the caller's future. The records and the rules are the same
+// as for guards, so the two exclude each other.
+//
+// - `request` and `grant` are what goes into an acquisition, and what comes out.
+// - `records` sends the requests.
+// - `ambiguous` lets an acquisition continue one whose outcome is unknown.
 
 mod ambiguous;
 mod grant;
@@ -57,7 +59,7 @@ use crate::types::holder::{HolderId, Owner};
 /// No call has a timeout: use your runtime's. You may drop any future.
 ///
 /// ```
-/// # use leaselock::{LeaseRequest, LeaseStore};
+/// # use leaselock::lease_store::{LeaseRequest, LeaseStore};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let (bucket, compact) = (std::sync::Arc::new(object_store::memory::InMemory::new()), async || ());

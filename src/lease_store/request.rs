@@ -1,4 +1,4 @@
-//! What a caller asks of [`LeaseStore::acquire`](crate::LeaseStore::acquire).
+//! What a caller asks of [`LeaseStore::acquire`](crate::lease_store::LeaseStore::acquire).
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use crate::lease::options::LockOptions;
 use crate::primitives::methods::{common_setters, setters};
 use crate::record::{Kind, Mode, Payload};
 
-/// The options of one [acquisition](crate::LeaseStore::acquire).
+/// The options of one [acquisition](crate::lease_store::LeaseStore::acquire).
 #[derive(Clone)]
 pub struct LeaseRequest {
     pub(super) name: String,

@@ -15,7 +15,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// A request to erase a result: see [`Once::forget`](crate::Once::forget).
+/// A request to erase a result: see [`Once::forget`](crate::once::Once::forget).
 #[derive(Clone, Debug)]
 #[must_use = "`Once::forget` carries out the request"]
 pub struct Forget {

@@ -1,14 +1,15 @@
-//! [`Latch`] opens when enough members have arrived. [`Barrier`] names a latch for each round.
-//!
-//! A latch is a record without holders or leases, and it is written only twice. The first member
-//! creates it, closed. Each member creates an object of its own and *counts*, which means that it
-//! lists these objects. Whoever counts enough of them opens the record, and deletes the objects. So
-//! the writes of a crowd do not conflict, and every arrival is safe to retry.
-//!
-//! Waiters poll the record. Now and then they count too, because the last member may have died
-//! before it opened the latch, or its listing may have missed an object.
-//!
-//! The loops run in tasks of the library, because they sleep, and the caller may have no runtime.
+//! Waiting for other processes: a [`Latch`] opens when enough members have arrived, and a
+//! [`Barrier`] names a latch for each round.
+
+// A latch is a record without holders or leases, and it is written only twice. The first member
+// creates it, closed. Each member creates an object of its own and *counts*, which means that it
+// lists these objects. Whoever counts enough of them opens the record, and deletes the objects. So
+// the writes of a crowd do not conflict, and every arrival is safe to retry.
+//
+// Waiters poll the record. Now and then they count too, because the last member may have died
+// before it opened the latch, or its listing may have missed an object.
+//
+// The loops run in tasks of the library, because they sleep, and the caller may have no runtime.
 
 use std::fmt;
 use std::sync::Arc;

@@ -76,7 +76,7 @@ impl Listing {
     /// TTL is renewed rarely.
     ///
     /// The store's time of each write is compared with the clock of this host. If the store's
-    /// listings have no times, as with a [`ConditionalStore`](crate::ConditionalStore), nothing is
+    /// listings have no times, as with a [`ConditionalStore`](crate::conditional_store::ConditionalStore), nothing is
     /// left out.
     pub fn since(mut self, age: Duration) -> Self {
         self.selection.since = Some(age);

@@ -136,7 +136,7 @@ macro_rules! record_methods {
         ///
         /// # Errors
         /// The name is invalid, or the store does not answer. A corrupt record is not an error, but
-        /// the state [`Unreadable`](crate::LockState::Unreadable).
+        /// the state [`Unreadable`](crate::inspect::LockState::Unreadable).
         ///
         /// # Cancel safety
         /// Cancel safe.

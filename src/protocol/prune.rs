@@ -49,22 +49,22 @@ pub enum Verdict {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum KeptReason {
-    /// It was used within [`older_than`](crate::PruneOptions::older_than), or while it was being
+    /// It was used within [`older_than`](crate::prune::PruneOptions::older_than), or while it was being
     /// pruned.
     Recent,
     /// It is old, but may still be held, for example under a session.
     Held,
-    /// It has a result of [`Once`](crate::Once) whose retention has not passed.
+    /// It has a result of [`Once`](crate::once::Once) whose retention has not passed.
     ResultRetained,
     /// It has a result without a retention, which is promised forever. No option deletes it, but
-    /// [`Once::forget`](crate::Once::forget) erases the result.
+    /// [`Once::forget`](crate::once::Once::forget) erases the result.
     ResultForever,
-    /// It has a payload. See [`PruneOptions::payloads`](crate::PruneOptions::payloads).
+    /// It has a payload. See [`PruneOptions::payloads`](crate::prune::PruneOptions::payloads).
     Payload,
     /// Its last holder crashed, failed or was stopped. See
-    /// [`PruneOptions::crashes`](crate::PruneOptions::crashes).
+    /// [`PruneOptions::crashes`](crate::prune::PruneOptions::crashes).
     Crashed,
-    /// It is a latch. See [`PruneOptions::latches`](crate::PruneOptions::latches).
+    /// It is a latch. See [`PruneOptions::latches`](crate::prune::PruneOptions::latches).
     Latch,
     /// Its fencing token is too close to the store's time, or ahead of it, so the tokens of a new
     /// record could be smaller. A quorum with a faster clock can cause that. Time mends it.
@@ -76,7 +76,7 @@ pub enum KeptReason {
     /// not understand.
     Unreadable,
     /// It is old, but this store cannot delete it safely. Such an object is not read, so other reasons
-    /// may apply too. See [`PruneReport::unfit`](crate::PruneReport::unfit).
+    /// may apply too. See [`PruneReport::unfit`](crate::prune::PruneReport::unfit).
     UnfitStore,
 }
 

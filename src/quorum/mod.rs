@@ -1,21 +1,22 @@
-//! Locks over several independent stores, by majority.
-//!
-//! A quorum lock has an ordinary record on each store, its *members*. It is held by whoever has
-//! live entries on a majority of them. Any two majorities share a member, and a member has one
-//! holder at a time, so there cannot be two holders.
-//!
-//! All entries of one acquisition have the same token, which is agreed on like a ballot in Paxos.
-//! The contender first reads the members (the *pre-vote*), and proposes a token above all that they
-//! report. A member then *votes* by admitting the contender with exactly that token, unless it has
-//! issued one as large. The member that two majorities share therefore gives the later holder the
-//! larger token. `docs/PROTOCOL.md` has the full argument, and the effect of deleted records.
-//!
-//! - [`vote`] deals with one member, and [`tally`] counts what the members report.
-//! - [`round`] is one attempt at a majority, and [`acquire`] repeats it until one is won.
-//! - [`lease`] then keeps the majority behind one guard.
-//! - [`view`] combines the members' records for readers.
-//!
-//! Nothing here writes a record. Each member's entry is an ordinary lease of its store's driver.
+//! Locks over several independent stores, by majority. [`Quorum`] has an example, and says when one
+//! is worth its cost.
+
+// A quorum lock has an ordinary record on each store, its *members*. It is held by whoever has
+// live entries on a majority of them. Any two majorities share a member, and a member has one
+// holder at a time, so there cannot be two holders.
+//
+// All entries of one acquisition have the same token, which is agreed on like a ballot in Paxos.
+// The contender first reads the members (the *pre-vote*), and proposes a token above all that they
+// report. A member then *votes* by admitting the contender with exactly that token, unless it has
+// issued one as large. The member that two majorities share therefore gives the later holder the
+// larger token. `docs/PROTOCOL.md` has the full argument, and the effect of deleted records.
+//
+// - `vote` deals with one member, and `tally` counts what the members report.
+// - `round` is one attempt at a majority, and `acquire` repeats it until one is won.
+// - `lease` then keeps the majority behind one guard.
+// - `view` combines the members' records for readers.
+//
+// Nothing here writes a record. Each member's entry is an ordinary lease of its store's driver.
 
 mod acquire;
 mod context;
@@ -63,7 +64,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 ///     leaselock::open(two).await?,
 ///     leaselock::open(three).await?,
 /// ];
-/// let quorum = leaselock::Quorum::new(stores)?;
+/// let quorum = leaselock::quorum::Quorum::new(stores)?;
 /// let guard = quorum.lock("failover/primary").owner("db-2").acquire().await?;
 /// // … an ordinary guard, held while two of three stores agree …
 /// guard.release().await?;

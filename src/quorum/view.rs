@@ -22,7 +22,7 @@ pub struct QuorumInfo {
     pub holder: Option<HolderInfo>,
     /// The highest token that the answers show.
     pub token: Option<FencingToken>,
-    /// Each store, in the order of [`Quorum::new`](crate::Quorum::new).
+    /// Each store, in the order of [`Quorum::new`](crate::quorum::Quorum::new).
     pub members: Vec<QuorumMember>,
 }
 

@@ -25,7 +25,7 @@ pub struct Arrival {
     /// Its name: 1 to 128 bytes without control characters.
     pub member: String,
     /// The time of the arrival by the store's clock, for people. Many stores round it to seconds.
-    /// A [`ConditionalStore`](crate::ConditionalStore) lists no times, so there it is the time at
+    /// A [`ConditionalStore`](crate::conditional_store::ConditionalStore) lists no times, so there it is the time at
     /// which the member was counted.
     pub at: WallTime,
     #[serde(flatten)]

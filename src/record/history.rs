@@ -264,7 +264,7 @@ pub struct PastHolder {
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,
-    /// In a group of [shards](crate::Shards), the numbers of the shards that this is about.
+    /// In a group of [shards](crate::shards::Shards), the numbers of the shards that this is about.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<u32>,
 }

@@ -13,6 +13,7 @@ use crate::record::limits::{MAX_PERMITS, MAX_RESULT_BYTES};
 /// create a second object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Kind {
     /// A lock with one holder at a time.
     Lock,
@@ -45,7 +46,7 @@ impl Kind {
     ///
     /// If so, a name can be used for only one of them. [`Once`](Self::Once) and
     /// [`Session`](Self::Session) have names of their own, and all other kinds share theirs.
-    pub fn shares_keys_with(self, other: Self) -> bool {
+    pub(crate) fn shares_keys_with(self, other: Self) -> bool {
         let has_own_keys = |kind| matches!(kind, Self::Once | Self::Session);
         self == other || (!has_own_keys(self) && !has_own_keys(other))
     }

@@ -15,7 +15,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// A holder sets it when it acquires or renews, and every process can read it with
 /// [`inspect`](crate::Lock::inspect). It stays after the release, until a later holder replaces it.
 ///
-/// The result of [`Once`](crate::Once) is a payload too, of up to 64 KiB.
+/// The result of [`Once`](crate::once::Once) is a payload too, of up to 64 KiB.
 ///
 /// ```
 /// use leaselock::Payload;

@@ -2,7 +2,7 @@
 //!
 //! The library talks to every store through [`ObjectStore`], which is a lot to implement, and of
 //! which locks need little. A user implements the four methods of [`ConditionalStore`] instead, and
-//! [`Adapter`] presents them as an `ObjectStore` that refuses everything else.
+//! the library presents them as an `ObjectStore` that refuses everything else.
 
 use std::any::type_name;
 use std::collections::HashMap;
@@ -41,7 +41,7 @@ pub struct StoredObject {
 /// A store of your own: OpenDAL, another version of `object_store`, a key-value store.
 ///
 /// [`into_object_store`](Self::into_object_store) makes it a store for
-/// [`LeaseStore`](crate::LeaseStore) and for
+/// [`LeaseStore`](crate::lease_store::LeaseStore) and for
 /// [`Store::from_object_store`](crate::Store::from_object_store).
 ///
 /// Keys have no leading slash. An error means that the outcome is unknown: the library reads the

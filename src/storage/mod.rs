@@ -37,7 +37,7 @@ mod clock;
 pub(crate) mod cloud;
 mod codec;
 pub(crate) mod conditional_delete;
-pub(crate) mod conditional_store;
+pub mod conditional_store;
 mod conditional_write;
 pub(crate) mod deletion;
 pub(crate) mod deletion_check;

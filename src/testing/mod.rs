@@ -63,7 +63,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// Each one is new and empty, so tests do not affect each other. It plays two processes: yours,
 /// which uses [`store`](Self::store), and [another one](Self::other_process) that competes with it.
 /// As in production, the tasks of one process share a place in the queue of a lock, so
-/// [`LockInfo::waiters`](crate::LockInfo::waiters) usually shows one waiter for each of the two.
+/// [`LockInfo::waiters`](crate::inspect::LockInfo::waiters) usually shows one waiter for each of the two.
 pub struct FakeStore {
     world: Arc<World>,
     runtime: Handle,

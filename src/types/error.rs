@@ -54,18 +54,18 @@ pub enum ErrorKind {
     /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The call gave up waiting: another owner holds the lock, another process runs the work of a
-    /// [`Once`](crate::Once), or members of a [`Latch`](crate::Latch) are missing. Only calls that
+    /// [`Once`](crate::once::Once), or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
     /// do not wait, or wait for a limited time, fail in this way. [`Error::holder`] says who was in
     /// the way.
     Busy,
-    /// The work of a [`Once`](crate::Once) has called the same key again, and would wait for itself
+    /// The work of a [`Once`](crate::once::Once) has called the same key again, and would wait for itself
     /// forever.
     Deadlock,
-    /// The work of a [`Once`](crate::Once) **is done** and will not run again, but its result could
+    /// The work of a [`Once`](crate::once::Once) **is done** and will not run again, but its result could
     /// not be stored.
     ResultMissing,
-    /// The work of a [`Once`](crate::Once) was done for a request with another
-    /// [fingerprint](crate::Once::fingerprint), so its result is not the answer to this one.
+    /// The work of a [`Once`](crate::once::Once) was done for a request with another
+    /// [fingerprint](crate::once::Once::fingerprint), so its result is not the answer to this one.
     FingerprintMismatch,
     /// The lease was lost while the work ran, or before its release.
     Lost,

@@ -29,7 +29,7 @@ impl HolderId {
     pub(crate) const LAST: Self = Self(Uuid::from_u128(u128::MAX));
 
     /// An id from these random bits. Six of them are replaced to make it a UUID of version 4.
-    pub const fn from_random(bits: u128) -> Self {
+    pub(crate) const fn from_random(bits: u128) -> Self {
         Self(uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid())
     }
 
@@ -49,7 +49,7 @@ impl HolderId {
     /// An old listing can show a ticket that has had its turn, so one ticket may be admitted twice.
     /// Tokens never repeat, so its two entries have different ids, and an id still never returns to
     /// a record (hazard H41). The same call also leads back from an entry's id to its ticket's.
-    pub fn at_token(self, token: FencingToken) -> Self {
+    pub(crate) fn at_token(self, token: FencingToken) -> Self {
         // A token has at most 53 bits, so the bits that mark a UUID's version stay as they are.
         Self(Uuid::from_u128(self.0.as_u128() ^ u128::from(token.get())))
     }
@@ -125,6 +125,7 @@ impl FromStr for Nonce {
 
 /// A holder's description of itself, for people who read the record, and for `dead_if`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct Owner {
     /// A name for the work, such as `nightly-etl`. At most 128 bytes.
     pub label: String,

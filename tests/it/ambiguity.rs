@@ -354,7 +354,7 @@ async fn missing_record_that_minio_lists_is_not_created_again() {
     });
     let store = proxied.open().await;
     assert!(store.lock("new").try_acquire().await.acquired().is_some());
-    let denied = store.list("").try_next().await.expect_err("is denied");
+    let denied = store.listing("").only_locks().records().try_next().await.expect_err("is denied");
     assert_eq!(denied.kind(), ErrorKind::PermissionDenied, "{denied:?}");
 }
 
@@ -416,7 +416,7 @@ async fn store_that_ignores_conditions_is_refused_before_any_write() {
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
     assert!(error.to_string().contains("If-None-Match"), "{error}");
     let info = test_store.open().await.lock("x").inspect().await.expect("reads");
-    assert_eq!(info.state, leaselock::LockState::Absent, "no lock was written");
+    assert_eq!(info.state, leaselock::inspect::LockState::Absent, "no lock was written");
 }
 
 #[tokio::test]

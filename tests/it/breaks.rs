@@ -4,9 +4,9 @@ use std::any::Any;
 use std::time::Duration;
 
 use leaselock::clock::Clock as _;
-use leaselock::{
-    Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum, Store,
-};
+use leaselock::inspect::LockInfo;
+use leaselock::quorum::Quorum;
+use leaselock::{Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LossReason, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
@@ -58,12 +58,12 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
         Kind::Several => held!(store.lock_all(["x"]).acquire()),
         Kind::Leader => {
             let leader = store.election("x").campaign().await.expect("leads");
-            (leader.watch(), Box::new(leader))
+            (leader.guard().watch(), Box::new(leader))
         }
         Kind::Shard => {
             let mut worker = store.shards("x", 1).join().await.expect("joins");
             let shard = worker.next().await.expect("is a member");
-            (shard.watch(), Box::new((shard, worker)))
+            (shard.guard().watch(), Box::new((shard, worker)))
         }
     }
 }
@@ -372,7 +372,7 @@ async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
     let shard = worker.next().await.expect("is a member");
     world.break_first().await;
     world.clock.pass(RENEWAL).await;
-    assert_eq!(shard.watch().status().phase, LeasePhase::Lost(broken()));
+    assert_eq!(shard.guard().watch().status().phase, LeasePhase::Lost(broken()));
 
     // The task of the worker ends at the deadline, and drops the last handle of the session.
     drop(worker);
@@ -382,5 +382,5 @@ async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
 
     let mut next = group.join().await.expect("joins");
     let moved = world.clock.passing(next.next()).await.expect("is a member");
-    assert!(moved.token() > shard.token());
+    assert!(moved.guard().token() > shard.guard().token());
 }

@@ -3,8 +3,10 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Start;
-use leaselock::{Error, ErrorKind, LeaseRequest, LeaseStore, Quorum, Store};
+use leaselock::quorum::Quorum;
+use leaselock::{Error, ErrorKind, Store};
 use object_store::memory::InMemory;
 
 async fn memory() -> Store {

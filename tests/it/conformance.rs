@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
+use leaselock::inspect::LockState;
 use leaselock::{
-    Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime,
+    Break, ErrorKind, LockGuard, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
@@ -323,9 +324,16 @@ async fn locks_are_listed_by_prefix(test_store: TestStore) {
     }
     let held = acquire(&store, "etl/held").await;
     test_store.put("not-a-lock.txt", b"hello").await;
-    let listed = |prefix: &'static str| async {
-        let infos: Vec<_> =
-            test_store.open().await.list(prefix).try_collect().await.expect("lists");
+    let listed = async |prefix: &str| {
+        let infos: Vec<_> = test_store
+            .open()
+            .await
+            .listing(prefix)
+            .only_locks()
+            .records()
+            .try_collect()
+            .await
+            .expect("lists");
         let mut names: Vec<_> = infos.into_iter().map(|info| info.name).collect();
         names.sort();
         names

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use leaselock::inspect::LockState;
 use leaselock::{
-    Break, ErrorKind, FencingToken, HolderId, LockGuard, LockState, ReleaseOutcome, Store,
-    TaskRuntime,
+    Break, ErrorKind, FencingToken, HolderId, LockGuard, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::on_every_store;

@@ -8,10 +8,12 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock as _;
+use leaselock::inspect::{EndReason, LockState};
+use leaselock::internals::id_from_random;
 use leaselock::internals::record::{Record, Ticket};
 use leaselock::{
-    Break, EndReason, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome,
-    Result, Store, StoreBuilder, TaskRuntime,
+    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, Store,
+    StoreBuilder, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
@@ -587,7 +589,7 @@ async fn restarted_holder_takes_over_at_once_although_others_wait() {
     let mut record = world.record();
     assert!(record.wanted_since.is_some());
     let identity = record.holders[0].identity.as_mut().expect("has one");
-    identity.process = leaselock::HolderId::from_random(1);
+    identity.process = id_from_random(1);
     let body = record.encode().expect("is valid");
     world.within(SECOND, world.objects.put(&"x.lock".into(), body.into())).await.expect("writes");
 
@@ -648,8 +650,7 @@ async fn dead_holder_under_a_ticket_is_shown_as_expired() {
     // This store tells its time only by what was written last, here the ticket of a new waiter.
     world.pass(TTL * 3 / 2).await;
     let old = tickets_in(&world.raw).remove(0);
-    let new =
-        Ticket::new(old.since, leaselock::HolderId::from_random(1), TTL, old.mode, 1, &old.owner());
+    let new = Ticket::new(old.since, id_from_random(1), TTL, old.mode, 1, &old.owner());
     let key = format!(".leaselock/queue/x.lock/{}.session", new.name());
     world.within(SECOND, world.objects.put(&key.into(), "".into())).await.expect("writes");
     assert_eq!(state().await, LockState::Expired);

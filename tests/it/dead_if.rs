@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leaselock::clock::Clock as _;
+use leaselock::inspect::{HolderInfo, LockInfo};
+use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 use leaselock::once::Start;
-use leaselock::{HolderInfo, LeaseGrant, LeaseRequest, LeaseStore, LockInfo, LossReason, Store};
+use leaselock::{LossReason, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};

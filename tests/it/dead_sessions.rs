@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
-use leaselock::{
-    Break, EndReason, LeaseRequest, LeaseStore, LockGuard, LossReason, Store, TaskRuntime,
-};
+use leaselock::inspect::EndReason;
+use leaselock::lease_store::{LeaseRequest, LeaseStore};
+use leaselock::{Break, LockGuard, LossReason, Store, TaskRuntime};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use leaselock::inspect::LockState;
+use leaselock::internals::id_from_random;
 use leaselock::internals::record::Record;
 use leaselock::{
-    Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LockState, LossReason, Payload,
-    ReleaseOutcome,
+    Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LossReason, Payload, ReleaseOutcome,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
@@ -423,7 +424,7 @@ async fn resume_refuses_another_kind_of_record() {
     let world = World::new();
     let store = world.clock.process(world.objects.as_store()).open().await.expect("opens");
     store.latch("x", 2).arrive("a").await.expect("arrives");
-    let holder = HolderId::from_random(1);
+    let holder = id_from_random(1);
     let lock = world.lock().await;
     for error in [
         lock.resume(holder).await.map(drop).expect_err("is a latch"),

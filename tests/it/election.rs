@@ -7,11 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
-use leaselock::election::CandidateHealth;
-use leaselock::{
-    Break, Election, ErrorKind, FencingToken, Leader, Leadership, LockState, LossReason, Payload,
-    ReleaseOutcome, Result,
-};
+use leaselock::election::{CandidateHealth, Election, Leader, Leadership};
+use leaselock::inspect::LockState;
+use leaselock::{Break, ErrorKind, FencingToken, LossReason, Payload, ReleaseOutcome, Result};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -93,7 +91,7 @@ async fn one_candidate_leads_at_a_time_and_terms_rise(test_store: TestStore) {
                     // The checker panics on a second leader, and on a term that is not larger.
                     let inside = checker.enter(leadership.term().get());
                     tokio::task::yield_now().await;
-                    assert!(leadership.is_leader() && !leadership.remaining().is_zero());
+                    assert!(leadership.is_leader() && !leadership.guard().remaining().is_zero());
                     drop(inside);
                 };
                 election.lead(work).await.expect("leads");
@@ -160,7 +158,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     assert_eq!(next_leader(&mut observer).await, None, "nobody ever led");
     let first = win_election(&here.owner("here").note("n").payload(text("10.0.0.1"))).await;
     let seen = next_leader(&mut observer).await.expect("leads");
-    assert_eq!((seen.term, seen.id), (first.term(), first.id()));
+    assert_eq!((seen.term, seen.id), (first.term(), first.guard().id()));
     assert_eq!((seen.owner.label.as_str(), seen.owner.pid), ("here", Some(std::process::id())));
     assert_eq!(seen.payload, Some(text("10.0.0.1")));
     assert_eq!(there.leader().await.expect("reads"), Some(seen.clone()));
@@ -174,7 +172,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     let seen = next_leader(&mut observer).await.expect("leads");
     assert!(seen.term == second.term() && seen.term > before);
     assert_eq!(seen.payload, None, "the address of a former leader is gone");
-    second.set_payload(text("10.0.0.2")).await.expect("leads");
+    second.guard().set_payload(text("10.0.0.2")).await.expect("leads");
     let changed = next_leader(&mut observer).await.expect("still leads");
     assert_eq!((changed.id, changed.payload), (seen.id, Some(text("10.0.0.2"))));
     let order = Break::expecting(second.term()).now();
@@ -328,7 +326,7 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
         let leading = tokio::spawn(async move {
             let leadership = election.campaign().await.expect("is elected");
             elected.send(()).expect("the test waits");
-            leadership.run(std::future::pending::<()>()).await
+            leadership.guard().run(std::future::pending::<()>()).await
         });
         is_elected.await.expect("is elected");
         let report = store.shutdown().await;
@@ -495,7 +493,7 @@ async fn observer_ignores_renewals_and_costs_nothing_once_dropped() {
     assert!(world.passing(next_leader(&mut observer)).await.is_some());
     world.objects.reset();
     world.pass(SECOND * 60).await;
-    assert!(leading.watch().status().renewals >= 4);
+    assert!(leading.guard().watch().status().renewals >= 4);
     assert!(observer.next().now_or_never().is_none());
     let counts = world.objects.counts();
     // After the first polls, the average interval is 1.5 s.

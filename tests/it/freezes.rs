@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use leaselock::{LockState, Semaphore};
+use leaselock::Semaphore;
+use leaselock::inspect::LockState;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};

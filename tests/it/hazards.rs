@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::inspect::LockState;
 use leaselock::{
-    ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
-    TaskRuntime,
+    ErrorKind, LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};

@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use leaselock::clock::Clock as _;
+use leaselock::inspect::EndReason;
 use leaselock::internals::record::Record;
-use leaselock::{EndReason, FencingToken, LeaseRequest, LeaseStore, Quorum, Store};
+use leaselock::lease_store::{LeaseRequest, LeaseStore};
+use leaselock::quorum::Quorum;
+use leaselock::{FencingToken, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::record::record_in;

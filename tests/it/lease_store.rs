@@ -8,14 +8,14 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::Clock;
+use leaselock::conditional_store::{ConditionalStore, StoredObject};
+use leaselock::inspect::LockState;
 use leaselock::internals::protocol::expiry::takeover_delay;
 use leaselock::internals::record::Record;
-use leaselock::{
-    Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
-    LossReason, Payload, ReleaseOutcome, Store, StoredObject, TaskRuntime,
-};
+use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
+use leaselock::{Break, ErrorKind, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -260,8 +260,14 @@ async fn whole_library_works_on_a_conditional_store() {
     let objects = example::Table::default().into_object_store();
     let store = Store::from_object_store(objects).prefix("locks").open().await.expect("opens");
     let guard = store.lock("a/b").fair().acquire().await.expect("is free");
-    let names: Vec<_> =
-        futures::TryStreamExt::try_collect(store.list_names("a/")).await.expect("lists");
+    let names: Vec<_> = store
+        .listing("a/")
+        .only_locks()
+        .names()
+        .map_ok(|listed| listed.name)
+        .try_collect()
+        .await
+        .expect("lists");
     assert_eq!(names, ["a/b"]);
     guard.release().await.expect("releases");
     assert!(store.diagnose().await.expect("answers").is_fit());

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use leaselock::clock::Clock;
-use leaselock::{Listing, LockState, Store};
+use leaselock::inspect::LockState;
+use leaselock::{Listing, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
@@ -122,7 +123,8 @@ async fn directory_bucket_is_asked_for_the_whole_folder() {
     // The emulator has no such bucket, so the proxy's answer tells which prefix it has seen.
     let url = url.replacen("s3://locks", "s3://locks--use1-az4--x-s3", 1);
     let store = Store::builder(url).open().await.expect("opens");
-    let error = store.list_names("pay/19").try_next().await.expect_err("is refused");
+    let error =
+        store.listing("pay/19").only_locks().names().try_next().await.expect_err("is refused");
     assert_eq!(error.kind(), leaselock::ErrorKind::PermissionDenied, "{error:?}");
 }
 
@@ -168,8 +170,13 @@ async fn record_that_is_deleted_during_a_listing_is_left_out() {
     objects.freeze_listings().await;
     objects.as_store().delete(&Path::from("gone.lock")).await.expect("deletes");
 
-    assert_eq!(store.list_names("").count().await, 2, "the listing is out of date");
-    let records: Vec<_> = store.list("").try_collect().await.expect("lists");
+    assert_eq!(
+        store.listing("").only_locks().names().count().await,
+        2,
+        "the listing is out of date"
+    );
+    let records: Vec<_> =
+        store.listing("").only_locks().records().try_collect().await.expect("lists");
     let found: Vec<_> = records.iter().map(|info| (info.name.as_str(), info.state)).collect();
     assert_eq!(found, [("kept", LockState::Free)]);
 }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
+use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
-use leaselock::{
-    Break, ErrorKind, LeasePhase, LockState, LossReason, MultiLockGuard, ReleaseOutcome, Store,
-};
+use leaselock::{Break, ErrorKind, LeasePhase, LossReason, MultiLockGuard, ReleaseOutcome, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
-use leaselock::once::{Bytes, Completed, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, Forget, LockState, LossReason, Once, ReleaseOutcome, Store};
+use leaselock::inspect::{Completed, LockState};
+use leaselock::once::{Bytes, Forget, Once, Outcome, Run, Start};
+use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -300,7 +301,14 @@ async fn once_keys_are_not_listed_as_locks(test_store: TestStore) {
     let guard = store.lock("a/lock").acquire().await.expect("acquires");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     drop(run_work(&store.once("a/once"), 1).await);
-    let names: Vec<_> = store.list("").map_ok(|info| info.name).try_collect().await.expect("lists");
+    let names: Vec<_> = store
+        .listing("")
+        .only_locks()
+        .records()
+        .map_ok(|info| info.name)
+        .try_collect()
+        .await
+        .expect("lists");
     assert_eq!(names, ["a/lock"]);
 }
 

@@ -3,8 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use leaselock::once::{Outcome, Start};
-use leaselock::{Break, ErrorKind, Forget, LockState, Once, Store};
+use leaselock::inspect::LockState;
+use leaselock::once::{Forget, Once, Outcome, Start};
+use leaselock::{Break, ErrorKind, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use leaselock::inspect::{EndReason, PastHolder};
+use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Start;
-use leaselock::{EndReason, LeaseRequest, LeaseStore, LockGuard, PastHolder, Quorum, Store};
+use leaselock::quorum::Quorum;
+use leaselock::{LockGuard, Store};
 use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
 use object_store::memory::InMemory;
@@ -171,7 +174,10 @@ async fn work_that_is_dropped_half_way_is_interrupted() {
 
     let interrupted = "interrupted: the work did not finish";
     assert_eq!(next_is_told(&store, "with").await, interrupted);
-    assert_eq!(told(election.campaign().await.expect("is elected").previous()), interrupted);
+    assert_eq!(
+        told(election.campaign().await.expect("is elected").guard().previous()),
+        interrupted
+    );
 }
 
 #[tokio::test]
@@ -293,10 +299,10 @@ async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
     let unaffected = worker.next().await.expect("is a member");
     let shard = worker.next().await.expect("is a member");
     let number = shard.number();
-    assert_eq!(told(shard.previous()), "nothing");
+    assert_eq!(told(shard.guard().previous()), "nothing");
 
     // The shard comes back to this worker, which leaves without having looked at it.
-    shard.mark_failed("bad row");
+    shard.guard().mark_failed("bad row");
     shard.release().await.expect("is given up");
     drop(unaffected);
     worker.leave().await.expect("leaves");
@@ -306,12 +312,12 @@ async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
     for _ in 0..2 {
         let shard = worker.next().await.expect("is a member");
         let expected = if shard.number() == number { "failed: bad row" } else { "nothing" };
-        assert_eq!(told(shard.previous()), expected);
+        assert_eq!(told(shard.guard().previous()), expected);
         shards.push(shard);
     }
     let repaired = shards.remove(shards.iter().position(|it| it.number() == number).unwrap());
     repaired.release().await.expect("is given up");
-    assert_eq!(told(worker.next().await.expect("is a member").previous()), "released");
+    assert_eq!(told(worker.next().await.expect("is a member").guard().previous()), "released");
 }
 
 #[tokio::test]
@@ -327,6 +333,6 @@ async fn next_worker_learns_that_a_shutdown_took_its_shard_away() {
     eventually_async("has left", async || group.members().await.expect("reads").is_empty()).await;
 
     let mut next = group.join().await.expect("joins");
-    let previous = next.next().await.expect("is a member").previous().expect("was held");
+    let previous = next.next().await.expect("is a member").guard().previous().expect("was held");
     assert_eq!((previous.ended, previous.shards), (EndReason::Interrupted, vec![0]));
 }

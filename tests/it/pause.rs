@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join, select};
 use leaselock::clock::Clock;
-use leaselock::{ErrorKind, Leadership, LeasePhase, LockGuard, Session, Store};
+use leaselock::election::Leadership;
+use leaselock::{ErrorKind, LeasePhase, LockGuard, Session, Store};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::is_held_after_pause;
@@ -100,12 +101,12 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held
     let released = world.session.lock("released").acquire().await.expect("acquires");
     let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
-    let token = shard.token();
+    let token = shard.guard().token();
     world.clock.pass(MINUTE / 2).await;
 
     world.cut_off(true);
     world.clock.pass(MINUTE / 2).await;
-    assert_eq!(shard.watch().status().phase, LeasePhase::Overdue);
+    assert_eq!(shard.guard().watch().status().phase, LeasePhase::Overdue);
     drop((dropped, shard));
     assert_eq!(released.release().await.expect_err("is overdue").kind(), ErrorKind::Lost);
 
@@ -116,7 +117,7 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held
         let info = world.other.lock(name).inspect().await.expect("reads");
         assert!(info.holders.is_empty(), "{info:?}");
     }
-    assert!(worker.try_next().expect("gets the shard anew").token() > token);
+    assert!(worker.try_next().expect("gets the shard anew").guard().token() > token);
     patient.confirm().await.expect("is still in the record");
 }
 
@@ -132,10 +133,10 @@ async fn shard_continues_after_a_sleep() {
     world.cut_off(true);
     world.clock.advance(MINUTE * 600);
     world.clock.passing(pass(MINUTE / 6)).await;
-    assert!(!shard.is_held());
+    assert!(!shard.guard().is_held());
     world.cut_off(false);
     world.clock.passing(pass(MINUTE)).await;
-    world.clock.passing(shard.confirm()).await.expect("is still a member");
+    world.clock.passing(shard.guard().confirm()).await.expect("is still a member");
 }
 
 /// Others may have ended and deleted the ticket, and a delayed copy of its creation may have brought
@@ -146,7 +147,7 @@ async fn shard_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
     world.clock.advance(MINUTE * 600);
-    assert!(!world.clock.passing(is_held_after_pause(&shard)).await);
+    assert!(!world.clock.passing(is_held_after_pause(shard.guard())).await);
 }
 
 /// Work that never ends, and counts how often it is polled.

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::{Break, ErrorKind, LockGuard, LockState, PruneOptions, PruneReport, Store};
+use leaselock::inspect::LockState;
+use leaselock::prune::{PruneOptions, PruneReport};
+use leaselock::{Break, ErrorKind, LockGuard, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use object_store::memory::InMemory;
@@ -120,9 +122,15 @@ async fn work_as_waiter(objects: &PolicyStore) -> leaselock::Result<()> {
 
 /// The requests of `ls`, `show` and `history`.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
-    let locks: Vec<_> = store.list("").try_collect().await?;
+    let locks: Vec<_> = store.listing("").only_locks().records().try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
-    let below: Vec<_> = store.list_names("APP/").try_collect().await?;
+    let below: Vec<_> = store
+        .listing("APP/")
+        .only_locks()
+        .names()
+        .map_ok(|listed| listed.name)
+        .try_collect()
+        .await?;
     assert_eq!(below.len(), locks.len());
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
@@ -144,7 +152,7 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     let held = session.rwlock("APP/table").read().await?;
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
-    store.once("APP/close").forget(leaselock::Forget::force()).await?;
+    store.once("APP/close").forget(leaselock::once::Forget::force()).await?;
     assert!(store.diagnose().await?.is_fit());
     store.shutdown().await;
     Ok(())
@@ -219,7 +227,7 @@ async fn operator_policy_grants_exactly_what_operators_need() {
 async fn pruner_policy_grants_exactly_what_pruners_need() {
     let (inner, _) = store_with_locks().await;
     let holder = open(&PolicyStore::new(Arc::clone(&inner), Arc::new(rules::AllowAll))).await;
-    holder.once("APP/close").forget(leaselock::Forget::force()).await.expect("has a result");
+    holder.once("APP/close").forget(leaselock::once::Forget::force()).await.expect("has a result");
     let rules = Arc::new(Aws::new(&[&json("aws/pruner.json"), &json("aws/bucket.json")]));
     let objects = PolicyStore::new(inner, Arc::clone(&rules) as Arc<dyn Rules>);
     let store = open(&objects).await;

@@ -8,11 +8,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 use leaselock::testing::FakeStore;
-use leaselock::{
-    ErrorKind, FencingToken, KeptReason, LockGuard, Payload, PruneOptions, PruneProgress,
-    PruneReport, PrunedKind, Session, Store,
-};
+use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Session, Store};
 use leaselock_test_support::clock::run_ready_tasks;
 use object_store::memory::InMemory;
 
@@ -205,10 +203,10 @@ async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
     let store = bucket.process().await;
     bucket.state().holds_deletes = true;
     let progress = PruneProgress::new();
-    let options = options();
+    let options = options().progress(&progress);
 
     tokio::select! {
-        _ = store.prune_with_progress("", &options, &progress) => panic!("its deletes are held"),
+        _ = store.prune("", &options) => panic!("its deletes are held"),
         () = until(|| bucket.state().record_deletes >= 16) => {}
     }
     run_ready_tasks().await;
@@ -217,7 +215,7 @@ async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
 
     assert_eq!(bucket.state().record_deletes, 16, "no more are in flight together");
     assert_eq!(bucket.keys().len(), 40);
-    store.prune_with_progress("", &options, &progress).await.expect("prunes");
+    store.prune("", &options).await.expect("prunes");
     assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 40)]));
     assert_eq!(bucket.keys(), [""; 0]);
 }

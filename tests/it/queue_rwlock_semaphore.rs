@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
-    TaskRuntime,
+    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;

@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
+use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
+use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{
-    Break, ErrorKind, FencingToken, LockGuard, LockState, LossReason, Payload, Quorum, QuorumLock,
-    ReleaseOutcome, Store,
+    Break, ErrorKind, FencingToken, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};

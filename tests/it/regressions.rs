@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::inspect::LockState;
 use leaselock::{
-    ErrorKind, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
-    StoreBuilder, TaskRuntime,
+    ErrorKind, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store, StoreBuilder,
+    TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
@@ -93,7 +94,7 @@ async fn shutdown_does_not_wait_for_an_unread_listing() {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");
         assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     }
-    let listing = store.list("");
+    let listing = store.listing("").only_locks().records();
     tokio::time::timeout(LONG, store.shutdown()).await.expect("ends");
     drop(listing);
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::clock::{Clock, ClockReading};
+use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
 use leaselock::{
-    ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
+    ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};

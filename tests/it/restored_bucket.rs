@@ -32,6 +32,15 @@ async fn restored_record_repeats_tokens_and_a_deleted_one_does_not() {
     test_store.delete("x.lock").await;
     let fresh = hold_once(&test_store).await;
     assert!(fresh > newest, "{fresh} after {newest}");
-    let left: Vec<_> = test_store.open().await.list_names("").try_collect().await.expect("lists");
+    let left: Vec<_> = test_store
+        .open()
+        .await
+        .listing("")
+        .only_locks()
+        .names()
+        .map_ok(|listed| listed.name)
+        .try_collect()
+        .await
+        .expect("lists");
     assert_eq!(left, ["x"]);
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::clock::{BootTime, Clock as _};
+use leaselock::inspect::EndReason;
 use leaselock::internals::record::Record;
-use leaselock::{
-    Break, EndReason, ErrorKind, LeasePhase, LossReason, Payload, Shard, ShardWorker, Store,
-};
+use leaselock::shards::{Shard, ShardWorker};
+use leaselock::{Break, ErrorKind, LeasePhase, LossReason, Payload, Store};
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
@@ -50,12 +50,12 @@ async fn shards_move_to_a_new_worker_and_back(test_store: TestStore) {
     .await;
     let (revoked, kept): (Vec<_>, Vec<_>) = own.into_values().partition(|shard| shard.is_revoked());
     for given in revoked {
-        let (number, token) = (given.number(), given.token());
+        let (number, token) = (given.number(), given.guard().token());
         given.release().await.expect("is given up");
         let got = second.next().await.expect("is a member");
         assert_eq!(got.number(), number);
-        assert!(got.token() > token);
-        got.confirm().await.expect("is in the record");
+        assert!(got.guard().token() > token);
+        got.guard().confirm().await.expect("is in the record");
         std::mem::forget(got);
     }
     let members = group.members().await.expect("reads");
@@ -228,7 +228,7 @@ async fn work(
     highest: Arc<Mutex<BTreeMap<u32, u64>>>,
 ) {
     while let Some(shard) = worker.next().await {
-        let token = shard.token().get();
+        let token = shard.guard().token().get();
         let before = highest.lock().expect("no panic").insert(shard.number(), token);
         assert!(before < Some(token), "the token of {} did not rise", shard.number());
         let busy = at_work.lock().expect("no panic").insert(shard.number(), (number, token));
@@ -241,7 +241,7 @@ async fn work(
 async fn until_revoked(shard: Shard, at_work: Arc<Mutex<BTreeMap<u32, (usize, u64)>>>) {
     tokio::select! {
         () = shard.revoked() => {}
-        _ = shard.lost() => {}
+        _ = shard.guard().lost() => {}
     }
     at_work.lock().expect("no panic").remove(&shard.number());
 }
@@ -335,7 +335,7 @@ async fn each_worker_has_one_ticket_until_its_guards_have_ended() {
 
     let leaving = tokio::spawn(first.leave());
     group.clock.pass(TTL * 2).await;
-    assert!(shard.is_revoked() && shard.is_held());
+    assert!(shard.is_revoked() && shard.guard().is_held());
     assert_eq!(group.tickets().await, 1);
 
     drop(shard);
@@ -353,9 +353,9 @@ async fn h47_broken_worker_keeps_its_entry_and_ticket_until_its_guards_have_ende
     let order = Break::expecting(group.record().await.holders[0].token);
     group.process().await.lock("x").break_lease(order).await.expect("breaks");
 
-    shard.confirm().await.expect_err("is broken");
+    shard.guard().confirm().await.expect_err("is broken");
     group.clock.pass(TTL / 2).await;
-    let phase = shard.watch().status().phase;
+    let phase = shard.guard().watch().status().phase;
     assert!(matches!(phase, LeasePhase::Lost(LossReason::Broken { .. })), "{phase:?}");
     assert_eq!(group.record().await.holders.len(), 1);
     assert_eq!(group.tickets().await, 1);
@@ -405,7 +405,9 @@ async fn shutdown_ends_the_shards_before_it_gives_up_the_membership() {
 
     let held_at_writes = Arc::new(Mutex::new(Vec::new()));
     let observed = Arc::clone(&held_at_writes);
-    group.objects.on_put(move |_, _, _| observed.lock().expect("no panic").push(shard.is_held()));
+    group
+        .objects
+        .on_put(move |_, _, _| observed.lock().expect("no panic").push(shard.guard().is_held()));
     group.clock.passing(store.shutdown()).await;
 
     assert_eq!(*held_at_writes.lock().expect("no panic"), [false]);
@@ -454,7 +456,7 @@ async fn confirmations_delay_no_update() {
     let _other = group.start(1).await;
     for _ in 0..TTL.as_secs() * 10 {
         group.clock.advance(Duration::from_millis(100));
-        shards[0].confirm().await.expect("is in the record");
+        shards[0].guard().confirm().await.expect("is in the record");
     }
     let revoked = shards.iter().filter(|shard| shard.is_revoked());
     assert_eq!(revoked.count(), 1, "another worker has joined");

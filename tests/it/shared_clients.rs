@@ -143,7 +143,7 @@ async fn other_credentials_do_not_give_a_bucket_a_second_vote() {
         stores.push(builder.aws_credentials(provider(key_id)).open().await.expect("opens"));
     }
 
-    let error = leaselock::Quorum::new(stores).expect_err("is one bucket");
+    let error = leaselock::quorum::Quorum::new(stores).expect_err("is one bucket");
 
     assert!(error.hint().is_some_and(|hint| hint.contains("credentials")), "{error:?}");
 }

@@ -2,7 +2,9 @@
 //!
 //! The tests look at the request that is really sent, and work out its bucket and key as the server would.
 
-use leaselock::{Error, ErrorKind, LockState, Quorum, Store, StoreBuilder};
+use leaselock::inspect::LockState;
+use leaselock::quorum::Quorum;
+use leaselock::{Error, ErrorKind, Store, StoreBuilder};
 use leaselock_test_support::recorder::RecordingProxy;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;

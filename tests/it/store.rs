@@ -7,7 +7,8 @@ use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::{ErrorKind, Lock, LockState, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
+use leaselock::inspect::LockState;
+use leaselock::{ErrorKind, Lock, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
@@ -126,16 +127,30 @@ async fn listing_returns_the_locks_below_a_prefix() {
         let guard = store.lock(name).acquire().await.expect("acquires");
         assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     }
-    let listed = |prefix: &str| store.list(prefix).map_ok(|info| info.name).try_collect::<Vec<_>>();
+    let listed = |prefix: &str| {
+        store
+            .listing(prefix)
+            .only_locks()
+            .records()
+            .map_ok(|info| info.name)
+            .try_collect::<Vec<_>>()
+    };
     let mut all = listed("").await.expect("lists");
     all.sort();
     assert_eq!(all, names);
     let mut some = listed("etl/").await.expect("lists");
     some.sort();
     assert_eq!(some, names[1..]);
-    // `list_names` reads no records.
+    // `names` reads no records.
     let before = objects.counts().reads();
-    let mut alone: Vec<_> = store.list_names("etl/").try_collect().await.expect("lists");
+    let mut alone: Vec<_> = store
+        .listing("etl/")
+        .only_locks()
+        .names()
+        .map_ok(|listed| listed.name)
+        .try_collect()
+        .await
+        .expect("lists");
     alone.sort();
     assert_eq!(alone, names[1..]);
     assert_eq!(objects.counts().reads(), before);
@@ -291,8 +306,12 @@ async fn listing_that_hangs_or_panics_ends_with_an_error() {
             let guard = store.lock(name).acquire().await.expect("acquires");
             guard.release().await.expect("releases");
         }
-        let names = clock.passing(store.list_names("").map(error_kind).collect::<Vec<_>>()).await;
-        let infos = clock.passing(store.list("").map(error_kind).collect::<Vec<_>>()).await;
+        let names = clock
+            .passing(store.listing("").only_locks().names().map(error_kind).collect::<Vec<_>>())
+            .await;
+        let infos = clock
+            .passing(store.listing("").only_locks().records().map(error_kind).collect::<Vec<_>>())
+            .await;
         assert_eq!(names.last(), Some(&Some(kind)), "{quirk:?}: {names:?}");
         assert_eq!(infos.last(), Some(&Some(kind)), "{quirk:?}: {infos:?}");
     }
@@ -304,10 +323,10 @@ async fn shutdown_ends_a_listing_with_an_error() {
     let store = quirky(Quirk::HangsWhileListing, &clock).await;
     let guard = store.lock("a").acquire().await.expect("acquires");
     guard.release().await.expect("releases");
-    let mut names = store.list_names("");
-    assert_eq!(names.next().await.expect("an item").expect("a name"), "a");
+    let mut names = store.listing("").only_locks().names();
+    assert_eq!(names.next().await.expect("an item").expect("a name").name, "a");
     store.shutdown().await;
-    let mut later = store.list("");
+    let mut later = store.listing("").only_locks().records();
     for error in [names.next().await.map(error_kind), later.next().await.map(error_kind)] {
         assert_eq!(error, Some(Some(ErrorKind::ShutDown)));
     }
@@ -368,7 +387,7 @@ async fn listing_continues_after_a_pause_of_its_reader() {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");
         guard.release().await.expect("releases");
     }
-    let mut listing = store.list("");
+    let mut listing = store.listing("").only_locks().records();
     assert!(listing.next().await.expect("an item").is_ok());
     clock.advance(60 * SECOND);
     assert_eq!(listing.try_collect::<Vec<_>>().await.expect("lists").len(), 59);

@@ -216,7 +216,8 @@ async fn redirect_names_the_region_of_the_bucket() {
     let store = s3_at(&stub(|_| "301\r\nx-amz-bucket-region: eu-west-1\r\n\r\n")).await;
 
     let of_read = store.lock("x").acquire().await.expect_err("is elsewhere");
-    let of_listing = store.list("").try_next().await.expect_err("is elsewhere");
+    let of_listing =
+        store.listing("").only_locks().records().try_next().await.expect_err("is elsewhere");
 
     for error in [of_read, of_listing] {
         assert_says(&error, ErrorKind::InvalidUrl, &["AWS_REGION=eu-west-1"]);
@@ -229,7 +230,8 @@ async fn missing_bucket_is_named_with_its_endpoint() {
     let store = s3_at(&endpoint).await;
 
     let of_read = store.lock("x").acquire().await.expect_err("is missing");
-    let of_listing = store.list("").try_next().await.expect_err("is missing");
+    let of_listing =
+        store.listing("").only_locks().records().try_next().await.expect_err("is missing");
 
     for error in [of_read, of_listing] {
         assert_says(&error, ErrorKind::StoreAbsent, &[&format!("({endpoint}/lake)")]);

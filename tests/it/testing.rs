@@ -3,9 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use leaselock::inspect::LockState;
 use leaselock::once::{Outcome, Start};
 use leaselock::testing::FakeStore;
-use leaselock::{ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome};
+use leaselock::{ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome};
 
 /// So long that a test which waited for it in real time would never end, and that no stall of the
 /// machine matters beside it.

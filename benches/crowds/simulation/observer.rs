@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use leaselock::{FencingToken, LockGuard, Shard};
+use leaselock::shards::Shard;
+use leaselock::{FencingToken, LockGuard};
 
 use super::clock::now;
 use super::{Outcome, SHARDS};
@@ -21,7 +22,7 @@ impl Guard for LockGuard {
 
 impl Guard for Shard {
     fn lease(&self) -> &LockGuard {
-        self
+        self.guard()
     }
 }
 

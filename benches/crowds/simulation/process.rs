@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use leaselock::{Error, Lock, LockGuard, ReleaseOutcome, Result, Shard, Store, TaskRuntime};
+use leaselock::shards::Shard;
+use leaselock::{Error, Lock, LockGuard, ReleaseOutcome, Result, Store, TaskRuntime};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 

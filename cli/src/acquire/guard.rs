@@ -8,10 +8,9 @@ use std::convert::Infallible;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use leaselock::inspect::PastHolder;
 use leaselock::once::Run;
-use leaselock::{
-    FencingToken, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, PastHolder, ReleaseOutcome,
-};
+use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
 use crate::acquire::shards::ShardSet;
 use crate::acquire::work_end::WorkEnd;

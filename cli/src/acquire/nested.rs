@@ -11,7 +11,8 @@
 use std::env;
 use std::ffi::OsString;
 
-use leaselock::{FencingToken, HolderInfo, LockInfo, LockState, Mode};
+use leaselock::FencingToken;
+use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records};

@@ -9,11 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use leaselock::once::{Completed, Start};
-use leaselock::{
-    HolderInfo, Lock, LockInfo, LockState, Mode, MultiLock, Once, Quorum, QuorumLock, RwLock,
-    Semaphore, Store,
-};
+use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
+use leaselock::once::{Once, Start};
+use leaselock::quorum::{Quorum, QuorumLock};
+use leaselock::{Lock, MultiLock, RwLock, Semaphore, Store};
 
 #[cfg(unix)]
 use crate::acquire::dead_if;

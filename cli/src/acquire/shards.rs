@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use leaselock::{
-    FencingToken, LeaseWatch, LockInfo, PastHolder, Semaphore, Shard, ShardWorker, Shards,
-};
+use leaselock::inspect::{LockInfo, PastHolder};
+use leaselock::shards::{Shard, ShardWorker, Shards};
+use leaselock::{FencingToken, LeaseWatch, Semaphore};
 use tokio::sync::{Mutex, watch};
 
 use crate::acquire::work_end::WorkEnd;
@@ -88,7 +88,7 @@ impl ShardSet {
     /// is enough for that, because all shards are held under the worker's lease. It reads from the
     /// store, and fails with `Lost` if the shard is no longer ours.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
-        self.first.confirm().await
+        self.first.guard().confirm().await
     }
 }
 
@@ -118,7 +118,7 @@ impl ShardGroup {
     pub(crate) async fn leave(&self) {
         let Some(Membership { worker, held }) = self.membership.lock().await.take() else { return };
         for shard in held {
-            self.last_end.borrow().mark(&shard);
+            self.last_end.borrow().mark(shard.guard());
         }
         // After a failure, the worker's lease expires by itself.
         let _ = worker.leave().await;
@@ -151,8 +151,9 @@ impl ShardGroup {
             let changed = worker.changed();
             // Dropping a revoked shard releases it, which its next worker is waiting for. One that
             // is no longer held may be another worker's already.
-            for shard in held.extract_if(.., |shard| !shard.is_held() || shard.is_revoked()) {
-                self.last_end.borrow().mark(&shard);
+            for shard in held.extract_if(.., |shard| !shard.guard().is_held() || shard.is_revoked())
+            {
+                self.last_end.borrow().mark(shard.guard());
             }
             while let Some(shard) = worker.try_next() {
                 held.push(Arc::new(shard));
@@ -161,13 +162,16 @@ impl ShardGroup {
             // A child without shards would have nothing to do, so we wait for one below.
             if !held.is_empty() {
                 held.sort_by_key(|shard| shard.number());
-                let previous = held.iter().filter_map(|shard| shard.previous());
+                let previous = held.iter().filter_map(|shard| shard.guard().previous());
                 return Ok(Some(ShardSet {
                     previous: previous
                         .max_by_key(|past| past.ended.may_be_half_done())
                         .map(Box::new),
                     last_end: self.last_end.clone(),
-                    tokens: held.iter().map(|shard| (shard.number(), shard.token())).collect(),
+                    tokens: held
+                        .iter()
+                        .map(|shard| (shard.number(), shard.guard().token()))
+                        .collect(),
                     watch: worker.watch(),
                     first: Arc::clone(&held[0]),
                     changed: changed.boxed().shared(),

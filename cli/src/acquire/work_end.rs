@@ -1,6 +1,7 @@
 //! How the work under a lock has ended, for the lock's history and its next holder.
 
-use leaselock::{EndReason, LockGuard};
+use leaselock::LockGuard;
+use leaselock::inspect::EndReason;
 
 use crate::metrics;
 

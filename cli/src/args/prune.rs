@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use leaselock::PruneOptions;
+use leaselock::prune::PruneOptions;
 
 use super::values::duration;
 

@@ -8,7 +8,8 @@
 //! of `--expect-token`, or the one that the user has seen and confirmed. If the lock has changed
 //! hands in the meantime, its new holder is left alone.
 
-use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, HolderInfo, LockState, Store};
+use leaselock::inspect::{HolderInfo, LockState};
+use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, Store};
 
 use crate::args::{BreakArgs, GlobalArgs};
 use crate::commands::lookup::{self, Namespace};

@@ -4,7 +4,9 @@
 //! one of `--expect-token`, or the one that the user has seen and confirmed. If the work has run
 //! again in the meantime, its new success stays.
 
-use leaselock::{ErrorKind, FencingToken, Forget, LockInfo, LockState, Once};
+use leaselock::inspect::{LockInfo, LockState};
+use leaselock::once::{Forget, Once};
+use leaselock::{ErrorKind, FencingToken};
 
 use crate::args::{ForgetArgs, GlobalArgs};
 use crate::commands::lookup::Namespace;

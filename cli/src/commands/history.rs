@@ -4,7 +4,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::{FencingToken, LockInfo, Owner};
+use leaselock::FencingToken;
+use leaselock::inspect::{LockInfo, Owner};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};

@@ -4,7 +4,8 @@
 //! *barrier* is a latch for each round, at which every member both arrives and waits. Neither has a
 //! lease, so there is nothing to renew or release, and an arrival stays when its process ends.
 
-use leaselock::{LatchInfo, Store};
+use leaselock::Store;
+use leaselock::latch::LatchInfo;
 
 use crate::args::{BarrierCommand, GlobalArgs, LatchCommand};
 use crate::config::open;

@@ -2,7 +2,8 @@
 //!
 //! Locks and the keys of `run --once` are stored apart, so one name can be both.
 
-use leaselock::{LockInfo, LockState, Store};
+use leaselock::Store;
+use leaselock::inspect::{LockInfo, LockState};
 
 use crate::args::GlobalArgs;
 use crate::output::exit::CliError;

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use leaselock::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
+use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 
 use crate::args::{Also, GlobalArgs, PruneArgs};
 use crate::clock;
@@ -26,7 +26,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, CliError> {
     let mut signals = Signals::listen()?;
     let store = open::open(global).await?;
+    let progress = PruneProgress::new();
     let options = PruneOptions::new()
+        .progress(&progress)
         .older_than(args.older_than)
         .payloads(args.also.contains(&Also::Payloads))
         .crashes(args.also.contains(&Also::Crashes))
@@ -34,10 +36,9 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
         .dry_run(args.dry_run);
 
     // A signal simply drops the run. That is safe, because each delete in flight has its condition.
-    let progress = PruneProgress::new();
     let ended = tokio::select! {
         biased;
-        ended = store.prune_with_progress(&args.prefix, &options, &progress) => {
+        ended = store.prune(&args.prefix, &options) => {
             ended.map_err(CliError::from)
         }
         signal = signals.termination_signal() => Err(interruption(signal)),

@@ -3,8 +3,7 @@
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
-use leaselock::once::Completed;
-use leaselock::{HolderInfo, Kind, LockInfo, PastHolder, WaiterInfo};
+use leaselock::inspect::{Completed, HolderInfo, Kind, LockInfo, PastHolder, WaiterInfo};
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::commands::lookup::{self, Namespace};

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::{
-    HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, QuorumInfo, WaiterInfo,
+use leaselock::inspect::{
+    HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo,
 };
+use leaselock::quorum::QuorumInfo;
 #[cfg(unix)]
 use nix::unistd::{User, gethostname, getuid};
 use unicode_width::UnicodeWidthStr;

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leaselock::ErrorKind::{Fenced, Lost, Unavailable, Unconfirmed};
-use leaselock::{Shard, Store};
+use leaselock::Store;
+use leaselock::shards::Shard;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 

@@ -22,7 +22,7 @@ pub(crate) struct Election;
 
 impl Election {
     /// Builds the library's election from the description that the base class keeps.
-    fn build(slf: &Bound<'_, Self>) -> PyResult<leaselock::Election> {
+    fn build(slf: &Bound<'_, Self>) -> PyResult<leaselock::election::Election> {
         match slf.as_super().get().spec().build(slf.py())? {
             AnyLock::Election(election) => Ok(election),
             _ => Err(PyTypeError::new_err("this is not an election")),

@@ -18,7 +18,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use futures::future::{self, FutureExt};
-use leaselock::{LeasePhase, PastHolder, ReleaseOutcome, Shard};
+use leaselock::inspect::PastHolder;
+use leaselock::shards::Shard;
+use leaselock::{LeasePhase, ReleaseOutcome};
 use pyo3::exceptions::{
     PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
 };
@@ -99,7 +101,7 @@ impl Guard {
 
     /// Prepares the base of a Python `Shard`.
     pub(super) fn for_shard(store: Arc<SharedStore>, shard: Shard) -> PyClassInitializer<Self> {
-        let name = shard.name().to_owned();
+        let name = shard.guard().name().to_owned();
         Self::initializer(name, store, Renewal::Automatic, AnyGuard::Shard(shard))
     }
 

@@ -31,7 +31,7 @@ impl Latch {
         Self { store, name, needed }
     }
 
-    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Latch> {
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::latch::Latch> {
         Ok(self.store.get_or_reopen(py)?.latch(&self.name, self.needed))
     }
 }

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::join_all;
-use leaselock::{ErrorKind, HolderId, LockState};
+use leaselock::inspect::LockState;
+use leaselock::{ErrorKind, HolderId};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyTypeError, PyValueError};
 use pyo3::prelude::*;

@@ -48,7 +48,7 @@ pub(crate) struct NativeOnce {
 
 impl NativeOnce {
     /// Builds the library's object anew for each call, so that this one works in a forked child.
-    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Once> {
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::once::Once> {
         let once = self.store.get_or_reopen(py)?.once(&self.key);
         Ok(apply_options!(
             once,
@@ -187,9 +187,9 @@ impl NativeOnce {
 
 /// Ties `once` to `request`, which is text, bytes, or a value that `_names.py` can write as JSON.
 fn with_fingerprint(
-    once: leaselock::Once,
+    once: leaselock::once::Once,
     request: &Bound<'_, PyAny>,
-) -> PyResult<leaselock::Once> {
+) -> PyResult<leaselock::once::Once> {
     if let Ok(bytes) = request.cast::<PyBytes>() {
         return Ok(once.fingerprint(bytes.as_bytes()));
     }

@@ -1,6 +1,6 @@
 //! The arguments of `Store.prune`, and the class `PruneProgress`.
 
-use leaselock::PruneOptions;
+use leaselock::prune::PruneOptions;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -13,12 +13,12 @@ use crate::interpreter::forks::ForkLocal;
 #[pyclass(frozen, weakref, module = "leaselock")]
 pub(crate) struct PruneProgress {
     /// It has a mutex, which a thread of the parent may have held at the moment of a fork.
-    progress: ForkLocal<leaselock::PruneProgress>,
+    progress: ForkLocal<leaselock::prune::PruneProgress>,
 }
 
 impl PruneProgress {
     /// The library's view, which shares its counts with this object.
-    pub(super) fn get(&self) -> PyResult<leaselock::PruneProgress> {
+    pub(super) fn get(&self) -> PyResult<leaselock::prune::PruneProgress> {
         self.progress.get().cloned().ok_or_else(|| errors::forked("this progress"))
     }
 }
@@ -27,7 +27,7 @@ impl PruneProgress {
 impl PruneProgress {
     #[new]
     fn new() -> Self {
-        Self { progress: ForkLocal::new(leaselock::PruneProgress::new()) }
+        Self { progress: ForkLocal::new(leaselock::prune::PruneProgress::new()) }
     }
 
     /// The counts so far, as a dict like the one that `Store.prune` returns.

@@ -53,7 +53,7 @@ impl Shards {
     }
 
     /// Builds the library's object anew for each call, so that this one works in a forked child.
-    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Shards> {
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::shards::Shards> {
         let shards = self.store.get_or_reopen(py)?.shards(&self.name, self.count);
         Ok(apply_options!(shards, self.options, [ttl, owner]))
     }
@@ -114,7 +114,7 @@ impl ShardWorker {
     fn new(
         py: Python<'_>,
         store: Arc<SharedStore>,
-        worker: leaselock::ShardWorker,
+        worker: leaselock::shards::ShardWorker,
     ) -> PyResult<Py<Self>> {
         let lease = LeaseView::new("the worker".to_owned(), worker.watch());
         let worker = ForkLocal::new(SharedWorker::new(worker));
@@ -266,7 +266,8 @@ impl Shard {
         // Programs work `while not shard.is_revoked`, so this must also be true after a loss or a
         // release.
         let guard = slf.as_super().get();
-        !guard.lease().is_held() || guard.read_shard(leaselock::Shard::is_revoked).unwrap_or(true)
+        !guard.lease().is_held()
+            || guard.read_shard(leaselock::shards::Shard::is_revoked).unwrap_or(true)
     }
 
     /// Waits until `is_revoked` is true.

@@ -456,15 +456,14 @@ impl Store {
         dry_run: bool,
         progress: Option<PyRef<'_, PruneProgress>>,
     ) -> PyResult<Call> {
-        let options = prune::options(older_than, &also, dry_run)?;
-        let progress = match progress {
-            Some(progress) => progress.get()?,
-            None => leaselock::PruneProgress::new(),
-        };
+        let mut options = prune::options(older_than, &also, dry_run)?;
+        if let Some(progress) = progress {
+            options = options.progress(&progress.get()?);
+        }
         let store = self.shared.get_or_reopen(py)?;
 
         let work = async move {
-            let report = store.prune_with_progress(&prefix, &options, &progress).await?;
+            let report = store.prune(&prefix, &options).await?;
             // A nightly job rarely looks at the result, and would never notice that nothing goes.
             match report.unfit {
                 Some(unfit) => Err(unfit),

@@ -6,7 +6,8 @@
 //! only what they have seen, so doing without it has to be explicit. If both are given, the token
 //! applies.
 
-use leaselock::{Break, FencingToken, Forget};
+use leaselock::once::Forget;
+use leaselock::{Break, FencingToken};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

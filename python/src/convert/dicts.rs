@@ -3,7 +3,10 @@
 //! The keys are part of the Python API, and `_leaselock.pyi` declares most of them as `TypedDict`s.
 //! Durations are in seconds, and points in time in seconds since 1970.
 
-use leaselock::{BreakOutcome, DetachedLease, Leader, Member, QuorumInfo};
+use leaselock::election::Leader;
+use leaselock::quorum::QuorumInfo;
+use leaselock::shards::Member;
+use leaselock::{BreakOutcome, DetachedLease};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

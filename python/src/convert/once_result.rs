@@ -5,7 +5,7 @@
 //! a result only after we have tried the way back, and found it the same. The options `encode`
 //! and `decode` are the program's own conversions for types that JSON lacks.
 
-use leaselock::once::Completed;
+use leaselock::inspect::Completed;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

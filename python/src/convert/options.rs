@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use leaselock::{HolderInfo, Payload, PollPolicy};
+use leaselock::inspect::HolderInfo;
+use leaselock::{Payload, PollPolicy};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

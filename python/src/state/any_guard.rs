@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
-use leaselock::{
-    Leadership, LeaseWatch, LockGuard, MultiLockGuard, PastHolder, ReleaseOutcome,
-    RwLockWriteGuard, Shard,
-};
+use leaselock::election::Leadership;
+use leaselock::inspect::PastHolder;
+use leaselock::shards::Shard;
+use leaselock::{LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome, RwLockWriteGuard};
 
 use crate::convert::marks::Mark;
 
@@ -55,8 +55,8 @@ impl AnyGuard {
         match self {
             Self::Lock(guard) => GuardRef::Single(guard),
             Self::Write(guard) => GuardRef::Single(guard),
-            Self::Leadership(leadership) => GuardRef::Single(leadership),
-            Self::Shard(shard) => GuardRef::Single(shard),
+            Self::Leadership(leadership) => GuardRef::Single(leadership.guard()),
+            Self::Shard(shard) => GuardRef::Single(shard.guard()),
             Self::Multi(guard) => GuardRef::Multi(guard),
         }
     }

@@ -8,7 +8,9 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{Election, MultiLock, QuorumLock, RwLock, Semaphore};
+use leaselock::election::Election;
+use leaselock::quorum::QuorumLock;
+use leaselock::{MultiLock, RwLock, Semaphore};
 use pyo3::prelude::*;
 
 use crate::convert::errors;
@@ -153,7 +155,8 @@ impl LockSpec {
             LockKind::Quorum { stores } => {
                 let stores: PyResult<Vec<_>> =
                     stores.iter().map(|store| store.get_or_reopen(py)).collect();
-                let quorum = leaselock::Quorum::new(stores?).map_err(errors::from_library)?;
+                let quorum =
+                    leaselock::quorum::Quorum::new(stores?).map_err(errors::from_library)?;
                 Ok(AnyLock::Quorum(apply_options!(
                     quorum.lock(name),
                     options,

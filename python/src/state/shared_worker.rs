@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use futures::future;
 use leaselock::clock::{Clock as _, SystemClock};
-use leaselock::{LeaseWatch, Payload, Shard, ShardWorker};
+use leaselock::shards::{Shard, ShardWorker};
+use leaselock::{LeaseWatch, Payload};
 use tokio::sync::{Mutex, watch};
 
 use crate::interpreter::threads;
@@ -76,7 +77,7 @@ impl SharedWorker {
             // A shard can be revoked before the program asks for it. No work has begun on it, so
             // we drop it, which passes it on to the worker that should have it.
             if !shard.is_revoked() {
-                handed_out.insert(shard.number(), shard.watch());
+                handed_out.insert(shard.number(), shard.guard().watch());
                 return Some(shard);
             }
             AnyGuard::Shard(shard).mark_unused();

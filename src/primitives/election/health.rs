@@ -13,7 +13,7 @@ use crate::lease::state::{LeasePhase, LeaseWatch, LossReason};
 use crate::runtime::mutex::Mutex;
 use crate::types::token::FencingToken;
 
-/// The health of a candidate: see [`Election::health`](crate::Election::health).
+/// The health of a candidate: see [`Election::health`](crate::election::Election::health).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CandidateHealth {
@@ -29,7 +29,7 @@ pub enum CandidateHealth {
         /// Its term.
         term: FencingToken,
     },
-    /// It no longer leads, but still has its [`Leadership`](crate::Leadership): its work may not
+    /// It no longer leads, but still has its [`Leadership`](crate::election::Leadership): its work may not
     /// have stopped.
     Lost {
         /// The former term.
@@ -66,7 +66,7 @@ pub(super) struct ActiveTerms {
     terms: Mutex<Vec<Weak<ActiveTerm>>>,
 }
 
-/// The term of a [`Leadership`](crate::Leadership), active until it is dropped.
+/// The term of a [`Leadership`](crate::election::Leadership), active until it is dropped.
 #[derive(Debug)]
 pub(super) struct ActiveTerm {
     term: FencingToken,

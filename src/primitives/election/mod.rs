@@ -5,7 +5,6 @@
 //! compare-and-swap decides.
 
 use std::fmt;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::Stream;
@@ -31,7 +30,7 @@ pub use crate::primitives::election::observe::Leader;
 /// Nothing is sent before the first campaign.
 ///
 /// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token
-/// is the *term*. `inspect`, `list`, `break_lease` and the command show a lock.
+/// is the *term*. `inspect`, listings, `break_lease` and the command show a lock.
 ///
 /// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term)
 /// along, or write through its [`fence`](LockGuard::fence): then late writes are refused.
@@ -132,7 +131,7 @@ impl Election {
     pub async fn lead<T>(&self, mut work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
         loop {
             let leadership = self.campaign().await?;
-            match leadership.run(work(&leadership)).await {
+            match leadership.guard.run(work(&leadership)).await {
                 Ok(output) => {
                     // The work is done, so its output matters more than a failed resignation. The
                     // lease then expires by itself.
@@ -261,6 +260,12 @@ impl Leadership {
         self.guard.token()
     }
 
+    /// The guard of the election's lock, for example to [fence](LockGuard::fence) writes, or to
+    /// wait until the leadership is [lost](LockGuard::lost).
+    pub fn guard(&self) -> &LockGuard {
+        &self.guard
+    }
+
     /// Whether this is the leader now, by this process's clocks.
     ///
     /// Once false, it stays false, except with [late renewals](crate::StoreBuilder::late_renewals).
@@ -277,13 +282,5 @@ impl Leadership {
     /// Dropping the future does not stop the resignation.
     pub async fn resign(self) -> Result<ReleaseOutcome> {
         self.guard.release().await
-    }
-}
-
-impl Deref for Leadership {
-    type Target = LockGuard;
-
-    fn deref(&self) -> &LockGuard {
-        &self.guard
     }
 }

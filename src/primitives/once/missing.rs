@@ -13,7 +13,7 @@ const MISSING_VALUES: [&str; 6] = ["None", "undefined", "null", "NaN", "[object"
 
 /// Refuses a key that looks as if it was made from a missing value, such as `pay/undefined`.
 ///
-/// [`Once`](crate::Once) does this by itself. The function is for a binding to another language,
+/// [`Once`](crate::once::Once) does this by itself. The function is for a binding to another language,
 /// which passes that language's words for a missing value as `more_words`, beside `None`,
 /// `undefined`, `null`, `NaN`, `[object` and `<nil>`. Case matters, and a word does not count inside
 /// a longer run of ASCII letters and digits, as in `nullable`.

@@ -18,14 +18,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::driver::{AcquireOutcome, LockTarget};
-pub use crate::inspect::Completed;
-use crate::inspect::LockInfo;
+use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LockOptions, check_retention};
 use crate::machine::Wait;
 use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
 use crate::primitives::expire::expire;
-use crate::primitives::forget::{self, Forget};
+use crate::primitives::forget;
+pub use crate::primitives::forget::Forget;
 use crate::primitives::methods::{common_setters, flush_method, setters};
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
@@ -326,8 +326,8 @@ impl Once {
         self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
     }
 
-    /// Reads the record once. The state is [`Held`](crate::LockState::Held) during a run,
-    /// [`Done`](crate::LockState::Done) with a result, and [`Free`](crate::LockState::Free) after a
+    /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during a run,
+    /// [`Done`](crate::inspect::LockState::Done) with a result, and [`Free`](crate::inspect::LockState::Free) after a
     /// failure or at the end of the retention.
     ///
     /// # Errors

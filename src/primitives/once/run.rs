@@ -17,7 +17,7 @@ use crate::protocol::once::Completion;
 use crate::record::{Explanation, Payload, StoredResult, cut_to_fit};
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// What a [`Once`](crate::Once) was configured with. A run keeps a copy, to record its result.
+/// What a [`Once`](crate::once::Once) was configured with. A run keeps a copy, to record its result.
 #[derive(Clone)]
 pub(super) struct RunSettings {
     pub(super) target: LockTarget,
@@ -62,12 +62,12 @@ impl Run {
     ///
     /// That write needs no lease, so it is made even after a loss, unless another run came first.
     /// If the store fails or refuses it, the library tries again until the
-    /// [`record_timeout`](crate::Once::record_timeout).
+    /// [`record_timeout`](crate::once::Once::record_timeout).
     ///
     /// # Errors
     /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is in the record**, but without
-    ///   the result, which breaks the rules of [`Once::run`](crate::Once::run).
-    /// - Others as [`Once::run`](crate::Once::run) once the work has begun.
+    ///   the result, which breaks the rules of [`Once::run`](crate::once::Once::run).
+    /// - Others as [`Once::run`](crate::once::Once::run) once the work has begun.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.

@@ -64,6 +64,7 @@ pub(super) struct Success {
 /// The result of [`Run::record`](super::Run::record).
 #[derive(Debug)]
 #[must_use = "the success may not be on record"]
+#[non_exhaustive]
 pub struct Recording {
     /// As from [`Run::finish`](super::Run::finish). The success is in the record after `Ok`, and
     /// after [`ResultMissing`](ErrorKind::ResultMissing).

@@ -1,9 +1,10 @@
-//! [`Store::prune`](crate::Store::prune): deletes the records that nobody needs any more.
-//!
-//! A run checks the store, and then walks through a listing. It passes over what the listing shows to
-//! be young, and gives each other object to the [`Pruner`], which reads it and decides from that read
-//! alone. The run has no lock and leaves no state, so it can stop anywhere, and several can run
-//! together. It remembers nothing about an object that it has dealt with, apart from the counts.
+//! The options and the report of [`Store::prune`](crate::Store::prune), which deletes the records
+//! that nobody needs any more.
+
+// A run checks the store, and then walks through a listing. It passes over what the listing shows to
+// be young, and gives each other object to the `Pruner`, which reads it and decides from that read
+// alone. The run has no lock and leaves no state, so it can stop anywhere, and several can run
+// together. It remembers nothing about an object that it has dealt with, apart from the counts.
 
 mod options;
 mod pruner;
@@ -21,7 +22,7 @@ pub use crate::primitives::prune::options::PruneOptions;
 use crate::primitives::prune::pruner::Pruner;
 use crate::primitives::prune::report::Fate;
 pub use crate::primitives::prune::report::{PruneProgress, PruneReport, PrunedKind};
-use crate::protocol::prune::KeptReason;
+pub use crate::protocol::prune::KeptReason;
 use crate::record::key::{self, OwnObject};
 use crate::storage::ListedRecord;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -41,11 +42,11 @@ pub(crate) async fn run(
     client: &Arc<Client>,
     prefix: &str,
     options: &PruneOptions,
-    progress: &PruneProgress,
 ) -> Result<PruneReport> {
     let rules = options.check()?;
     let is_dry_run = options.is_dry_run();
     client.ensure_open()?;
+    let progress = options.progress_view();
     progress.begin(is_dry_run);
 
     // The check has a task of its own, so that it removes its scratch objects even if we are dropped.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::primitives::prune::report::PruneProgress;
 use crate::protocol::prune::Rules;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -13,13 +14,14 @@ pub struct PruneOptions {
     rules: Rules,
     min_age: Duration,
     is_dry_run: bool,
+    progress: Option<PruneProgress>,
 }
 
 impl Default for PruneOptions {
     fn default() -> Self {
         let older_than = Self::DEFAULT_AGE;
         let rules = Rules { older_than, payloads: false, crashes: false, latches: false };
-        Self { rules, min_age: Self::MIN_AGE, is_dry_run: false }
+        Self { rules, min_age: Self::MIN_AGE, is_dry_run: false, progress: None }
     }
 }
 
@@ -75,6 +77,13 @@ impl PruneOptions {
         self
     }
 
+    /// Keeps `progress` up to date. It shows the counts while the run goes on, and also after the
+    /// run has failed or been dropped.
+    pub fn progress(mut self, progress: &PruneProgress) -> Self {
+        self.progress = Some(progress.clone());
+        self
+    }
+
     /// Lifts the bound of [`older_than`](Self::older_than), for verifiers whose requests are never
     /// late by that much.
     #[cfg(feature = "__internals")]
@@ -86,6 +95,11 @@ impl PruneOptions {
 
     pub(super) fn is_dry_run(&self) -> bool {
         self.is_dry_run
+    }
+
+    /// Where a run keeps its counts: in the caller's view, or else in one of its own.
+    pub(super) fn progress_view(&self) -> PruneProgress {
+        self.progress.clone().unwrap_or_default()
     }
 
     /// The rules for the decision about each record.

@@ -86,8 +86,9 @@ impl PrunedKind {
     }
 }
 
-/// A view of a run of [`Store::prune_with_progress`](crate::Store::prune_with_progress), which any
-/// thread can look at. Clones show the same run. Use one for each run at a time.
+/// A view of a run of [`Store::prune`](crate::Store::prune), which any thread can look at. Pass it to
+/// [`PruneOptions::progress`](crate::prune::PruneOptions::progress). Clones show the same run. Use
+/// one for each run at a time.
 #[derive(Clone, Debug, Default)]
 pub struct PruneProgress {
     report: Arc<Mutex<PruneReport>>,

@@ -4,7 +4,6 @@
 //! worker has left or has lost its lease, which completes every wait here.
 
 use std::fmt;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -83,7 +82,7 @@ impl ShardWorker {
     }
 
     /// Tells the others something about this worker, such as its address or load: up to 16 KiB.
-    /// They find it in [`members`](crate::Shards::members).
+    /// They find it in [`members`](crate::shards::Shards::members).
     ///
     /// # Errors
     /// [`Lost`](crate::ErrorKind::Lost) if the worker has lost its lease, or the store does not
@@ -127,8 +126,8 @@ impl Drop for ShardWorker {
     }
 }
 
-/// A shard that this worker has, as the guard of a lock. Dropping or releasing it gives the shard
-/// up: then it may go to any worker, also to this one again.
+/// A shard that this worker has. Dropping or releasing it gives the shard up:
+/// then it may go to any worker, also to this one again.
 ///
 /// [`previous`](LockGuard::previous) tells whether the last work on this shard may be half done. It
 /// is usually `None` otherwise, and also once that hold has left the group's history of 16 lines.
@@ -164,6 +163,11 @@ impl Shard {
         self.number
     }
 
+    /// The shard's guard. It has the fencing token, and says whether the shard is still held.
+    pub fn guard(&self) -> &LockGuard {
+        &self.guard
+    }
+
     /// Whether another worker should get the shard. Finish what you have begun, and drop the guard.
     pub fn is_revoked(&self) -> bool {
         *self.revoked.borrow()
@@ -190,13 +194,5 @@ impl Shard {
     /// Dropping the future does not stop it.
     pub async fn release(self) -> Result<ReleaseOutcome> {
         self.guard.release().await
-    }
-}
-
-impl Deref for Shard {
-    type Target = LockGuard;
-
-    fn deref(&self) -> &LockGuard {
-        &self.guard
     }
 }

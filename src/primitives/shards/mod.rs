@@ -1,18 +1,21 @@
-//! [`Shards`]: numbered parts of some work, spread over the live workers of a group.
+//! Numbered parts of some work, spread over the live workers of a group.
 //!
-//! A *group* is one record of the kind `semaphore`. Each *worker* takes a ticket in its queue, and
-//! holds a permit under that ticket, which is the worker's *session*. That entry makes it a *member*.
-//! The record's payload is the *assignment*, which gives each shard to at most one member. There is
-//! no coordinator: any member may write the next assignment, by the rules in `protocol::shards`.
-//!
-//! A shard only leaves a member if that member gives it up after its guard has ended, or if the
-//! member's session has ended. To move a shard, its worker therefore first *revokes* it, which asks
-//! the user to finish and drop the guard.
-//!
-//! - [`handles`] has what users hold: the worker and its shards. They send [`commands`].
-//! - [`worker`] is the task behind them, which does all reading and writing.
-//! - [`group`] is what that task knows of the record, and [`local`] the guards that it has issued.
-//! - [`liveness`] notices the deaths of other members, at the times that [`schedule`] computes.
+//! [`Store::shards`](crate::Store::shards) names a group, and [`Shards`] has an example. Joining the
+//! group gives a [`ShardWorker`], which yields a [`Shard`] for each part that it should work on.
+
+// A *group* is one record of the kind `semaphore`. Each *worker* takes a ticket in its queue, and
+// holds a permit under that ticket, which is the worker's *session*. That entry makes it a *member*.
+// The record's payload is the *assignment*, which gives each shard to at most one member. There is
+// no coordinator: any member may write the next assignment, by the rules in `protocol::shards`.
+//
+// A shard only leaves a member if that member gives it up after its guard has ended, or if the
+// member's session has ended. To move a shard, its worker therefore first *revokes* it, which asks
+// the user to finish and drop the guard.
+//
+// - `handles` has what users hold: the worker and its shards. They send `commands`.
+// - `worker` is the task behind them, which does all reading and writing.
+// - `group` is what that task knows of the record, and `local` the guards that it has issued.
+// - `liveness` notices the deaths of other members, at the times that `schedule` computes.
 
 mod commands;
 mod group;
@@ -60,8 +63,8 @@ use crate::types::holder::{HolderId, Owner};
 /// for _ in 0..4 {
 ///     let shard = worker.next().await.expect("the worker has not left");
 ///     tokio::spawn(async move {
-///         while shard.is_held() && !shard.is_revoked() {
-///             work_on(shard.number(), shard.token().get()).await;
+///         while shard.guard().is_held() && !shard.is_revoked() {
+///             work_on(shard.number(), shard.guard().token().get()).await;
 /// #           break;
 ///         }
 ///     }); // another worker may get the shard after its guard was dropped

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, WallTime};
+use leaselock::inspect::Owner;
+use leaselock::internals::id_from_random;
 use leaselock::internals::protocol::admission::Access;
 use leaselock::internals::protocol::expiry::{Expiry, ExpiryRule, check_expiry};
 use leaselock::internals::protocol::lock::{
@@ -16,7 +18,7 @@ use leaselock::internals::protocol::lock::{
 use leaselock::internals::record::{
     EndReason, Identity, Kind, PendingBreak, Record, SharedHistoryEntry,
 };
-use leaselock::{FencingToken, HolderId, Owner, Payload};
+use leaselock::{FencingToken, Payload};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -24,7 +26,8 @@ use proptest::test_runner::TestRunner;
 
 use super::cases;
 use super::generators::{
-    Knowledge, decode, held_record, holder_id, json, knowledge, micros, record, to_json, token, ttl,
+    Knowledge, decode, held_record, holder_id, json, knowledge, micros, owner_with, record,
+    to_json, token, ttl,
 };
 
 prop_compose! {
@@ -34,7 +37,9 @@ prop_compose! {
         reserve in 0..100_000_u64, renews_in in option::of(ttl()),
     ) -> AcquireParams {
         let identity = note.clone().map(|name| Identity { name, process: id });
-        let owner = Owner { label, host: "here".into(), pid: Some(7), note };
+        let mut owner = owner_with(label, note);
+        owner.host = "here".into();
+        owner.pid = Some(7);
         let kind = Kind::Lock;
         let access = Access::EXCLUSIVE;
         AcquireParams {
@@ -337,7 +342,9 @@ fn check_history(
         let last = after.pop().expect("the holder has gone");
         prop_assert_eq!((last.id, last.token, &last.ended), (entry.id, entry.token, ended));
         prop_assert_eq!((last.from, last.to), (entry.acquired_at, now));
-        prop_assert_eq!(&*last.owner, &Owner { note: None, ..Owner::clone(&entry.owner) });
+        let mut without_note = Owner::clone(&entry.owner);
+        without_note.note = None;
+        prop_assert_eq!(&*last.owner, &without_note);
         let room = 15.min(before.len());
         before = before.split_off(before.len() - room);
     }
@@ -407,7 +414,7 @@ fn lock_with_the_last_token_cannot_be_acquired() {
     let params = AcquireParams {
         kind: Kind::Lock,
         access: Access::EXCLUSIVE,
-        id: HolderId::from_random(1),
+        id: id_from_random(1),
         ttl: Duration::from_secs(30),
         owner: Owner::default(),
         identity: None,

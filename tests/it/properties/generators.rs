@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::inspect::Owner;
+use leaselock::internals::id_from_random;
 use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
 use leaselock::internals::record::{Identity, Nonce, Record};
 use leaselock::{FencingToken, HolderId};
@@ -61,7 +63,7 @@ fn time() -> impl Strategy<Value = Value> {
 
 pub(crate) fn holder_id() -> impl Strategy<Value = HolderId> {
     // Few ids, so that a contender is sometimes the holder.
-    prop_oneof![3 => 0..4_u128, 1 => any::<u128>()].prop_map(HolderId::from_random)
+    prop_oneof![3 => 0..4_u128, 1 => any::<u128>()].prop_map(id_from_random)
 }
 
 pub(crate) fn nonce() -> impl Strategy<Value = Nonce> {
@@ -131,7 +133,7 @@ prop_compose! {
         map.insert("renewed_at".into(), times.1);
         map.insert("expires_at".into(), times.2);
         insert_some(&mut map, "released_at", times.3);
-        let identity = json!({ "name": "pod", "process": HolderId::from_random(1) });
+        let identity = json!({ "name": "pod", "process": id_from_random(1) });
         map.insert("identity".into(), identity);
         map.insert("owner".into(), owner);
         map
@@ -241,7 +243,7 @@ impl Knowledge {
         let Self { now, store, .. } = *self;
         let sessions = &Sessions::new();
         let before = record.holders.first().and_then(|entry| entry.identity.clone());
-        let next = before.map(|before| Identity { process: HolderId::from_random(0), ..before });
+        let next = before.map(|before| Identity { process: id_from_random(0), ..before });
         let identity = next.as_ref().filter(|_| self.crashed);
         decide(&Evidence { now, observations: &observations, store, identity, sessions })
     }
@@ -302,4 +304,12 @@ fn now(end: Option<WallTime>) -> impl Strategy<Value = ClockReading> {
         boot: BootTime::new(Duration::from_nanos(boot)),
         wall: WallTime::from_micros(wall),
     })
+}
+
+/// An owner without a host and a process id.
+pub(crate) fn owner_with(label: String, note: Option<String>) -> Owner {
+    let mut owner = Owner::default();
+    owner.label = label;
+    owner.note = note;
+    owner
 }

@@ -9,6 +9,8 @@
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::inspect::Owner;
+use leaselock::internals::id_from_random;
 use leaselock::internals::protocol::admission::Access;
 use leaselock::internals::protocol::admission::quorum::{is_vote, join};
 use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, takeover_delay};
@@ -16,7 +18,7 @@ use leaselock::internals::protocol::lock::{
     AcquireDecision, AcquireParams, OwnEntry, acquire, release, remove,
 };
 use leaselock::internals::record::{EndReason, Kind, Record};
-use leaselock::{FencingToken, HolderId, Owner};
+use leaselock::{FencingToken, HolderId};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -272,7 +274,7 @@ impl World {
         token_floor: FencingToken,
         decide: impl FnOnce(Option<&Record>, &Evidence<'_>, &AcquireParams) -> AcquireDecision,
     ) -> (AcquireDecision, HolderId) {
-        let id = HolderId::from_random(self.random.u128(..));
+        let id = id_from_random(self.random.u128(..));
         let current = self.members[member].as_ref();
         let mut observations = Observations::default();
         if let Some(current) = current {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::internals::id_from_random;
 use leaselock::internals::protocol::admission::Access;
 use leaselock::internals::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
-use leaselock::internals::protocol::expiry::session;
 use leaselock::internals::protocol::expiry::{
-    Evidence, Expiry, ExpiryRule, Observations, SessionStatus, Sessions,
+    Evidence, Expiry, ExpiryRule, Observations, SessionStatus, Sessions, session,
 };
 use leaselock::internals::protocol::latch::{Count, open};
 use leaselock::internals::protocol::lock::{
@@ -20,9 +20,10 @@ use leaselock::internals::protocol::once::{Completion, finish};
 use leaselock::internals::record::{
     EndReason, Kind, Mode, PendingBreak, Record, StoredResult, Ticket,
 };
-use leaselock::{FencingToken, HolderId, Owner, Payload};
+use leaselock::{FencingToken, HolderId, Payload};
 use serde_json::Value;
 
+use super::generators::owner_with;
 use super::record::pointers;
 
 const GOLDEN: [&str; 12] = [
@@ -213,8 +214,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
 
 /// The record after its holders have gone, and waiters with extreme tickets have been admitted.
 fn result_of_admission(current: &Record) -> Record {
-    let owner =
-        Owner { label: "\u{1}".repeat(128), note: Some("n".repeat(1024)), ..Owner::default() };
+    let owner = owner_with("\u{1}".repeat(128), Some("n".repeat(1024)));
     let ttl = Duration::from_secs(24 * 60 * 60);
     let wishes = [
         (i64::MIN, Mode::Shared, 1),
@@ -224,7 +224,7 @@ fn result_of_admission(current: &Record) -> Record {
     ];
     let mut tickets = Vec::new();
     for (number, (since, mode, permits)) in (1..).zip(wishes) {
-        let id = HolderId::from_random(number << 64);
+        let id = id_from_random(number << 64);
         let ticket = Ticket::new(WallTime::from_micros(since), id, ttl, mode, permits, &owner);
         tickets.push(ListedTicket { ticket, age: None });
     }
@@ -238,7 +238,7 @@ fn result_of_admission(current: &Record) -> Record {
 }
 
 fn new_id() -> HolderId {
-    HolderId::from_random(99)
+    id_from_random(99)
 }
 
 fn payload() -> Payload {
@@ -254,7 +254,7 @@ fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
         mode: if shares { Mode::Shared } else { Mode::Exclusive },
         permits: 1,
         limit: current.limit,
-        session: (!has_no_queue).then(|| HolderId::from_random(98)),
+        session: (!has_no_queue).then(|| id_from_random(98)),
         queue: !has_no_queue,
         keeps_ticket: false,
     };
@@ -263,11 +263,7 @@ fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
         access,
         id: new_id(),
         ttl: Duration::from_secs(24 * 60 * 60),
-        owner: Owner {
-            label: "\u{1}".repeat(128),
-            note: Some("n".repeat(1024)),
-            ..Owner::default()
-        },
+        owner: owner_with("\u{1}".repeat(128), Some("n".repeat(1024))),
         identity: None,
         payload: Some(payload()),
         token_floor: FencingToken::new(0).expect("is in range"),

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use leaselock::Store;
 use leaselock::clock::Clock;
+use leaselock::conditional_store::{ConditionalStore, StoredObject};
 use leaselock::internals::ConditionalDelete;
-use leaselock::{ConditionalStore, Store, StoredObject};
 use leaselock_test_support::clock::ManualClock;
 use object_store::path::Path;
 use object_store::{Error, UpdateVersion};

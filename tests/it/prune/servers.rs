@@ -9,9 +9,8 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
-use leaselock::{
-    ErrorKind, KeptReason, PruneOptions, PruneProgress, PrunedKind, Store, StoreBuilder, block_on,
-};
+use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PrunedKind};
+use leaselock::{ErrorKind, Store, StoreBuilder, block_on};
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
@@ -203,7 +202,7 @@ async fn first_denial_ends_the_run_with_a_hint() {
     let (proxy, store) = open_tomorrow(&test_store, fault).await;
     let progress = PruneProgress::new();
 
-    let error = store.prune_with_progress("", &options(), &progress).await.expect_err("is denied");
+    let error = store.prune("", &options().progress(&progress)).await.expect_err("is denied");
 
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
     assert!(error.hint().expect("has one").contains("to delete records"), "{error:?}");

@@ -1,6 +1,7 @@
 //! Short ways for tests to tell a busy lock from other errors.
 
-use leaselock::{ErrorKind, LockInfo, Result};
+use leaselock::inspect::LockInfo;
+use leaselock::{ErrorKind, Result};
 
 /// The result of a call that does not wait forever.
 pub trait BusyResult<G> {

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
-use leaselock::{ErrorKind, PruneOptions, PruneReport, PrunedKind, Store};
+use leaselock::prune::{PruneOptions, PruneReport, PrunedKind};
+use leaselock::{ErrorKind, Store};
 use leaselock_test_support::test_store::install_crypto_provider;
 use rustix::process::Signal;
 

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use leaselock::{Quorum, Store, TaskRuntime as LibraryRuntime};
+use leaselock::quorum::Quorum;
+use leaselock::{Store, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::plan::Plan;

@@ -21,8 +21,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use leaselock::fencing::Claimed;
+use leaselock::quorum::Quorum;
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LeaseStatus, Lock, LockGuard, LossReason, Payload, Quorum,
+    Break, ErrorKind, LeasePhase, LeaseStatus, Lock, LockGuard, LossReason, Payload,
     ReleaseOutcome, Result, Store,
 };
 use rand::rngs::SmallRng;
@@ -469,7 +470,7 @@ impl User {
     /// Reads that decide nothing.
     async fn inspect_locks(&self) {
         let found = if self.plan.locks > 1 {
-            let mut infos = self.store.list("");
+            let mut infos = self.store.listing("").only_locks().records();
             let mut worst = None;
             while let Some(info) = infos.next().await {
                 worst = worst.or(info.err());

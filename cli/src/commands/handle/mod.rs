@@ -9,7 +9,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, PastHolder, Store};
+use leaselock::inspect::PastHolder;
+use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
 #[cfg(unix)]

@@ -5,8 +5,8 @@
 //! the three events with which a wait can end. All later ones, such as `lost`, `renewed` and
 //! `finished`, are built in `mod.rs`, where they are sent.
 
-use leaselock::once::Completed;
-use leaselock::{FencingToken, LeaseStatus, LockInfo};
+use leaselock::inspect::{Completed, LockInfo};
+use leaselock::{FencingToken, LeaseStatus};
 use serde_json::{Value, json};
 
 use crate::acquire::guard::AnyGuard;

@@ -11,7 +11,8 @@
 
 use futures::StreamExt;
 use futures::stream::{BoxStream, Fuse};
-use leaselock::{Kind, LockInfo, LockState, Store};
+use leaselock::Store;
+use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use super::table::Row;
 use crate::args::{GlobalArgs, LsArgs};

@@ -6,7 +6,7 @@
 //! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
 //! column grows when a later batch needs more room.
 
-use leaselock::{Kind, LockInfo, LockState};
+use leaselock::inspect::{Kind, LockInfo, LockState};
 use unicode_width::UnicodeWidthStr;
 
 use crate::clock;

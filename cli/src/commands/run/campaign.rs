@@ -15,8 +15,9 @@
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use leaselock::inspect::LockInfo;
 use leaselock::once::{Recording, Run};
-use leaselock::{ErrorKind, HolderId, LockInfo, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
 use nix::libc::SIGINT;
 
 use crate::acquire::guard::AnyGuard;
@@ -512,7 +513,7 @@ impl Campaign<'_> {
         let result = result_of_success();
         let recording =
             recording::record(run, Ok(&result), &mut self.signals, self.job.global.quiet);
-        let Recording { outcome, loss } = recording.await.map_err(|error| {
+        let Recording { outcome, loss, .. } = recording.await.map_err(|error| {
             error.hint("to record the success later, repeat this with `true` in place of CMD")
         })?;
 

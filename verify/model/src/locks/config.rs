@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::inspect::Owner;
+use leaselock::internals::id_from_random;
 use leaselock::internals::machine::{LeaseConfig, LeaseOp, LockOptions, Wait};
 use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
 use leaselock::internals::record::{Identity, Kind, Mode};
-use leaselock::{ErrorKind, FencingToken, HolderId, Owner, PollPolicy};
+use leaselock::{ErrorKind, FencingToken, PollPolicy};
 
 use crate::locks::terms::action::Action;
 use crate::locks::terms::mutant::Mutant;
@@ -163,7 +165,7 @@ impl Config {
             ..LockOptions::default()
         };
         let lease_config = options.check().expect("the options are valid");
-        let process = HolderId::from_random(life.into());
+        let process = id_from_random(life.into());
         let identity = options.identity.map(|name| Identity { name, process });
         Arc::new(LeaseConfig { owner: Owner::default(), identity, ..lease_config })
     }

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::LatchInfo;
 use leaselock::internals::record::{Kind, Record};
+use leaselock::latch::LatchInfo;
 
 use super::Checker;
 use super::ledger::latches::{LatchCall, Latches};

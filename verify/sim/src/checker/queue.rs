@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use leaselock::HolderId;
 use leaselock::clock::WallTime;
+use leaselock::internals::id_at_token;
 use leaselock::internals::record::{HolderEntry, Mode, Ticket};
 
 use super::Checker;
@@ -81,7 +82,7 @@ impl Checker {
     /// Notes whose turns the `entered` holders are, and checks that they have passed nobody.
     pub(super) fn judge_turns(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         for lease in entered {
-            if let Some(tracked) = self.tickets.get_mut(&lease.id.at_token(lease.token)) {
+            if let Some(tracked) = self.tickets.get_mut(&id_at_token(lease.id, lease.token)) {
                 let was_served = std::mem::replace(&mut tracked.is_served, true);
                 self.counts.add(if was_served {
                     "second turns of a ticket"

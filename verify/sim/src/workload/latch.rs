@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leaselock::{LatchInfo, Result};
+use leaselock::Result;
+use leaselock::latch::LatchInfo;
 
 use super::User;
 use crate::checker::{LatchCall, Latches};

@@ -6,7 +6,8 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use leaselock::{Election, Leadership, Lock, LockGuard, ReleaseOutcome, Result};
+use leaselock::election::{Election, Leadership};
+use leaselock::{Lock, LockGuard, ReleaseOutcome, Result};
 
 /// A lock to acquire, or an election to win.
 pub(super) enum LockOrElection {
@@ -60,7 +61,7 @@ impl Deref for AnyGuard {
     fn deref(&self) -> &LockGuard {
         match self {
             Self::Lock(guard) => guard,
-            Self::Leadership(leadership) => leadership,
+            Self::Leadership(leadership) => leadership.guard(),
         }
     }
 }

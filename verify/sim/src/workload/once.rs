@@ -3,8 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use leaselock::once::{Run, Start};
-use leaselock::{LeasePhase, Once, Result};
+use leaselock::once::{Once, Run, Start};
+use leaselock::{LeasePhase, Result};
 
 use super::User;
 use crate::checker::{Mode, Outcome};

@@ -1,6 +1,7 @@
 //! Pruners, which run the real `Store::prune` beside the users.
 
-use leaselock::{PruneOptions, Store};
+use leaselock::Store;
+use leaselock::prune::PruneOptions;
 
 use crate::process::SimClock;
 use crate::world::lock;

@@ -1,6 +1,7 @@
 //! Users of a lock over three stores. A majority of two decides.
 
-use leaselock::{LossReason, Quorum, QuorumLock, ReleaseOutcome};
+use leaselock::quorum::{Quorum, QuorumLock};
+use leaselock::{LossReason, ReleaseOutcome};
 
 use super::User;
 use super::session_locks::{LockRequest, WatchedGuard};

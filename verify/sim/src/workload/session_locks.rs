@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, select_all};
 use leaselock::internals::record::Mode as LockMode;
+use leaselock::quorum::QuorumLock;
 use leaselock::{
-    Error, ErrorKind, LeasePhase, LeaseWatch, Lock, LockGuard, LossReason, QuorumLock,
-    ReleaseOutcome, Result, RwLock, RwLockWriteGuard, Semaphore, Session,
+    Error, ErrorKind, LeasePhase, LeaseWatch, Lock, LockGuard, LossReason, ReleaseOutcome, Result,
+    RwLock, RwLockWriteGuard, Semaphore, Session,
 };
 
 use super::User;

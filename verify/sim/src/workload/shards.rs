@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::clock::BootTime;
-use leaselock::{Shard, ShardWorker};
+use leaselock::shards::{Shard, ShardWorker};
 
 use super::User;
 use crate::plan::Plan;
@@ -77,7 +77,7 @@ impl User {
         let is_done = loop {
             if !worker.is_member() {
                 self.sit_out_pause(worker.watch()).await;
-                if held.iter().any(|held| held.shard.is_held()) {
+                if held.iter().any(|held| held.shard.guard().is_held()) {
                     self.with_world(|world| world.count("overdue shards held again"));
                 }
             }
@@ -100,7 +100,7 @@ impl User {
             }
             for which in (0..held.len()).rev() {
                 let HeldShard { shard, .. } = &held[which];
-                if !shard.is_held() || shard.is_revoked() && self.rng.chance(50) {
+                if !shard.guard().is_held() || shard.is_revoked() && self.rng.chance(50) {
                     self.give_up(held.remove(which)).await;
                 } else if self.rng.chance(20) {
                     self.confirm(&held[which]).await;
@@ -114,7 +114,8 @@ impl User {
     }
 
     fn receive_shard(&self, shard: Shard) -> HeldShard {
-        let (held, watch) = ((shard.number(), shard.token().get()), Arc::new(shard.watch()));
+        let (held, watch) =
+            ((shard.number(), shard.guard().token().get()), Arc::new(shard.guard().watch()));
         let (process, user, status) = (self.process, self.number, watch.status());
         let number = self.with_world(|world| {
             world.note(Some(process), Kind::Holding, || format!("u{user} has shard {held:?}"));
@@ -125,7 +126,7 @@ impl User {
 
     async fn confirm(&self, held: &HeldShard) {
         let owned = self.with_world(|world| world.checker.owns_shard(held.number));
-        match held.shard.confirm().await {
+        match held.shard.guard().confirm().await {
             Ok(()) => self.with_world(|world| {
                 world.checker.shard_confirmed(world.now, held.number, owned);
             }),

@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{
-    ErrorKind, HolderId, LatchInfo, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome,
-};
+use leaselock::latch::LatchInfo;
+use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 
 use super::World;
 use crate::checker::{LatchCall, Observer, Outcome};

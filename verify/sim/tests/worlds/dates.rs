@@ -7,8 +7,9 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use leaselock::clock::{Clock, WallTime};
+use leaselock::inspect::LockState;
 use leaselock::once::Outcome;
-use leaselock::{LockGuard, LockState, Store, block_on};
+use leaselock::{LockGuard, Store, block_on};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leaselock::clock::ClockReading;
+use leaselock::internals::id_at_token;
 use leaselock::internals::machine::{AcquireRequest, Event, Grant, Read, Reply, Role, Write};
 use leaselock::internals::protocol::admission::queue::ListedTicket;
 use leaselock::internals::protocol::expiry::{Sessions, takeover_delay};
@@ -192,5 +193,5 @@ fn exchange_ids(record: &mut Record) {
 }
 
 fn exchange_id(id: HolderId, token: FencingToken) -> HolderId {
-    if AcquisitionId::of(id).is_ticket() { id.at_token(token) } else { id }
+    if AcquisitionId::of(id).is_ticket() { id_at_token(id, token) } else { id }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use leaselock::HolderId;
+use leaselock::internals::id_from_random;
 
 /// A record: the lock at one store, or a session. A ticket is a session too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,7 +104,7 @@ impl AcquisitionId {
     }
 
     pub(crate) fn first_id(self) -> HolderId {
-        HolderId::from_random(self.bits())
+        id_from_random(self.bits())
     }
 
     /// The bits with which its ids begin. All others are zero.

@@ -13,13 +13,15 @@
 
 use std::time::Duration;
 
+use leaselock::inspect::Owner;
+use leaselock::internals::id_at_token;
 use leaselock::internals::machine::{Response, Role, SessionState};
 use leaselock::internals::protocol::admission::queue::{
     ListedTicket, Listing, MAX_OWN_LEASES, admit_waiters,
 };
 use leaselock::internals::protocol::expiry::{session, takeover_delay};
 use leaselock::internals::record::{Mode, Record, Ticket};
-use leaselock::{Error, ErrorKind, FencingToken, HolderId, Owner, Result};
+use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
 
 use crate::locks::shared::Shared;
 use crate::locks::state::node::Input;
@@ -206,7 +208,7 @@ impl World {
         for number in 2..=MAX_OWN_LEASES as u64 {
             record.token = FencingToken::new(number).expect("is small");
             let mut entry = record.holders[0].clone();
-            entry.id = id.at_token(record.token);
+            entry.id = id_at_token(id, record.token);
             entry.token = record.token;
             record.holders.push(entry);
         }

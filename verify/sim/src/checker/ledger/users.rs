@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock::inspect::Owner;
 use leaselock::internals::record::{self, HolderEntry};
-use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, Owner};
+use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch};
 
 use crate::clock::Time;
 use crate::plan::faults::breaks_now;
