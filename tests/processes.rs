@@ -15,7 +15,6 @@ use leaselock::Store;
 use leaselock_test_support::busy::BusyResult;
 use rustix::process::{Pid, Signal, kill_process};
 
-const ROLE: &str = "HOST_TEST_ROLE";
 const FOLDER: &str = "HOST_TEST_FOLDER";
 const SECONDS: &str = "HOST_TEST_SECONDS";
 const OWNER: &str = "HOST_TEST_OWNER";
@@ -35,7 +34,7 @@ impl Contender {
         let runtime = folder.join(format!("host{host}"));
         std::fs::create_dir_all(&runtime).unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["contend", "--exact", "--nocapture"]).env(ROLE, "contend");
+        command.args(["contend", "--exact", "--ignored", "--nocapture"]);
         command.env(FOLDER, folder).env("XDG_RUNTIME_DIR", runtime).stdout(Stdio::piped());
         Self(command.envs(variables.iter().copied()).spawn().unwrap())
     }
@@ -63,10 +62,8 @@ impl Drop for Contender {
 
 /// The work of a [`Contender`].
 #[test]
+#[ignore = "is a child process of other tests"]
 fn contend() {
-    if std::env::var_os(ROLE).is_none() {
-        return;
-    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let folder = std::path::PathBuf::from(std::env::var_os(FOLDER).unwrap());
@@ -151,6 +148,7 @@ fn holders_exclude_each_other_despite_faults() {
 
 /// Two hosts have three processes each, and one has a single process.
 #[test]
+#[ignore = "slow"]
 fn hosts_take_turns() {
     let folder = folder();
     // The run is long, so that a stall during the turn of one host changes its share only a little.

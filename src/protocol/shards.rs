@@ -465,6 +465,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn large_group_fits_into_a_record_however_its_shards_moved() {
         let all = members(1..=128);
         let mut now = Assignment::new(MAX_SHARDS).rebalanced(&all[..1], NOTHING, token(1)).unwrap();

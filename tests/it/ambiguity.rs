@@ -336,8 +336,9 @@ async fn denied_access_is_the_reason_of_the_loss(proxied: &ProxiedStore) {
 
 /// It may exist, and MinIO then ignores the condition of a write (hazard H40).
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn missing_record_that_minio_lists_is_not_created_again() {
-    let Some(test_store) = TestStore::on(Backend::Minio) else { return };
+    let test_store = TestStore::on(Backend::Minio);
     let proxied = ProxiedStore::new(Arc::new(test_store));
     let _held = proxied.open().await.lock("x").acquire().await.expect("acquires");
     let reads_record = |path: &str| path.ends_with("/x.lock");
@@ -407,8 +408,9 @@ async fn cached_responses_and_false_dates_end_no_lease(proxied: &ProxiedStore) {
 // --------------------------------------------------------------------------- unsupported stores (H14)
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn store_that_ignores_conditions_is_refused_before_any_write() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(|_| Fault::StripPreconditions);
     let store = Store::builder(url).open().await.expect("opens");
@@ -455,8 +457,9 @@ async fn store_without_conditional_updates_is_refused() {
 // ------------------------------------------------------- a client that retries requests by itself (H1)
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn retry_by_the_client_is_no_conflict() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let url = url::Url::parse(&url).expect("is a URL");
     leaselock_test_support::test_store::install_crypto_provider();

@@ -243,25 +243,6 @@ fn each_error_kind_has_an_exception_in_python() {
     assert_eq!(missing.collect::<Vec<_>>(), [&"Busy", &"Internal"]);
 }
 
-#[test]
-fn each_test_that_the_usual_run_leaves_out_exists() {
-    let filter = fs::read_to_string(root().join(".config/nextest.toml")).expect("is there");
-    let filter = filter.lines().filter(|line| line.starts_with("& not test("));
-    let names: Vec<_> = filter
-        .flat_map(|line| line.split(|letter: char| !letter.is_alphanumeric() && letter != '_'))
-        .filter(|name| name.contains('_'))
-        .collect();
-    assert!(names.len() > 10, "only {names:?} were found");
-    let sources =
-        ["src", "tests", "cli", "crates", "verify"].map(|folder| files(folder, &[".rs"])).concat();
-    let exists = |name: &str| {
-        let is_test = |line: &str| line.contains("fn ") && line.contains(name);
-        sources.iter().any(|(_, text)| text.lines().any(is_test))
-    };
-    let missing: Vec<_> = names.into_iter().filter(|name| !exists(name)).collect();
-    assert_eq!(missing, [""; 0]);
-}
-
 fn word(text: &str) -> &str {
     text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default()
 }

@@ -232,36 +232,40 @@ fn in_bucket(url: &TestUrl, bucket: &str) -> String {
 }
 
 async fn check_absent_bucket(backend: Backend) {
-    let Some(url) = backend.fresh_url() else { return };
+    let url = backend.fresh_url();
     let store = leaselock::open(in_bucket(&url, "no-such-bucket-here")).await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is absent");
     assert_eq!(error.kind(), ErrorKind::StoreAbsent, "{error:?}");
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn absent_bucket_on_ministack_is_an_absent_store() {
     check_absent_bucket(Backend::Ministack).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn absent_bucket_on_minio_is_an_absent_store() {
     check_absent_bucket(Backend::Minio).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn absent_container_on_azurite_is_an_absent_store() {
     check_absent_bucket(Backend::Azurite).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn wrong_credentials_are_denied() {
-    let Some(url) = Backend::Minio.fresh_url() else { return };
+    let url = Backend::Minio.fresh_url();
     let wrong = url.as_str().replace("aws_secret_access_key=test", "aws_secret_access_key=wrong");
     assert_ne!(wrong, url.as_str());
     let error = leaselock::open(wrong).await.expect("opens").lock("x").acquire().await;
     let error = error.expect_err("is denied");
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
-    let Some(url) = Backend::Azurite.fresh_url() else { return };
+    let url = Backend::Azurite.fresh_url();
     let wrong =
         url.as_str().replace("azure_storage_account_key=Eby8", "azure_storage_account_key=AAAA");
     assert_ne!(wrong, url.as_str());
@@ -274,18 +278,27 @@ async fn wrong_credentials_are_denied() {
 #[cfg(unix)]
 async fn directory_without_write_permission_is_denied() {
     use std::os::unix::fs::PermissionsExt;
+    // Permissions do not restrict the superuser.
+    if rustix::process::geteuid().is_root() {
+        return run_as_nobody("directory_without_write_permission_is_denied");
+    }
     let directory = tempfile::tempdir().expect("is made");
     let locked = directory.path().join("locked");
     std::fs::create_dir(&locked).expect("is made");
     std::fs::set_permissions(&locked, PermissionsExt::from_mode(0o500)).expect("is set");
-    // Permissions do not restrict the superuser, so the test proves nothing then.
-    if std::fs::write(locked.join("x"), "").is_ok() {
-        eprintln!("skipped: permissions do not restrict the superuser");
-        return;
-    }
     let store = leaselock::open(format!("file://{}", locked.display())).await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is denied");
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
+}
+
+/// Runs a test of this program in a process of the user `nobody`.
+#[cfg(unix)]
+fn run_as_nobody(test: &str) {
+    use std::os::unix::process::CommandExt;
+    // That user may be unable to reach the program by its own path.
+    let mut command = std::process::Command::new("/proc/self/exe");
+    let output = command.arg(test).current_dir("/").uid(65534).output().expect("starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
 }
 
 #[tokio::test]

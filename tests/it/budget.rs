@@ -80,6 +80,7 @@ async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn ten_thousand_locks_under_a_session_cost_one_renewal() {
     let clock = ManualClock::new();
     let objects = CountingStore::in_memory().ignoring(".leaselock/time");
@@ -231,7 +232,7 @@ async fn run_background_tasks() {
 
 /// Checks the HTTP requests of one process that acquires, renews and releases.
 async fn check_http_requests(backend: Backend) {
-    let Some(test_store) = TestStore::on(backend) else { return };
+    let test_store = TestStore::on(backend);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let open =
         || async { Store::builder(&url).check_preconditions(false).open().await.expect("opens") };
@@ -283,7 +284,7 @@ async fn new_process_needs_four_requests_in_three_round_trips(test_store: &TestS
 /// The limits are larger than the number of tasks. A request opens another connection when it begins just
 /// before the previous request returns its connection to the pool.
 async fn check_connection_reuse(backend: Backend) {
-    let Some(test_store) = TestStore::on(backend) else { return };
+    let test_store = TestStore::on(backend);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
     for _ in 0..100 {
@@ -313,31 +314,37 @@ fn methods(proxy: &leaselock_test_support::proxy::FaultProxy) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn lock_on_ministack_needs_no_extra_http_requests() {
     check_http_requests(Backend::Ministack).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn lock_on_minio_needs_no_extra_http_requests() {
     check_http_requests(Backend::Minio).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn lock_on_azurite_needs_no_extra_http_requests() {
     check_http_requests(Backend::Azurite).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn lock_on_gcs_needs_no_extra_http_requests() {
     check_http_requests(Backend::Gcs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn connections_to_ministack_are_reused() {
     check_connection_reuse(Backend::Ministack).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn connections_to_azurite_are_reused() {
     check_connection_reuse(Backend::Azurite).await;
 }

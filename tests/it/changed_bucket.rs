@@ -18,11 +18,11 @@ struct Bucket {
 }
 
 impl Bucket {
-    fn new() -> Option<Self> {
-        let test_store = TestStore::on(Backend::Ministack)?;
+    fn new() -> Self {
+        let test_store = TestStore::on(Backend::Ministack);
         let (headers, url) = test_store.url().expect("has a URL").proxied();
         let (conditions, url) = FaultProxy::in_front_of(&url);
-        Some(Self { test_store, headers, conditions, url })
+        Self { test_store, headers, conditions, url }
     }
 
     /// A process that has used the lock `x`, and so relies on a pass.
@@ -72,8 +72,9 @@ fn assert_unfit(result: leaselock::Result<LockGuard>) {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_versioning_that_breaks_conditions_stops_running_processes() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     // The first has checked the store itself, and the second has read its pass.
     let processes = [bucket.process().await, bucket.process().await];
 
@@ -96,8 +97,9 @@ async fn h52_versioning_that_breaks_conditions_stops_running_processes() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let (first, second) = (bucket.process().await, bucket.process().await);
 
     for (header, value) in
@@ -111,8 +113,9 @@ async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn versioning_of_only_some_keys_does_not_cause_checks_for_ever() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let store = bucket.process().await;
     bucket.headers.plan(|request| {
         let version = if request.path.ends_with(".lock") { "1" } else { "null" };
@@ -125,8 +128,9 @@ async fn versioning_of_only_some_keys_does_not_cause_checks_for_ever() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_holder_keeps_its_lease_but_withdraws_the_pass_and_hands_nothing_off() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let store = bucket.process().await;
     let lock = store.lock("x");
     let next = || {
@@ -149,8 +153,9 @@ async fn h52_holder_keeps_its_lease_but_withdraws_the_pass_and_hands_nothing_off
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let (holder, waiter) = (bucket.process().await, bucket.process().await);
     // With this TTL nobody renews during the test.
     let lock = |store: &Store| store.lock("x").fair().ttl(Duration::from_secs(60));
@@ -170,8 +175,9 @@ async fn h52_waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_late_renewal_that_shows_the_change_does_not_continue_an_overdue_lease() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let other = bucket.process().await;
     let store = Store::builder(&bucket.url).late_renewals(true).open().await.expect("opens");
     use_lock(&store).await;
@@ -186,8 +192,9 @@ async fn h52_late_renewal_that_shows_the_change_does_not_continue_an_overdue_lea
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_fenced_write_that_shows_the_change_is_not_confirmed() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let objects = bucket.process().await.objects();
     objects.put_new("first", "1").await.expect("writes");
 
@@ -200,8 +207,9 @@ async fn h52_fenced_write_that_shows_the_change_is_not_confirmed() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h52_no_shard_is_delivered_and_no_lease_resumed_after_the_change() {
-    let Some(bucket) = Bucket::new() else { return };
+    let bucket = Bucket::new();
     let (store, other) = (bucket.process().await, bucket.process().await);
     let lock = other.lock("x").ttl(Duration::from_secs(600)).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");

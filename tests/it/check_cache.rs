@@ -14,10 +14,10 @@ use object_store::ObjectStoreExt;
 const CACHE: &str = ".leaselock/checked-1";
 const CLAIM: &str = ".leaselock/checking";
 
-fn bucket() -> Option<(TestStore, FaultProxy, String)> {
-    let test_store = TestStore::on(Backend::Ministack)?;
+fn bucket() -> (TestStore, FaultProxy, String) {
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
-    Some((test_store, proxy, url))
+    (test_store, proxy, url)
 }
 
 /// Acquires and releases a lock, like a new process.
@@ -42,8 +42,9 @@ async fn is_checked(proxy: &FaultProxy, url: &str, fault: Fault) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn cache_counts_only_for_what_was_checked() {
-    let Some((test_store, proxy, url)) = bucket() else { return };
+    let (test_store, proxy, url) = bucket();
     cycle(&url, "x").await.expect("is fit");
     assert!(!is_checked(&proxy, &url, Fault::Pass).await);
     for (name, value) in [("server", "another"), ("x-amz-version-id", "1"), ("etag", "W/\"1\"")] {
@@ -80,8 +81,9 @@ async fn cache_counts_only_for_what_was_checked() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn diagnosis_writes_the_cache_and_withdraws_it() {
-    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let (_test_store, proxy, url) = bucket();
     let store = leaselock::open(&url).await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
     assert!(!is_checked(&proxy, &url, Fault::Pass).await);
@@ -91,8 +93,9 @@ async fn diagnosis_writes_the_cache_and_withdraws_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn skipped_and_failed_checks_are_not_cached() {
-    let Some((test_store, proxy, url)) = bucket() else { return };
+    let (test_store, proxy, url) = bucket();
     let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
     drop(store.lock("x").acquire().await.expect("acquires"));
     // One race in many has several winners.
@@ -104,8 +107,9 @@ async fn skipped_and_failed_checks_are_not_cached() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn simultaneous_first_checks_all_pass() {
-    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let (_test_store, proxy, url) = bucket();
     futures::future::try_join_all(["a", "b", "c"].map(|name| cycle(&url, name)))
         .await
         .expect("is fit");
@@ -113,8 +117,9 @@ async fn simultaneous_first_checks_all_pass() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn check_outlasts_an_impatient_caller() {
-    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let (_test_store, proxy, url) = bucket();
     let store = leaselock::open(&url).await.expect("opens");
     let lock = store.lock("x");
     tokio::select! {
@@ -127,8 +132,9 @@ async fn check_outlasts_an_impatient_caller() {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the emulator has the real time")]
+#[ignore = "needs an emulator"]
 async fn pass_has_the_time_of_the_store() {
-    let Some((test_store, proxy, url)) = bucket() else { return };
+    let (test_store, proxy, url) = bucket();
     let day = Duration::from_secs(86_400);
     proxy.plan(move |_| Fault::AddResponseHeader("date", http_date(SystemTime::now() - day * 2)));
     cycle(&url, "x").await.expect("is fit");
@@ -138,8 +144,9 @@ async fn pass_has_the_time_of_the_store() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn writes_on_an_entry_learn_the_form_of_etags_without_a_full_check() {
-    let Some((test_store, proxy, url)) = bucket() else { return };
+    let (test_store, proxy, url) = bucket();
     proxy.plan(|it| match it.header("if-match") {
         Some(e_tag) if e_tag.contains('"') => Fault::Status(412),
         _ => Fault::Pass,
@@ -171,8 +178,9 @@ async fn writes_on_an_entry_learn_the_form_of_etags_without_a_full_check() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn claim_is_taken_over_on_a_store_that_wants_etags_without_quotes() {
-    let Some((test_store, proxy, url)) = bucket() else { return };
+    let (test_store, proxy, url) = bucket();
     proxy.plan(|it| match it.header("if-match") {
         Some(e_tag) if e_tag.contains('"') => Fault::Status(412),
         _ => Fault::Pass,
@@ -191,8 +199,9 @@ async fn store_with_one_write_a_second_passes() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn diagnosis_and_acquire_both_name_weak_etags() {
-    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let (_test_store, proxy, url) = bucket();
     proxy.on_gets(Fault::AddResponseHeader("etag", "W/\"1\"".into()));
     let error = cycle(&url, "x").await.expect_err("is unfit");
     assert!(error.kind() == ErrorKind::UnfitStore && error.to_string().contains("weak"), "{error}");
@@ -201,8 +210,9 @@ async fn diagnosis_and_acquire_both_name_weak_etags() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn writes_without_a_version_are_refused_at_once() {
-    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let (_test_store, proxy, url) = bucket();
     proxy.on_all_puts(Fault::Status(200));
     let error = cycle(&url, "x").await.expect_err("is unfit");
     // The claim takes one write. The first step and the test of metadata take two attempts each.

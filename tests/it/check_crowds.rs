@@ -142,6 +142,7 @@ async fn first_lock_needs_few_round_trips_and_all_races() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn crowd_of_2000_on_a_new_prefix_shares_one_check() {
     const SIZE: u64 = 2000;
     // One object takes 15 writes a second, or only one.

@@ -288,6 +288,7 @@ async fn waiter_gets_the_lock_between_two_batches_where_nobody_may_list() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_contenders_take_turns_as_fast_as_few() {
     let contention = Contention::of(128).await;
     let stop = contention.start(None);
@@ -462,7 +463,7 @@ async fn processes_that_may_not_list_take_turns_and_leave_no_tickets() {
 
 /// Checks that waiters on a store over HTTP create tickets, and delete them.
 async fn check_tickets(backend: Backend) {
-    let Some(test_store) = TestStore::on(backend) else { return };
+    let test_store = TestStore::on(backend);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(|_| Fault::CommitThenDelay(ROUND_TRIP));
     let mut tasks = Vec::new();
@@ -490,16 +491,19 @@ async fn check_tickets(backend: Backend) {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn waiters_on_ministack_delete_their_tickets() {
     check_tickets(Backend::Ministack).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn waiters_on_azurite_delete_their_tickets() {
     check_tickets(Backend::Azurite).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn waiters_on_gcs_delete_their_tickets() {
     check_tickets(Backend::Gcs).await;
 }

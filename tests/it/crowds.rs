@@ -541,7 +541,7 @@ async fn holder_from_the_queue_can_detach_its_lease() {
 /// A reader in a crowd continues by renewing its ticket. If the writer had deleted that ticket on a
 /// store where an update creates a missing object, the renewal would succeed.
 async fn check_paused_readers_after_a_takeover(backend: Backend) {
-    let Some(test_store) = TestStore::on(backend) else { return };
+    let test_store = TestStore::on(backend);
     // The readers' clock stands still, so they renew nothing and no request of theirs times out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
@@ -572,6 +572,7 @@ async fn paused_readers_in_a_crowd_cannot_continue_after_a_takeover() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn paused_readers_in_a_crowd_on_minio_cannot_continue_after_a_takeover() {
     check_paused_readers_after_a_takeover(Backend::Minio).await;
 }

@@ -147,8 +147,9 @@ async fn h66_copy_of_its_creation_does_not_continue_a_deleted_session() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it() {
-    let Some(test_store) = TestStore::on(Backend::Minio) else { return };
+    let test_store = TestStore::on(Backend::Minio);
     // The owner's clock stands still, so it renews nothing and no request of its own times out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);

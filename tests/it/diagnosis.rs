@@ -55,19 +55,18 @@ async fn diagnosis_removes_its_objects() {
 /// Diagnoses the S3 emulator behind a proxy that injects this fault into every request.
 async fn diagnose_with_fault(
     fault: impl Fn() -> Fault + Send + Sync + 'static,
-) -> Option<(Diagnosis, FaultProxy)> {
-    let test_store = TestStore::on(Backend::Ministack)?;
+) -> (Diagnosis, FaultProxy) {
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(move |_| fault());
     let store = Store::builder(url).open().await.expect("opens");
-    Some((store.diagnose().await.expect("is open"), proxy))
+    (store.diagnose().await.expect("is open"), proxy)
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn proxy_that_strips_conditions_is_detected() {
-    let Some((diagnosis, _proxy)) = diagnose_with_fault(|| Fault::StripPreconditions).await else {
-        return;
-    };
+    let (diagnosis, _proxy) = diagnose_with_fault(|| Fault::StripPreconditions).await;
     for check in [
         "refuse to create it again",
         "refuse an update of the version before",
@@ -81,10 +80,9 @@ async fn proxy_that_strips_conditions_is_detected() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn denied_access_fails_the_first_check_and_skips_the_rest() {
-    let Some((diagnosis, _proxy)) = diagnose_with_fault(|| Fault::Status(403)).await else {
-        return;
-    };
+    let (diagnosis, _proxy) = diagnose_with_fault(|| Fault::Status(403)).await;
     let first = &diagnosis.findings[0];
     assert_eq!(first.verdict, Verdict::Failed, "{first:?}");
     let error = first.error.as_ref().expect("has an error");
@@ -93,18 +91,18 @@ async fn denied_access_fails_the_first_check_and_skips_the_rest() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn unavailable_store_is_unclear_and_not_failed() {
-    let Some((diagnosis, _proxy)) = diagnose_with_fault(|| Fault::Status(503)).await else {
-        return;
-    };
+    let (diagnosis, _proxy) = diagnose_with_fault(|| Fault::Status(503)).await;
     assert!(!diagnosis.is_fit());
     assert_eq!(diagnosis.findings[0].verdict, Verdict::Unclear, "{diagnosis:?}");
 }
 
 /// The connector sends such a request again, and the store refuses the duplicate (hazard H1).
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn writes_whose_responses_were_lost_fail_no_check() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(|request| match request.is_conditional_put && request.put_seq % 2 == 1 {
         true => Fault::CommitThenClose,

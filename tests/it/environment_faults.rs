@@ -90,6 +90,7 @@ async fn acquire(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn renewal_continues_after_a_panic_at_any_step() {
     for under_session in [false, true] {
         let mut step = 0;

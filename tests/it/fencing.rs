@@ -313,7 +313,7 @@ async fn store_without_metadata_is_refused() {
 async fn corrupt_token_is_reported_and_left_unchanged() {
     // The second token is larger than any that a lock issues.
     for token in ["many", "4503599627370497"] {
-        let test_store = TestStore::on(Backend::Memory).expect("is always there");
+        let test_store = TestStore::on(Backend::Memory);
         let store = test_store.open().await;
         let attributes = Attributes::from_iter([
             (Attribute::Metadata("leaselocktoken".into()), token),

@@ -780,6 +780,7 @@ fn call_that_is_overtaken_decides_again_without_another_read() {
 
 /// The documented limit: one round trip for each reader fits into a quarter of the TTL.
 #[test]
+#[ignore = "slow"]
 fn readers_at_the_limit_keep_their_leases_with_few_requests() {
     const TIME: Duration = Duration::from_secs(90);
     const READERS: u64 = 37;

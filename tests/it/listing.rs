@@ -91,8 +91,9 @@ mod requests {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn long_listing_takes_one_request_for_each_page() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let objects = test_store.object_store();
     let folder = test_store.path("pay");
     for number in 0..1_001 {
@@ -111,8 +112,9 @@ async fn long_listing_takes_one_request_for_each_page() {
 
 /// S3 Express refuses a prefix that does not end in a slash.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn directory_bucket_is_asked_for_the_whole_folder() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let has_whole_folder = |query: &str| query.split('&').any(|pair| pair.ends_with("pay%2F"));
     proxy.plan(move |request| match has_whole_folder(&request.query) {

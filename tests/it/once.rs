@@ -521,11 +521,12 @@ async fn work_that_calls_its_own_key_is_told_so() {
 /// Some servers choose the tenant by the access key, and give each tenant buckets of its own. This
 /// one does not, so a call that is not refused finds the key busy.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn work_may_call_its_key_on_a_store_with_other_credentials() {
     use object_store::StaticCredentialProvider;
     use object_store::aws::{AwsCredential, AwsCredentialProvider};
 
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let provider = |key_id: &str| -> AwsCredentialProvider {
         let keys = AwsCredential { key_id: key_id.into(), secret_key: "b".into(), token: None };
         Arc::new(StaticCredentialProvider::new(keys))

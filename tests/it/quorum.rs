@@ -659,8 +659,7 @@ async fn even_numbers_and_repeated_stores_are_refused() {
 #[tokio::test]
 #[cfg(unix)]
 async fn directory_that_was_opened_twice_is_no_quorum() {
-    let test_stores: Vec<_> =
-        (0..2).map(|_| TestStore::on(Backend::File).expect("a directory")).collect();
+    let test_stores: Vec<_> = (0..2).map(|_| TestStore::on(Backend::File)).collect();
     let (one, other) = (test_stores[0].open().await, test_stores[1].open().await);
     let again = test_stores[0].open().await;
     assert!(Quorum::new([one.clone(), other, again]).is_err());
@@ -740,8 +739,7 @@ async fn assert_mutual_exclusion(stores: Vec<Vec<Store>>, rounds: u64) {
 #[cfg(unix)]
 async fn concurrent_holders_are_excluded_in_directories() {
     for members in [1, 3, 5] {
-        let test_stores: Vec<_> =
-            (0..members).map(|_| TestStore::on(Backend::File).expect("a directory")).collect();
+        let test_stores: Vec<_> = (0..members).map(|_| TestStore::on(Backend::File)).collect();
         let open = || join_all(test_stores.iter().map(TestStore::open));
         let stores = join_all((0..4).map(|_| open())).await;
         assert_mutual_exclusion(stores, 5).await;
@@ -776,11 +774,10 @@ async fn concurrent_holders_are_excluded_while_members_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an emulator"]
 async fn lock_works_over_different_servers() {
     let kinds = [Backend::Ministack, Backend::Minio, Backend::Azurite];
-    let Some(test_stores) = kinds.into_iter().map(TestStore::on).collect::<Option<Vec<_>>>() else {
-        return;
-    };
+    let test_stores = kinds.map(TestStore::on);
     let open = || join_all(test_stores.iter().map(TestStore::open));
     assert_mutual_exclusion(join_all((0..3).map(|_| open())).await, 2).await;
 

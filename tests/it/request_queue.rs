@@ -21,8 +21,9 @@ fn max_writes() -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn crowd_of_writes_waits_without_timing_out_and_delays_no_renewal_or_check() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let clock = ManualClock::new();
     let store = Store::builder(url).check_preconditions(false).runtime(TaskRuntime::Current);

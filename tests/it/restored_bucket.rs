@@ -19,7 +19,7 @@ async fn hold_once(test_store: &TestStore) -> FencingToken {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "waits in real time for a new first token")]
 async fn restored_record_repeats_tokens_and_a_deleted_one_does_not() {
-    let test_store = TestStore::on(Backend::Memory).expect("is always there");
+    let test_store = TestStore::on(Backend::Memory);
     hold_once(&test_store).await;
     let backup = test_store.get("x.lock").await;
     let newest = [hold_once(&test_store).await, hold_once(&test_store).await][1];

@@ -9,12 +9,12 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use leaselock_test_support::test_store::TestStore;
 
-/// The emulator behind a proxy with these faults. `None` if the emulator is not running.
-fn server_with(faults: fn(&RequestView) -> Fault) -> Option<(FaultProxy, String)> {
-    let test_store = TestStore::on(Backend::Ministack)?;
+/// The emulator behind a proxy with these faults.
+fn server_with(faults: fn(&RequestView) -> Fault) -> (FaultProxy, String) {
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(faults);
-    Some((proxy, url))
+    (proxy, url)
 }
 
 /// Ceph's gateway and DigitalOcean Spaces compare ETags without their quotes.
@@ -26,8 +26,9 @@ fn like_ceph(request: &RequestView) -> Fault {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn server_that_compares_etags_without_quotes_holds_locks() {
-    let Some((_proxy, url)) = server_with(like_ceph) else { return };
+    let (_proxy, url) = server_with(like_ceph);
     let store = Store::builder(url.clone()).open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("acquires");
     let fence = guard.fence(&store.objects());
@@ -41,8 +42,9 @@ async fn server_that_compares_etags_without_quotes_holds_locks() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn diagnosis_reports_etags_without_quotes() {
-    let Some((_proxy, url)) = server_with(like_ceph) else { return };
+    let (_proxy, url) = server_with(like_ceph);
     let store = Store::builder(url).open().await.expect("opens");
     let diagnosis = store.diagnose().await.expect("is open");
     assert!(diagnosis.is_fit(), "{diagnosis:?}");
@@ -53,12 +55,13 @@ async fn diagnosis_reports_etags_without_quotes() {
 
 /// OpenStack Swift and Backblaze B2 answer like this.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn server_without_conditional_writes_is_refused_after_few_requests() {
     let conditional = |request: &RequestView| match request.is_conditional_put {
         true => Fault::Status(501),
         false => Fault::Pass,
     };
-    let Some((proxy, url)) = server_with(conditional) else { return };
+    let (proxy, url) = server_with(conditional);
     let store = Store::builder(url).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("cannot hold locks");
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
@@ -68,6 +71,7 @@ async fn server_without_conditional_writes_is_refused_after_few_requests() {
 
 /// Locks work without the first two headers, and not without ETags. Both ways to ask give the same answer.
 #[tokio::test]
+#[ignore = "slow, and needs an emulator"]
 async fn diagnosis_and_acquire_agree_on_missing_headers() {
     for (header, fit) in [("date", true), ("last-modified", true), ("etag", false)] {
         let strip: fn(&RequestView) -> Fault = match header {
@@ -75,7 +79,7 @@ async fn diagnosis_and_acquire_agree_on_missing_headers() {
             "last-modified" => |_| Fault::StripResponseHeader("last-modified"),
             _ => |_| Fault::StripResponseHeader("etag"),
         };
-        let Some((_proxy, url)) = server_with(strip) else { return };
+        let (_proxy, url) = server_with(strip);
         let store = Store::builder(url).open().await.expect("opens");
         let acquired = store.lock("x").acquire_timeout(Duration::from_secs(20)).await;
         let diagnosis = store.diagnose().await.expect("is open");
@@ -89,9 +93,10 @@ async fn diagnosis_and_acquire_agree_on_missing_headers() {
 
 /// moto lets two writers win sometimes, too rarely for the race before the first write to find it.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn moto_server_is_refused_by_its_name() {
     let named = |_: &RequestView| Fault::AddResponseHeader("server", "Werkzeug/3.1".to_owned());
-    let Some((_proxy, url)) = server_with(named) else { return };
+    let (_proxy, url) = server_with(named);
     let store = Store::builder(url).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("has two winners at times");
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
@@ -99,8 +104,9 @@ async fn moto_server_is_refused_by_its_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn listing_of_a_missing_bucket_is_an_error() {
-    let Some((_proxy, url)) = server_with(|_| Fault::Pass) else { return };
+    let (_proxy, url) = server_with(|_| Fault::Pass);
     let (start, options) = url.split_once('?').expect("has options");
     let bucket = start.trim_start_matches("s3://").split('/').next().expect("has a bucket");
     let url = format!("{}?{options}", start.replace(bucket, "missing-bucket"));

@@ -498,6 +498,7 @@ async fn shards_of_a_dead_worker_move_without_the_time_of_the_store() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn group_settles_soon_after_a_death_and_costs_two_requests_each() {
     const WORKERS: usize = 50;
     let interval = TTL.as_secs_f64() / 3.0;

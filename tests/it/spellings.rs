@@ -68,6 +68,7 @@ async fn assert_one_record(spellings: &[&str], buckets: &[&str], server: &[&str]
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_bucket_at_amazon_lead_to_one_record() {
     let spellings = [
         "s3://{b}{p}?region=us-east-1",
@@ -85,6 +86,7 @@ async fn spellings_of_a_bucket_at_amazon_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_bucket_at_an_endpoint_lead_to_one_record() {
     let spellings = [
         "s3://{b}{p}?aws_endpoint=http://store.test:9000",
@@ -99,6 +101,7 @@ async fn spellings_of_a_bucket_at_an_endpoint_lead_to_one_record() {
 
 /// An IP address has no subdomains, and a host name has neither capitals nor underscores.
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn bucket_stays_in_the_path_if_the_host_cannot_have_it() {
     let by_address = ["s3://{b}{p}?endpoint=http://127.0.0.1:9&virtual_hosted_style_request=true"];
     assert_one_record(&by_address, &["lake", "127"], &["http://127.0.0.1:9/{b}/"]).await;
@@ -108,12 +111,14 @@ async fn bucket_stays_in_the_path_if_the_host_cannot_have_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn bucket_may_have_the_name_of_its_server() {
     let spellings = ["s3://{b}{p}?endpoint=http://locks.test&virtual_hosted_style_request=false"];
     assert_one_record(&spellings, &["locks"], &["http://locks.test/{b}/"]).await;
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_bucket_at_cloudflare_lead_to_one_record() {
     let spellings = [
         "https://account.r2.cloudflarestorage.com/{b}{p}",
@@ -128,6 +133,7 @@ async fn spellings_of_a_bucket_at_cloudflare_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_container_at_azure_lead_to_one_record() {
     let spellings = [
         "az://{b}{p}?account_name=team",
@@ -152,6 +158,7 @@ async fn spellings_of_a_container_at_azure_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_place_in_a_national_cloud_lead_to_one_record() {
     let in_china = [
         "abfss://{b}@team.dfs.core.chinacloudapi.cn{p}",
@@ -171,6 +178,7 @@ async fn spellings_of_a_place_in_a_national_cloud_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_bucket_at_google_lead_to_one_record() {
     let spellings = [
         "gs://{b}{p}",
@@ -211,6 +219,7 @@ async fn spellings_of_a_directory_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn spelling_that_could_mean_two_places_is_refused() {
     let proxy = RecordingProxy::start().await;
     let mut faults = Vec::new();
@@ -256,6 +265,7 @@ async fn spelling_that_could_mean_two_places_is_refused() {
 /// Such a quorum would seem to survive the failure of one store, and would not.
 #[tokio::test]
 #[cfg(unix)]
+#[ignore = "needs openssl"]
 async fn quorum_refuses_two_spellings_of_one_store() {
     let proxy = RecordingProxy::start().await;
     let root = tempfile::tempdir().expect("a temporary directory");

@@ -19,10 +19,10 @@ async fn open(url: &str) -> Store {
     Store::builder(url).check_preconditions(false).open().await.expect("opens")
 }
 
-/// A store behind a proxy. `None` if the emulator is not running.
-async fn proxied(backend: Backend) -> Option<(FaultProxy, Store)> {
-    let (proxy, url) = TestStore::on(backend)?.url().expect("has a URL").proxied();
-    Some((proxy, open(&url).await))
+/// A store behind a proxy.
+async fn proxied(backend: Backend) -> (FaultProxy, Store) {
+    let (proxy, url) = TestStore::on(backend).url().expect("has a URL").proxied();
+    (proxy, open(&url).await)
 }
 
 fn faults(proxy: &FaultProxy, name: &str) -> usize {
@@ -66,8 +66,9 @@ async fn google_at(endpoint: &str) -> Store {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn archived_blob_ends_the_call_with_the_way_out() {
-    let Some(test_store) = TestStore::on(Backend::Azurite) else { return };
+    let test_store = TestStore::on(Backend::Azurite);
     let attributes = Attributes::from_iter([(Attribute::StorageClass, "Archive")]);
     let options = PutOptions { attributes, ..PutOptions::default() };
     let (objects, key) = (test_store.object_store(), test_store.path("yearly.lock"));
@@ -79,6 +80,7 @@ async fn archived_blob_ends_the_call_with_the_way_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn permanent_answer_to_a_write_is_not_retried() {
     use ErrorKind::{InvalidUrl, PermissionDenied, Unavailable};
 
@@ -96,7 +98,7 @@ async fn permanent_answer_to_a_write_is_not_retried() {
         (403, "AccessDenied", PermissionDenied, "aws_server_side_encryption"),
         (403, "SecondLevelDomainForbidden", InvalidUrl, "aws_virtual_hosted_style_request"),
     ] {
-        let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+        let test_store = TestStore::on(Backend::Ministack);
         let (proxy, url) = test_store.url().expect("has a URL").proxied();
         proxy.on_all_puts(Fault::Code(status, code));
         // This clock stands still, so that no stall of the host can make the write time out.
@@ -115,8 +117,9 @@ async fn permanent_answer_to_a_write_is_not_retried() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn check_of_an_immutable_container_reports_the_stores_reason() {
-    let Some(test_store) = TestStore::on(Backend::Azurite) else { return };
+    let test_store = TestStore::on(Backend::Azurite);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(|request| match request.put_seq {
         0 | 1 => Fault::Pass,
@@ -130,6 +133,7 @@ async fn check_of_an_immutable_container_reports_the_stores_reason() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn trouble_that_passes_is_waited_out() {
     for (status, code) in [
         (400, "KMS.ThrottlingException"),
@@ -137,7 +141,7 @@ async fn trouble_that_passes_is_waited_out() {
         (403, "SlowDown"),
         (429, "InsufficientQuota"),
     ] {
-        let Some((proxy, store)) = proxied(Backend::Ministack).await else { return };
+        let (proxy, store) = proxied(Backend::Ministack).await;
         proxy.plan(move |request| match (request.seq, request.put_seq) {
             (1, _) | (_, 1) if request.path.ends_with("/x.lock") => Fault::Code(status, code),
             _ => Fault::Pass,
@@ -150,8 +154,9 @@ async fn trouble_that_passes_is_waited_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn unknown_outcome_stays_unknown_after_a_permanent_answer() {
-    let Some((proxy, store)) = proxied(Backend::Ministack).await else { return };
+    let (proxy, store) = proxied(Backend::Ministack).await;
     // After a 500, the first attempt may still be applied.
     proxy.plan(|request| match request.put_seq {
         0 => Fault::Pass,
@@ -173,8 +178,9 @@ async fn unknown_outcome_stays_unknown_after_a_permanent_answer() {
 
 /// A proxy sends the write twice, and the duplicate meets the object that the original has made.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn write_that_made_the_immutable_object_has_succeeded() {
-    let Some((proxy, store)) = proxied(Backend::Ministack).await else { return };
+    let (proxy, store) = proxied(Backend::Ministack).await;
     for (status, code) in [(409, "BlobImmutableDueToPolicy"), (403, "RetentionPolicyNotMet")] {
         proxy.on_all_puts(Fault::CommitThenCode(status, code));
         store.objects().put_new(code, "1").await.expect(code);
@@ -247,8 +253,9 @@ async fn network_error_is_said_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn failed_listing_is_not_taken_for_a_listed_object() {
-    let Some((proxy, store)) = proxied(Backend::Ministack).await else { return };
+    let (proxy, store) = proxied(Backend::Ministack).await;
     proxy.plan(|request| match request.query.contains("list-type") {
         true => Fault::Status(500),
         false => Fault::MissingDrives,
@@ -283,8 +290,9 @@ async fn lock_may_be_named_like_an_answer() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn h67_only_the_stores_own_404_ends_a_session() {
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let session = test_store.open().await.session().open().await.expect("opens");
     let (cache, url) = test_store.url().expect("has a URL").proxied();
     let (front, url) = FaultProxy::in_front_of(&url);

@@ -134,6 +134,7 @@ async fn wrong_clocks_do_not_delay_a_waiter_that_has_seen_renewals() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn first_in_the_queue_acquires_within_one_more_renewal() {
     let pair = Pair::new(30, 0, Lock::fair);
     for until_crash in [19.0, 35.0, 58.0, 127.0] {

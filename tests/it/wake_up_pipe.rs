@@ -25,9 +25,9 @@ struct World {
 }
 
 impl World {
-    fn new() -> Option<Self> {
-        let (proxy, url) = Backend::Minio.fresh_url()?.proxied();
-        Some(Self { proxy, url })
+    fn new() -> Self {
+        let (proxy, url) = Backend::Minio.fresh_url().proxied();
+        Self { proxy, url }
     }
 
     /// A store that shares nothing with the others but the host.
@@ -74,8 +74,9 @@ async fn woken<T>(waiter: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn admission_before_the_response_to_the_sign_wakes_the_waiter() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let holder = world.lock().await.acquire().await.expect("is free");
 
     world.hold_next_response("PUT");
@@ -89,8 +90,9 @@ async fn admission_before_the_response_to_the_sign_wakes_the_waiter() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn release_before_the_response_to_the_first_read_wakes_the_waiter() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let holder = world.lock().await.acquire().await.expect("is free");
 
     world.hold_next_response("GET");
@@ -123,9 +125,10 @@ async fn acquire(store: Store, kind: &str) -> Box<dyn Any + Send> {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn release_wakes_the_waiter_of_each_kind_of_lock() {
     for kind in ["plain", "with a note", "fair", "writer", "permit", "several"] {
-        let Some(world) = World::new() else { return };
+        let world = World::new();
         let holder = acquire(world.process().await, kind).await;
 
         world.proxy.clear_log();
@@ -139,8 +142,9 @@ async fn release_wakes_the_waiter_of_each_kind_of_lock() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn downgrade_wakes_the_readers() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let writer = world.process().await.rwlock("x").ttl(HOUR).write().await.expect("is free");
     let mut readers = Vec::new();
     for _ in 0..3 {
@@ -156,8 +160,9 @@ async fn downgrade_wakes_the_readers() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn withdrawal_wakes_the_waiter_behind_it() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let own = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
     let _held = own.acquire().await.expect("is free");
     let other = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
@@ -172,9 +177,10 @@ async fn withdrawal_wakes_the_waiter_behind_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn break_wakes_the_waiter() {
     for kind in ["plain", "fair"] {
-        let Some(world) = World::new() else { return };
+        let world = World::new();
         let _dead = acquire(world.process().await, kind).await;
         world.proxy.clear_log();
         let waiter = tokio::spawn(acquire(world.process().await, kind));
@@ -187,8 +193,9 @@ async fn break_wakes_the_waiter() {
 
 /// The waiters race after the first release, and those who lose join the queue.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn each_of_many_waiters_is_woken_in_its_turn() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let mut holder = world.lock().await.acquire().await.expect("is free");
     world.proxy.clear_log();
     let mut waiters = FuturesUnordered::new();
@@ -206,8 +213,9 @@ async fn each_of_many_waiters_is_woken_in_its_turn() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn waiter_is_woken_by_a_process_with_another_spelling_of_the_store() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let holder = world.lock().await.acquire().await.expect("is free");
     let url = world.url.replacen("s3:", "s3a:", 1);
     let store = Store::builder(url).option("user_agent", "another").check_preconditions(false);

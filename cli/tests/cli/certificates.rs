@@ -21,8 +21,9 @@ const AUTHORITIES: &str = "
     cp old-ca.pem trusted.pem";
 
 #[test]
+#[ignore = "needs an emulator and openssl"]
 fn job_trusts_an_authority_that_was_added_after_its_start() {
-    let Some(url) = Backend::Minio.fresh_url() else { return };
+    let url = Backend::Minio.fresh_url();
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
     let file = |name| sandbox.file(name);
     let made = finish(Command::new("sh").args(["-ec", AUTHORITIES]).current_dir(sandbox.files()));
@@ -53,8 +54,9 @@ fn job_trusts_an_authority_that_was_added_after_its_start() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn plain_http_needs_no_certificates() {
-    let Some(url) = Backend::Minio.fresh_url() else { return };
+    let url = Backend::Minio.fresh_url();
     let sandbox = Sandbox::new();
     let mut command = leaselock(url.as_str(), sandbox.files());
     command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");

@@ -26,8 +26,11 @@ for i in $(seq 1000); do
     sleep 0.02
 done";
 
-/// A command that makes `leaselock` the first process of a namespace; `None` if that is not allowed.
-pub(crate) fn first_process() -> Option<&'static [&'static str]> {
+/// A command that makes `leaselock` the first process of a namespace.
+///
+/// The host's owner may forbid that, as the owners of containers often do. The tests of subreapers cover
+/// the same code.
+pub(crate) fn first_process() -> &'static [&'static str] {
     let ways: [&[&str]; 2] = [
         &["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"],
         &["unshare", "-Ur", "--pid", "--fork", "--mount-proc", "--kill-child"],
@@ -37,12 +40,7 @@ pub(crate) fn first_process() -> Option<&'static [&'static str]> {
         command.args(&way[1..]).arg("true").stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     });
-    if found.is_none() {
-        // Skipped even in CI, because the host's owner decides this. The tests of subreapers cover
-        // the same code.
-        eprintln!("skipped: no namespace can be made here");
-    }
-    found
+    found.expect("this test needs a PID namespace, which this host does not allow")
 }
 
 /// Makes the process of `command` a subreaper.
@@ -63,8 +61,9 @@ fn inside(starter: &Running) -> Pid {
 }
 
 #[test]
+#[ignore = "needs a PID namespace"]
 fn first_process_reaps_orphans_and_keeps_the_exit_code() {
-    let Some(starter) = first_process() else { return };
+    let starter = first_process();
     let sandbox = Sandbox::new();
     let run = ["run", "--json", "a", "--", "sh", "-c", ORPHANS];
     let output = finish(&mut under(&sandbox, starter, &run));
@@ -128,8 +127,9 @@ fn subreaper_ends_background_processes() {
 }
 
 #[test]
+#[ignore = "needs a PID namespace"]
 fn first_process_handles_term_while_it_holds_and_waits() {
-    let Some(starter) = first_process() else { return };
+    let starter = first_process();
     let sandbox = Sandbox::new();
     let script = "trap 'echo > end; exit 3' TERM; echo > ready; while :; do sleep 0.1; done";
     let holder = ["run", "a", "--", "sh", "-c", script];
@@ -147,8 +147,9 @@ fn first_process_handles_term_while_it_holds_and_waits() {
 }
 
 #[test]
+#[ignore = "needs a PID namespace"]
 fn all_processes_die_with_the_first_process() {
-    let Some(starter) = first_process() else { return };
+    let starter = first_process();
     let sandbox = Sandbox::new();
     let script = "setsid sh -c 'trap \"\" TERM HUP; echo > ready; while :; do sleep 0.1; done'";
     let run = ["run", "a", "--", "sh", "-c", script];

@@ -335,25 +335,32 @@ fn with_credential_process(
 
 #[test]
 fn credential_process_keeps_its_exit_code() {
-    let commands: [&[&str]; 3] = [&RUN, &["elect", "x", "--", "true"], &["hold", "x"]];
-    for starter in [&["env"][..]].into_iter().chain(first_process()) {
-        for arguments in commands {
-            for code in [0, 1] {
-                let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));
-                let mut command =
-                    with_credential_process(&sandbox, &server, starter, arguments, code);
-                // `hold` gives up when its input ends.
-                let (input, _open) = std::io::pipe().unwrap();
-                let output = finish(command.stdin(Stdio::from(input)));
+    check_exit_code_of_credential_process(&["env"]);
+}
 
-                let (printed, case) = (stderr(&output), format!("{starter:?} {arguments:?}"));
-                assert_code(&output, 77);
-                assert!(!printed.contains("No child"), "{case}: {printed}");
-                if code == 0 {
-                    assert!(server.header("authorization").contains("credential=printed/"));
-                } else {
-                    assert!(server.heads.lock().unwrap().is_empty(), "{case}: {printed}");
-                }
+#[test]
+#[ignore = "needs a PID namespace"]
+fn credential_process_of_a_first_process_keeps_its_exit_code() {
+    check_exit_code_of_credential_process(first_process());
+}
+
+fn check_exit_code_of_credential_process(starter: &[&str]) {
+    let commands: [&[&str]; 3] = [&RUN, &["elect", "x", "--", "true"], &["hold", "x"]];
+    for arguments in commands {
+        for code in [0, 1] {
+            let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));
+            let mut command = with_credential_process(&sandbox, &server, starter, arguments, code);
+            // `hold` gives up when its input ends.
+            let (input, _open) = std::io::pipe().unwrap();
+            let output = finish(command.stdin(Stdio::from(input)));
+
+            let (printed, case) = (stderr(&output), format!("{starter:?} {arguments:?}"));
+            assert_code(&output, 77);
+            assert!(!printed.contains("No child"), "{case}: {printed}");
+            if code == 0 {
+                assert!(server.header("authorization").contains("credential=printed/"));
+            } else {
+                assert!(server.heads.lock().unwrap().is_empty(), "{case}: {printed}");
             }
         }
     }

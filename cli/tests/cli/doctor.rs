@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use leaselock_test_support::emulators::{Backend, TestUrl, require};
+use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 use serde_json::Value;
@@ -34,23 +34,19 @@ fn fit_store_passes_all_checks() {
     assert_eq!(printed["findings"][0]["verdict"], "passed");
 }
 
-fn emulator() -> Option<TestUrl> {
-    require(Backend::Ministack)?;
-    Backend::Ministack.fresh_url()
-}
-
 /// Exit code, stdout and stderr behind a proxy with this fault.
-fn behind(fault: Fault) -> Option<(i32, String, String)> {
-    let (proxy, url) = emulator()?.proxied();
+fn behind(fault: Fault) -> (i32, String, String) {
+    let (proxy, url) = Backend::Ministack.fresh_url().proxied();
     proxy.plan(move |_| fault.clone());
     let sandbox = Sandbox::new();
     let output = finish(leaselock(&url, sandbox.files()).arg("doctor"));
-    Some((output.status.code().unwrap(), stdout(&output), stderr(&output)))
+    (output.status.code().unwrap(), stdout(&output), stderr(&output))
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn proxy_that_removes_conditions_is_78() {
-    let Some((code, text, message)) = behind(Fault::StripPreconditions) else { return };
+    let (code, text, message) = behind(Fault::StripPreconditions);
     assert_eq!(code, 78, "{text}{message}");
     assert!(text.contains("✗ refuse to create it again"), "{text}");
     assert!(text.contains("two holders of one lock at once"), "{text}");
@@ -59,9 +55,10 @@ fn proxy_that_removes_conditions_is_78() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn denied_access_is_77_and_no_answer_69() {
     for (status, expected, verdict) in [(403, 77, "NOT USABLE"), (503, 69, "UNKNOWN")] {
-        let Some((code, text, message)) = behind(Fault::Status(status)) else { return };
+        let (code, text, message) = behind(Fault::Status(status));
         assert_eq!(code, expected, "{text}{message}");
         assert!(text.contains("12 more steps were not tried"), "{text}");
         assert!(text.contains(&format!("\nVerdict: {verdict}")), "{text}");
@@ -69,8 +66,9 @@ fn denied_access_is_77_and_no_answer_69() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn absent_bucket_is_78_and_an_unreachable_host_69() {
-    let Some(url) = emulator() else { return };
+    let url = Backend::Ministack.fresh_url();
     let sandbox = Sandbox::new();
     let absent = url.as_str().replacen("s3://", "s3://absent-", 1);
     let output = finish(leaselock(&absent, sandbox.files()).arg("doctor"));
@@ -109,6 +107,7 @@ fn read_only_directory_is_77() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
     for buckets in [2, 1] {
         let (sandbox, mut proxies) = (Sandbox::new(), Vec::new());
@@ -118,7 +117,7 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
             stores.push(format!("--store=file://{}", sandbox.file(name).display()));
         }
         for _ in 0..buckets {
-            let Some((proxy, url)) = emulator().map(|url| url.proxied()) else { return };
+            let (proxy, url) = Backend::Ministack.fresh_url().proxied();
             // The check outlasts the wait for one request, and the job.
             proxy.on_all_puts(Fault::DelayBefore(Duration::from_millis(300)));
             stores.push(format!("--store={url}"));
@@ -135,8 +134,9 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn only_the_first_run_says_that_it_checks_the_store() {
-    let Some(url) = Backend::Ministack.fresh_url() else { return };
+    let url = Backend::Ministack.fresh_url();
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
     proxy.plan(|request| {
         if request.is_put() {
@@ -159,9 +159,10 @@ fn only_the_first_run_says_that_it_checks_the_store() {
 
 /// The job goes on in both cases, so without these lines its user would never know.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
     const CACHE: &str = ".leaselock/checked-1";
-    let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
+    let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().unwrap().proxied();
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["--store", &url, "run", "x", "--", "true"]), 0);
@@ -187,8 +188,9 @@ async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn replica_gets_a_warning_and_no_refusal() {
-    let Some(url) = emulator() else { return };
+    let url = Backend::Ministack.fresh_url();
     let (proxy, url) = url.proxied();
     let sandbox = Sandbox::new();
     let run = || finish(leaselock(&url, sandbox.files()).args(["-q", "run", "x", "--", "true"]));

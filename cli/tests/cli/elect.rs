@@ -168,6 +168,7 @@ fn frozen_leader_is_replaced_and_campaigns_again() {
 
 /// This takes more than 30 s, which is how long one acquisition bears an outage.
 #[test]
+#[ignore = "slow"]
 fn campaign_outlasts_a_long_outage() {
     let sandbox = Sandbox::new();
     let leading = elect(&sandbox, &["--ttl", "1h"], LEAD);

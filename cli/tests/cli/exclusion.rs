@@ -254,7 +254,7 @@ fn number(child: &Child) -> i32 {
 }
 
 fn contest(backend: Backend, trouble: Trouble) {
-    let Some(url) = backend.fresh_url() else { return };
+    let url = backend.fresh_url();
     let storm = (trouble == Trouble::Storm).then(|| url.proxied());
     if let Some((proxy, _)) = &storm {
         let faults = [
@@ -285,10 +285,21 @@ fn contest(backend: Backend, trouble: Trouble) {
     }
 }
 
-on_every_store!(
+on_store!(file File:
     no_increment_is_lost,
     no_increment_is_lost_when_wrappers_are_killed,
+    #[ignore = "slow"]
     no_increment_is_lost_when_wrappers_are_frozen,
+);
+
+on_every_emulator!(
+    #[ignore = "needs an emulator"]
+    no_increment_is_lost,
+    #[ignore = "slow, and needs an emulator"]
+    no_increment_is_lost_when_wrappers_are_killed,
+    #[ignore = "slow, and needs an emulator"]
+    no_increment_is_lost_when_wrappers_are_frozen,
+    #[ignore = "slow, and needs an emulator"]
     no_increment_is_lost_during_store_errors,
 );
 
@@ -305,7 +316,5 @@ fn no_increment_is_lost_when_wrappers_are_frozen(backend: Backend) {
 }
 
 fn no_increment_is_lost_during_store_errors(backend: Backend) {
-    if backend.is_http() {
-        contest(backend, Trouble::Storm);
-    }
+    contest(backend, Trouble::Storm);
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::support::{Sandbox, assert_code, finish, stderr, stdout, wait_for};
+use crate::support::{Sandbox, assert_code, finish, require_root, stderr, stdout, wait_for};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
@@ -197,29 +197,32 @@ fn existing_handle_is_not_overwritten_after_the_wait() {
     assert_eq!(fs::read_to_string(sandbox.file("lease.json")).unwrap(), "another's");
 }
 
+/// Checks that no subcommand uses or changes `lease.json`.
+fn assert_handle_is_refused(sandbox: &Sandbox, fault: &str) {
+    let file = sandbox.file("lease.json");
+    let text = fs::read_to_string(&file).unwrap();
+    for command in [
+        &["renew", "--handle", "lease.json"][..],
+        &["release", "--handle", "lease.json"],
+        &["acquire", "--ttl", "1m", "--handle", "lease.json", "b"],
+    ] {
+        let mut command = sandbox.leaselock(command);
+        let output = finish(command.env_remove("LEASELOCK_STORE"));
+        assert!([64, 78].contains(&output.status.code().unwrap()), "{}", stderr(&output));
+        let message = stderr(&output);
+        assert!(message.contains(fault), "{message}");
+        assert!(!message.contains("leaselock release"), "{message}");
+    }
+    assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    assert_eq!(renewals(sandbox), 0);
+}
+
 /// The file may come from another user or from a cloned repository.
 #[test]
 fn untrusted_handle_is_refused_without_a_misleading_hint() {
     let sandbox = Sandbox::new();
     let handle = acquire_into(&sandbox, "lease.json");
     let file = sandbox.file("lease.json");
-    let refused = |fault: &str| {
-        let text = fs::read_to_string(&file).unwrap();
-        for command in [
-            &["renew", "--handle", "lease.json"][..],
-            &["release", "--handle", "lease.json"],
-            &["acquire", "--ttl", "1m", "--handle", "lease.json", "b"],
-        ] {
-            let mut command = sandbox.leaselock(command);
-            let output = finish(command.env_remove("LEASELOCK_STORE"));
-            assert!([64, 78].contains(&output.status.code().unwrap()), "{}", stderr(&output));
-            let message = stderr(&output);
-            assert!(message.contains(fault), "{message}");
-            assert!(!message.contains("leaselock release"), "{message}");
-        }
-        assert_eq!(fs::read_to_string(&file).unwrap(), text);
-        assert_eq!(renewals(&sandbox), 0);
-    };
     for (store, fault) in [
         (format!("{}?aws_endpoint=http://evil.example", sandbox.url), "has options"),
         ("s3://b?aws_region=r".to_owned(), "has options"),
@@ -228,18 +231,24 @@ fn untrusted_handle_is_refused_without_a_misleading_hint() {
         let mut trap = handle.clone();
         trap["store"] = store.into();
         fs::write(&file, trap.to_string()).unwrap();
-        refused(fault);
+        assert_handle_is_refused(&sandbox, fault);
     }
     fs::write(&file, handle.to_string()).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
-    refused("every user can write to it");
+    assert_handle_is_refused(&sandbox, "every user can write to it");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-    if !geteuid().is_root() {
-        eprintln!("not tested: only root can give files away");
-        return;
-    }
+    assert_code(&sandbox.output(&["release", "--handle", "lease.json"]), 0);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn handle_of_another_user_is_refused() {
+    require_root();
+    let sandbox = Sandbox::new();
+    acquire_into(&sandbox, "lease.json");
+    let file = sandbox.file("lease.json");
     chown(&file, Some(65534), None).unwrap();
-    refused("it belongs to another user (uid 65534)");
+    assert_handle_is_refused(&sandbox, "it belongs to another user (uid 65534)");
     chown(&file, Some(0), None).unwrap();
     assert_code(&sandbox.output(&["release", "--handle", "lease.json"]), 0);
 }

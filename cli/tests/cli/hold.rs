@@ -336,6 +336,7 @@ fn store_that_fails_confirms_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_is_reported_until_the_lease_recovers() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &["--ttl", "20s"]);

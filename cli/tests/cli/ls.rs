@@ -96,6 +96,7 @@ fn memory_after(sandbox: &Sandbox, below: &str, most: usize) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ls_does_not_keep_locks_in_memory() {
     let sandbox = Sandbox::new();
     many(&sandbox, "few", 200);
@@ -139,6 +140,7 @@ fn read_all(master: OwnedFd) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ls_shows_progress_only_at_a_terminal() {
     let sandbox = Sandbox::new();
     many(&sandbox, "many", 10_000);
@@ -160,6 +162,7 @@ fn ls_shows_progress_only_at_a_terminal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_table_is_printed_before_all_locks_are_read() {
     let sandbox = Sandbox::new();
     // The rows of the first batch do not fit into a pipe, so the command has to wait for us.
@@ -232,9 +235,10 @@ fn since_lists_what_was_used_lately_even_if_it_is_idle() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn watch_replaces_the_table_and_outlasts_an_outage() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     many(&sandbox, "many", 30);
     terminal.run("leaselock ls --all --watch --every 500ms");
     terminal.wait_to_see("10 more");

@@ -6,19 +6,29 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-/// Runs each function as a test on every store.
+/// Runs each function as a test on every store, in a module named after the store.
 macro_rules! on_every_store {
     ($($body:ident),* $(,)?) => {
-        on_every_store!(@ file File $($body)*);
-        on_every_store!(@ ministack Ministack $($body)*);
-        on_every_store!(@ minio Minio $($body)*);
-        on_every_store!(@ azurite Azurite $($body)*);
-        on_every_store!(@ gcs Gcs $($body)*);
+        on_store!(file File: $($body),*);
+        on_every_emulator!($(#[ignore = "needs an emulator"] $body),*);
     };
-    (@ $module:ident $backend:ident $($body:ident)*) => {
+}
+
+macro_rules! on_every_emulator {
+    ($($(#[$attribute:meta])+ $body:ident),* $(,)?) => {
+        on_store!(ministack Ministack: $($(#[$attribute])+ $body),*);
+        on_store!(minio Minio: $($(#[$attribute])+ $body),*);
+        on_store!(azurite Azurite: $($(#[$attribute])+ $body),*);
+        on_store!(gcs Gcs: $($(#[$attribute])+ $body),*);
+    };
+}
+
+macro_rules! on_store {
+    ($module:ident $backend:ident: $($(#[$attribute:meta])* $body:ident),* $(,)?) => {
         mod $module {
             $(
                 #[test]
+                $(#[$attribute])*
                 fn $body() {
                     super::$body(leaselock_test_support::emulators::Backend::$backend);
                 }

@@ -30,8 +30,8 @@ struct Site {
 }
 
 impl Site {
-    fn at(backend: Backend) -> Option<Self> {
-        Some(Self { url: backend.fresh_url()?, files: TempDir::new().unwrap() })
+    fn at(backend: Backend) -> Self {
+        Self { url: backend.fresh_url(), files: TempDir::new().unwrap() }
     }
 
     fn start(&self, arguments: &[&str]) -> Running {
@@ -76,7 +76,7 @@ impl Site {
 }
 
 fn several_locks_are_taken_together(backend: Backend) {
-    let Some(site) = Site::at(backend) else { return };
+    let site = Site::at(backend);
     let other = site.run(&["--owner", "other", "b"], STAY);
     site.stays();
     let busy = site.run(&["-n", "c", "b", "a"], "touch ran").output();
@@ -113,7 +113,7 @@ on_every_store!(several_locks_are_taken_together,);
 
 #[test]
 fn several_locks_have_their_own_tokens_sorted_by_name() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     let script = "printf '%s\n' \"$LEASELOCK_NAME\" > names; printf '%s\n' \"$LEASELOCK_TOKENS\" > \
                   tokens; echo ${LEASELOCK_TOKEN-none} ${LEASELOCK_HOLDER-none} > one; \
                   cat $LEASELOCK_STATUS_FILE > json";
@@ -141,7 +141,7 @@ fn several_locks_have_their_own_tokens_sorted_by_name() {
 
 #[test]
 fn duplicate_lock_names_count_once() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     let mut command = leaselock(site.url.as_str(), site.files.path());
     let script = "echo $LEASELOCK_NAME $LEASELOCK_TOKEN ${LEASELOCK_TOKENS-none} > out";
     let arguments = ["run", "a", "a", "--", "sh", "-c", script];
@@ -151,7 +151,7 @@ fn duplicate_lock_names_count_once() {
 
 #[test]
 fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     let other = site.run(&["--owner", "other", "b"], STAY);
     site.stays();
     let interrupted = site.run(&["b", "a"], "touch ran");
@@ -176,7 +176,7 @@ fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
 
 #[test]
 fn loss_of_one_lock_is_the_loss_of_all() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     let running = site.run(&["--ttl", SHORT_TTL_ARG, "a", "b", "c"], STAY);
     site.stays();
     let worker = pid_in(&site.file("pid"));
@@ -193,7 +193,7 @@ fn loss_of_one_lock_is_the_loss_of_all() {
 
 #[test]
 fn different_orders_of_locks_cause_no_deadlock() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     // Two at once would lose counts.
     let script = "n=$(cat count 2>/dev/null || echo 0); sleep 0.05; echo $((n + 1)) > count";
     let orders = [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]];
@@ -206,7 +206,7 @@ fn different_orders_of_locks_cause_no_deadlock() {
 
 #[test]
 fn failed_start_leaves_all_locks_free() {
-    let site = Site::at(Backend::File).unwrap();
+    let site = Site::at(Backend::File);
     let arguments = ["run", "--json", "a", "b", "--", "no-such-command-anywhere"];
     let output = finish(leaselock(site.url.as_str(), site.files.path()).args(arguments));
     assert_code(&output, 127);
@@ -406,12 +406,10 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn stores_of_different_kinds_make_a_majority() {
     let kinds = [Backend::Ministack, Backend::Azurite, Backend::Gcs];
-    let Some(urls) = kinds.map(|kind| kind.fresh_url()).into_iter().collect::<Option<Vec<_>>>()
-    else {
-        return;
-    };
+    let urls = kinds.map(|kind| kind.fresh_url());
     let sites = Sites::new(0);
     let urls: Vec<_> = urls.iter().map(|url| url.as_str().to_owned()).collect();
     let holder = sites.stay(&urls, &["--no-check"]);

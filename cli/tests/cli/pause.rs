@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, deadline, is_stopped, line_of, lives, pid_in,
-    report, status, stderr, wait_for, wait_until, watchdog_of,
+    report, require_root, status, stderr, wait_for, wait_until, watchdog_of,
 };
 
 /// Waits for a line in the pipe `go`, without any child. A daemon belongs to it, so under `--once`
@@ -84,6 +84,7 @@ fn job_continues_after_a_sleep_if_nobody_took_the_lock() {
 
 /// Only the wall clock counts the sleep, and nobody renews the lease afterwards.
 #[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
 fn job_does_not_continue_because_the_wall_clock_is_set_back() {
     let sandbox = Sandbox::new();
     let set_wall_clock = |ahead_ms: u32| {
@@ -217,20 +218,27 @@ fn inner_job_continues_only_under_its_own_lease() {
 /// These programs stop themselves, or go on to their next step, if they see that their child has stopped.
 #[test]
 fn parents_that_watch_their_children_continue_too() {
-    let su = nix::unistd::getuid().is_root().then_some("su -c 'sh work'");
-    for parent in ["bash -mc 'sh work; exit $?'"].into_iter().chain(su) {
-        let sandbox = Sandbox::new();
-        fs::write(sandbox.file("work"), WORK).unwrap();
-        let script =
-            format!("sleep 600 & kill -STOP $!; echo $! > stopped; {parent} && kill -9 $!");
-        let run = ["run", "--json", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", &script];
-        let run = Running::start(&mut sandbox.leaselock(&run));
-        pid_in(&sandbox.file("pid"));
-        run.signal(Signal::SIGSTOP);
-        wait_for_pause(&sandbox);
-        run.signal(Signal::SIGCONT);
-        line_of(&sandbox.file("ran"));
-        assert!(is_stopped(pid_in(&sandbox.file("stopped"))), "CMD has stopped it on purpose");
-        assert_completes(&sandbox, run);
-    }
+    check_pause_below("bash -mc 'sh work; exit $?'");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn su_continues_too() {
+    require_root();
+    check_pause_below("su -c 'sh work'");
+}
+
+fn check_pause_below(parent: &str) {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.file("work"), WORK).unwrap();
+    let script = format!("sleep 600 & kill -STOP $!; echo $! > stopped; {parent} && kill -9 $!");
+    let run = ["run", "--json", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", &script];
+    let run = Running::start(&mut sandbox.leaselock(&run));
+    pid_in(&sandbox.file("pid"));
+    run.signal(Signal::SIGSTOP);
+    wait_for_pause(&sandbox);
+    run.signal(Signal::SIGCONT);
+    line_of(&sandbox.file("ran"));
+    assert!(is_stopped(pid_in(&sandbox.file("stopped"))), "CMD has stopped it on purpose");
+    assert_completes(&sandbox, run);
 }

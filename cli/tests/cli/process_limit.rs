@@ -8,7 +8,7 @@ use std::process::Command;
 
 use nix::unistd::getuid;
 
-use crate::support::{Sandbox, assert_code, leaselock, there_is};
+use crate::support::{Sandbox, assert_code, leaselock, require};
 
 /// Replaces root, to whom limits on processes do not apply.
 const NOBODY: u32 = 65_534;
@@ -46,10 +46,9 @@ sys.exit(0 if refused and renewed else 3)
 
 /// The renewal comes after ten seconds, when the idle threads of a runtime have ended.
 #[test]
+#[ignore = "needs python3"]
 fn lease_is_renewed_while_cmd_uses_all_processes() {
-    if !there_is("python3") {
-        return;
-    }
+    require("python3");
     let user = if getuid().is_root() { NOBODY } else { getuid().as_raw() };
     let sandbox = Sandbox::new();
     // Other users may not be able to read the build directory.

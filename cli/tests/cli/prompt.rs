@@ -24,11 +24,11 @@ fn type_run(
     terminal.press("Enter");
 }
 
-fn open(sandbox: &Sandbox) -> Option<Terminal<'_>> {
-    let terminal = Terminal::open(sandbox)?;
+fn open(sandbox: &Sandbox) -> Terminal<'_> {
+    let terminal = Terminal::open(sandbox);
     terminal.type_in(&format!("LL={LEASELOCK}"));
     terminal.press("Enter");
-    Some(terminal)
+    terminal
 }
 
 /// Checks the exit code of the last command.
@@ -45,7 +45,7 @@ const NOTES: &str = "trap 'echo int >> log' INT; trap 'echo quit >> log; exit 3'
 /// The second line shows that the first signal came only once.
 fn is_told_once(words: [&str; 2], code: i32) {
     let sandbox = Sandbox::new();
-    let Some(terminal) = open(&sandbox) else { return };
+    let terminal = open(&sandbox);
     type_run(&terminal, &sandbox, words, "", NOTES);
     line_of(&sandbox.file("ready"));
     terminal.press("C-c");
@@ -67,13 +67,14 @@ fn control_c_reaches_cmd_once_and_the_lock_is_held_until_its_end() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn control_c_ends_a_loop() {
     for (words, script) in [
         (["", ""], "echo > ready; exec sleep 1000"),
         (["", " < /dev/null"], "echo > ready; exec sleep 1000"),
     ] {
         let sandbox = Sandbox::new();
-        let Some(terminal) = open(&sandbox) else { return };
+        let terminal = open(&sandbox);
         let start = format!("for i in 1 2 3; do echo $i >> rounds; {}", words[0]);
         let end = format!("{}; done", words[1]);
         type_run(&terminal, &sandbox, [&start, &end], "", script);
@@ -86,9 +87,10 @@ fn control_c_ends_a_loop() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn control_c_ends_a_loop_during_a_wait() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = open(&sandbox) else { return };
+    let terminal = open(&sandbox);
     let held = hold(&sandbox, "a", &[]);
     let start = "for i in 1 2 3; do echo $i >> rounds; ";
     type_run(&terminal, &sandbox, [start, "; done"], "--fair", "true");
@@ -102,10 +104,11 @@ fn control_c_ends_a_loop_during_a_wait() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn control_c_ends_a_script() {
     for input in ["", " < /dev/null"] {
         let sandbox = Sandbox::new();
-        let Some(terminal) = open(&sandbox) else { return };
+        let terminal = open(&sandbox);
         // bash continues after a command that handles INT and exits.
         let script = format!(
             "{LEASELOCK} run a -- sh -c 'echo > ready; exec sleep 1000'{input}; echo > went-on"
@@ -130,9 +133,10 @@ fn is_stopped(sandbox: &Sandbox) -> Option<()> {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn control_z_stops_both_and_fg_continues_both() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = open(&sandbox) else { return };
+    let terminal = open(&sandbox);
     type_run(&terminal, &sandbox, ["", ""], "--ttl 30s", READS);
     line_of(&sandbox.file("beats"));
     for round in 0..2 {
@@ -159,9 +163,10 @@ fn control_z_stops_both_and_fg_continues_both() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = open(&sandbox) else { return };
+    let terminal = open(&sandbox);
     type_run(&terminal, &sandbox, ["", ""], &format!("--ttl {SHORT_TTL_ARG}"), READS);
     line_of(&sandbox.file("beats"));
     terminal.press("C-z");
@@ -180,9 +185,10 @@ fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn background_cmd_gets_the_terminal_after_fg() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = open(&sandbox) else { return };
+    let terminal = open(&sandbox);
     type_run(&terminal, &sandbox, ["", " &"], "", READS);
     line_of(&sandbox.file("pid"));
     wait_for("the child's stop", || is_stopped(&sandbox));
@@ -196,10 +202,11 @@ fn background_cmd_gets_the_terminal_after_fg() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn closed_terminal_ends_cmd_and_releases_the_lock() {
     for stopped in [false, true] {
         let sandbox = Sandbox::new();
-        let Some(terminal) = open(&sandbox) else { return };
+        let terminal = open(&sandbox);
         type_run(&terminal, &sandbox, ["", ""], "", READS);
         line_of(&sandbox.file("beats"));
         if stopped {

@@ -31,15 +31,15 @@ struct OldStore {
 
 impl OldStore {
     /// A store in which these locks have been used.
-    fn with_locks(backend: Backend, locks: &[&str]) -> Option<Self> {
-        let url = backend.fresh_url()?;
+    fn with_locks(backend: Backend, locks: &[&str]) -> Self {
+        let url = backend.fresh_url();
         let (proxy, proxied_url) = url.proxied();
         let store = Self { url, proxy, proxied_url, sandbox: Sandbox::new() };
         store.inject(|_| None);
         for lock in locks {
             store.succeed(&["run", lock, "--", "true"]);
         }
-        Some(store)
+        store
     }
 
     /// Gives the requests of `prune` the faults that `plan` returns.
@@ -93,10 +93,9 @@ fn deletes_record(request: &RequestView) -> bool {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
-    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2", "b/1"]) else {
-        return;
-    };
+    let store = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2", "b/1"]);
     store.succeed(&["run", "--once", "--retention=1d", "a/expired", "--", "true"]);
     store.succeed(&["run", "--once", "--retention=50d", "a/retained", "--", "true"]);
     store.succeed(&["run", "--once", "a/forever", "--", "true"]);
@@ -131,8 +130,9 @@ fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn also_deletes_only_the_kinds_that_it_names() {
-    let Some(store) = OldStore::with_locks(Backend::Ministack, &[]) else { return };
+    let store = OldStore::with_locks(Backend::Ministack, &[]);
     // The command cannot set a payload.
     leaselock::block_on(async {
         let opened = Store::builder(store.url.as_str()).check_preconditions(false).open().await;
@@ -155,8 +155,9 @@ fn also_deletes_only_the_kinds_that_it_names() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn store_that_ignores_the_condition_is_78_and_keeps_its_records() {
-    let Some(store) = OldStore::with_locks(Backend::Minio, &["a"]) else { return };
+    let store = OldStore::with_locks(Backend::Minio, &["a"]);
 
     let output = finish(&mut store.prune(&["--json", "--no-check"]));
 
@@ -172,8 +173,9 @@ fn store_that_ignores_the_condition_is_78_and_keeps_its_records() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn doctor_only_warns_about_a_store_that_cannot_be_pruned() {
-    let Some(store) = OldStore::with_locks(Backend::Minio, &[]) else { return };
+    let store = OldStore::with_locks(Backend::Minio, &[]);
 
     let diagnosis: Value = serde_json::from_str(&store.succeed(&["doctor", "--json"])).unwrap();
 
@@ -183,8 +185,9 @@ fn doctor_only_warns_about_a_store_that_cannot_be_pruned() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn denied_delete_is_77_and_an_unclear_one_69() {
-    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a"]) else { return };
+    let store = OldStore::with_locks(Backend::Ministack, &["a"]);
     for (status, code, unknown) in [(403, 77, 0), (500, 69, 1)] {
         store.inject(move |request| deletes_record(request).then_some(Fault::Status(status)));
 
@@ -199,8 +202,9 @@ fn denied_delete_is_77_and_an_unclear_one_69() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn log_shows_the_progress_and_an_interrupted_run_still_reports() {
-    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2"]) else { return };
+    let store = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2"]);
     store.inject(|request| request.path.ends_with("a/2.lock").then_some(Fault::CommitThenHold));
     let log = store.sandbox.file("log");
     let pruning = Running::logging_to(&mut store.prune(&["a/"]), &log);

@@ -5,11 +5,10 @@ use std::fs;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use nix::unistd::getuid;
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, finish, line_of, lives, pid_in, stderr, stdout, there_is,
-    under, wait_until, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, finish, line_of, lives, pid_in, require, require_root,
+    stderr, stdout, under, wait_until, watchdog_of,
 };
 
 const WORK: &str = "echo $$ > pid; exec sleep 600";
@@ -82,24 +81,33 @@ fn lock_is_busy_until_the_last_process_has_ended() {
     assert_code(&finish(&mut run(&sandbox, &["-w", "20s"], "")), 0);
 }
 
-/// `su` and `runuser` reset limits and variables. The crash comes at once, so no search can have seen the daemon.
 #[test]
 fn daemon_that_inherits_nothing_ends_before_the_next_run() {
-    let by_root = ["su nobody -s /bin/sh", "/usr/sbin/runuser -u nobody -- sh"];
-    let by_root = by_root.into_iter().filter(|_| getuid().is_root());
-    for shell in by_root.chain(["prlimit --rttime=unlimited env -i sh"]) {
-        for victim in ["$PPID", "$(ps -o ppid= -p $PPID)"] {
-            let sandbox = Sandbox::new();
-            let script = format!(
-                "{shell} -c 'setsid sleep 60 >/dev/null 2>&1 & echo $!' > pid
+    check_daemon_of("prlimit --rttime=unlimited env -i sh");
+}
+
+/// `su` and `runuser` reset limits and variables.
+#[test]
+#[ignore = "needs root"]
+fn daemon_of_another_user_ends_before_the_next_run() {
+    require_root();
+    check_daemon_of("su nobody -s /bin/sh");
+    check_daemon_of("/usr/sbin/runuser -u nobody -- sh");
+}
+
+/// The crash comes at once, so no search can have seen the daemon that `shell` starts.
+fn check_daemon_of(shell: &str) {
+    for victim in ["$PPID", "$(ps -o ppid= -p $PPID)"] {
+        let sandbox = Sandbox::new();
+        let script = format!(
+            "{shell} -c 'setsid sleep 60 >/dev/null 2>&1 & echo $!' > pid
                 [ $(cat /proc/$PPID/comm) = lease-watchdog ] && kill -9 {victim} || kill -9 $PPID
                 exec sleep 60"
-            );
-            let _crashing = start(&sandbox, &[], &script);
-            let next = "! [ -e /proc/$(cat pid) ] && echo $LEASELOCK_PREVIOUS";
-            let output = finish(&mut run(&sandbox, &["-w", "20s"], next));
-            assert_eq!(stdout(&output), "expired\n", "{shell}, {victim}: {}", stderr(&output));
-        }
+        );
+        let _crashing = start(&sandbox, &[], &script);
+        let next = "! [ -e /proc/$(cat pid) ] && echo $LEASELOCK_PREVIOUS";
+        let output = finish(&mut run(&sandbox, &["-w", "20s"], next));
+        assert_eq!(stdout(&output), "expired\n", "{shell}, {victim}: {}", stderr(&output));
     }
 }
 
@@ -115,10 +123,9 @@ fn pkill_finds_only_the_wrapper() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn run_does_not_list_the_processes_of_the_host() {
-    if !there_is("strace") {
-        return;
-    }
+    require("strace");
     let sandbox = Sandbox::new();
     let strace = ["strace", "-f", "-o", "calls", "-e", "trace=openat"];
     let run = ["run", "a", "--", "sh", "-c", "setsid sleep 60 & sleep 0.3"];

@@ -28,13 +28,12 @@ struct Hall {
 }
 
 impl Hall {
-    /// `None` if the store is missing.
-    fn at(backend: Backend) -> Option<Self> {
-        Some(Self { url: backend.fresh_url()?, files: TempDir::new().unwrap() })
+    fn at(backend: Backend) -> Self {
+        Self { url: backend.fresh_url(), files: TempDir::new().unwrap() }
     }
 
     fn new() -> Self {
-        Self::at(Backend::File).unwrap()
+        Self::at(Backend::File)
     }
 
     fn command(&self, arguments: &[&str]) -> std::process::Command {
@@ -138,7 +137,7 @@ fn labels(people: &Value) -> Vec<String> {
 }
 
 fn readers_share_the_lock_and_a_writer_is_alone(backend: Backend) {
-    let Some(hall) = Hall::at(backend) else { return };
+    let hall = Hall::at(backend);
     let one = hall.start("one", &["--shared"]);
     let (first, permits) = hall.enters("one");
     assert_eq!(permits, "none");
@@ -161,7 +160,7 @@ fn readers_share_the_lock_and_a_writer_is_alone(backend: Backend) {
 }
 
 fn semaphore_limits_its_holders(backend: Backend) {
-    let Some(hall) = Hall::at(backend) else { return };
+    let hall = Hall::at(backend);
     let one = hall.start("one", &["--limit", "2"]);
     assert_eq!(hall.enters("one").1, "1");
     let two = hall.start("two", &["--limit", "2", "--permits", "1"]);
@@ -181,7 +180,7 @@ fn semaphore_limits_its_holders(backend: Backend) {
 }
 
 fn fair_lock_keeps_the_order(backend: Backend) {
-    let Some(hall) = Hall::at(backend) else { return };
+    let hall = Hall::at(backend);
     let holder = hall.start("holder", &["--fair"]);
     let (mut before, _) = hall.enters("holder");
     let names = ["first", "second", "third"];
@@ -198,7 +197,7 @@ fn fair_lock_keeps_the_order(backend: Backend) {
 }
 
 fn permit_of_a_killed_holder_becomes_free(backend: Backend) {
-    let Some(hall) = Hall::at(backend) else { return };
+    let hall = Hall::at(backend);
     let limit = ["--ttl", SHORT_TTL_ARG, "--limit", "2"];
     let killed = hall.start("killed", &limit);
     let (token, _) = hall.enters("killed");
@@ -219,7 +218,7 @@ fn permit_of_a_killed_holder_becomes_free(backend: Backend) {
 }
 
 fn crowd_of_readers_enters_together_and_leaves_by_its_tickets(backend: Backend) {
-    let Some(hall) = Hall::at(backend) else { return };
+    let hall = Hall::at(backend);
     let before = hall.start("before", &["--exclusive"]);
     hall.enters("before");
     let names = ["r1", "r2", "r3", "r4", "r5", "r6"];
@@ -259,6 +258,7 @@ on_every_store!(
 );
 
 #[test]
+#[ignore = "slow"]
 fn permits_of_killed_and_broken_holders_in_a_crowd_become_free() {
     let hall = Hall::new();
     let limit = ["--limit", "7"];
@@ -410,6 +410,7 @@ fn only_the_record_remains() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
 fn wait_shows_the_place_in_the_queue() {
     let hall = Hall::new();
     let one = hall.start("one", &["--limit", "3", "--permits", "2"]);

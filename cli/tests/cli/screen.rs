@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::{
-    PATIENCE, Running, Sandbox, assert_code, boot, finish, line_of, stdout, there_is,
+    PATIENCE, Running, Sandbox, assert_code, boot, finish, line_of, require, stdout,
 };
 
 /// The time between two prints of the screen. Each needs a process.
@@ -18,11 +18,8 @@ pub(crate) struct Terminal<'a> {
 }
 
 impl<'a> Terminal<'a> {
-    /// `None` without tmux.
-    pub(crate) fn open(sandbox: &'a Sandbox) -> Option<Self> {
-        if !there_is("tmux") {
-            return None;
-        }
+    pub(crate) fn open(sandbox: &'a Sandbox) -> Self {
+        require("tmux");
         let terminal = Self { sandbox };
         fs::write(sandbox.file("shell"), "PS1='$ '\n").unwrap();
         let shell = format!("ENV={} exec sh -i", sandbox.file("shell").display());
@@ -39,7 +36,7 @@ impl<'a> Terminal<'a> {
         ]);
         assert_code(&output, 0);
         terminal.wait_to_see("$");
-        Some(terminal)
+        terminal
     }
 
     pub(crate) fn tmux(&self, arguments: &[&str]) -> Output {

@@ -5,8 +5,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::support::{
-    Running, Sandbox, assert_code, finish, is_stopped, line_of, lives, pid_in, report, stdout,
-    there_is, under, wait_until, watchdog_of,
+    Running, Sandbox, assert_code, finish, is_stopped, line_of, lives, pid_in, report, require,
+    stdout, under, wait_until, watchdog_of,
 };
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
@@ -96,10 +96,9 @@ fn signals_end_a_wait_and_the_lock_stays_available() {
 /// Tokio installs the kernel's handler a moment before it can pass the signal on. A TERM in between
 /// would vanish, and the command would go on waiting. strace sends one at exactly that moment.
 #[test]
+#[ignore = "needs strace"]
 fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
-    if !there_is("strace") {
-        return;
-    }
+    require("strace");
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["acquire", "--ttl=1h", "a"]), 0);
 
@@ -157,7 +156,9 @@ print('child', child.poll())";
 
 /// Terraform takes a second TERM as "at once". Litestream fails if its child has ended before.
 #[test]
+#[ignore = "needs python3"]
 fn cmd_gets_one_term_before_its_child() {
+    require("python3");
     let ends =
         ["kill -9 $wrapper", "kill -9 $watchdog", "kill $wrapper; sleep 0.01; kill $wrapper"];
     for (end, shell) in ends.into_iter().flat_map(|end| [(end, "exec \"$@\""), (end, "\"$@\"; :")])

@@ -166,18 +166,20 @@ pub(crate) fn under(sandbox: &Sandbox, starter: &[&str], arguments: &[&str]) -> 
     command
 }
 
-/// Whether a program is installed. In CI it must be.
-pub(crate) fn there_is(program: &str) -> bool {
+/// Fails with a clear message if a program is missing.
+#[track_caller]
+pub(crate) fn require(program: &str) {
     let found = Command::new("sh")
         .args(["-c", "command -v \"$1\"", "sh", program])
         .stdout(Stdio::null())
         .status()
         .is_ok_and(|status| status.success());
-    if !found {
-        assert!(std::env::var_os("CI").is_none(), "there is no {program}");
-        eprintln!("skipped: there is no {program}");
-    }
-    found
+    assert!(found, "this test needs the program {program}");
+}
+
+#[track_caller]
+pub(crate) fn require_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
 }
 
 pub(crate) fn finish(command: &mut Command) -> Output {

@@ -9,9 +9,10 @@ use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG}
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::container::first_process;
 use crate::support::{
     BEATS, PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of,
-    lives, pid_in, status, stderr, there_is, under, wait_for, wait_until,
+    lives, pid_in, require_root, status, stderr, under, wait_for, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -36,35 +37,35 @@ echo $$ > worker.pid";
 
 /// Combines each way to start the worker with each end of the lease.
 macro_rules! with_every_end {
-    ($($way:ident: $program:literal, $start:expr;)*) => {
+    ($($(#[$attribute:meta])* $way:ident: $start:expr;)*) => {
         $(mod $way {
             use super::{End, ends};
-            const PROGRAM: &str = $program;
             const START: &str = $start;
-            #[test]
-            fn ends_with_a_killed_wrapper() { ends(PROGRAM, START, End::KilledWrapper); }
-            #[test]
-            fn ends_with_a_frozen_wrapper() { ends(PROGRAM, START, End::FrozenWrapper); }
-            #[test]
-            fn ends_with_a_broken_lease() { ends(PROGRAM, START, End::Break); }
-            #[test]
-            fn ends_with_a_lost_record() { ends(PROGRAM, START, End::LostRecord); }
-            #[test]
-            fn ends_with_cmd() { ends(PROGRAM, START, End::Itself); }
+            #[test] $(#[$attribute])*
+            fn ends_with_a_killed_wrapper() { ends(START, End::KilledWrapper); }
+            #[test] $(#[$attribute])*
+            fn ends_with_a_frozen_wrapper() { ends(START, End::FrozenWrapper); }
+            #[test] $(#[$attribute])*
+            fn ends_with_a_broken_lease() { ends(START, End::Break); }
+            #[test] $(#[$attribute])*
+            fn ends_with_a_lost_record() { ends(START, End::LostRecord); }
+            #[test] $(#[$attribute])*
+            fn ends_with_cmd() { ends(START, End::Itself); }
         })*
     };
 }
 
 with_every_end! {
-    below_timeout: "timeout", "timeout 1h sh worker &";
-    below_another_run: "sh", "\"$LEASELOCK\" run -q --ttl 1m inner -- sh worker &";
-    below_setsid: "setsid", "setsid sh worker &";
+    below_timeout: "timeout 1h sh worker &";
+    below_another_run: "\"$LEASELOCK\" run -q --ttl 1m inner -- sh worker &";
+    below_setsid: "setsid sh worker &";
     // Like ninja, which starts each job in its own group.
-    in_a_job_of_its_own: "bash", "bash -c 'set -m; sh worker & wait' &";
-    in_a_session_of_python: "python3", "python3 -c 'import subprocess
+    in_a_job_of_its_own: "bash -c 'set -m; sh worker & wait' &";
+    #[ignore = "needs python3"]
+    in_a_session_of_python: "python3 -c 'import subprocess
 subprocess.run([\"sh\", \"worker\"], start_new_session=True)' &";
-    as_a_daemon: "setsid", "(setsid sh worker &)";
-    as_a_daemon_without_environment: "setsid", "(env -i setsid sh worker &)";
+    as_a_daemon: "(setsid sh worker &)";
+    as_a_daemon_without_environment: "(env -i setsid sh worker &)";
 }
 
 /// Ends the worker if `leaselock` has failed to do so.
@@ -79,10 +80,7 @@ impl Drop for Worker<'_> {
     }
 }
 
-fn ends(program: &str, start: &str, end: End) {
-    if !there_is(program) {
-        return;
-    }
+fn ends(start: &str, end: End) {
     let sandbox = Sandbox::new();
     fs::write(sandbox.file("worker"), format!("{WORKER_SETUP}\n{BEATS}")).unwrap();
     let _worker = Worker(sandbox.files());
@@ -187,9 +185,13 @@ fn unstoppable_processes_cause_a_warning() {
         "./docker run image",
         "docker starts processes through a service",
     );
-    if !there_is("setpriv") || !nix::unistd::getuid().is_root() {
-        return;
-    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn process_of_another_user_causes_a_warning() {
+    require_root();
+    let sandbox = Sandbox::new();
     // Root without the right to signal other users.
     let starter = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
     let other =
@@ -214,9 +216,6 @@ fn assert_warning(sandbox: &Sandbox, starter: &[&str], script: &str, text: &str)
 /// The shell ends before the last part of its pipeline.
 #[test]
 fn pipeline_may_end_after_its_shell() {
-    if !there_is("bash") {
-        return;
-    }
     let sandbox = Sandbox::new();
     let script = "echo all > >(sleep 0.3; cat > written)";
     let output = sandbox.output(&["run", "a", "--", "bash", "-c", script]);
@@ -244,14 +243,11 @@ fn orphans_of_other_processes_survive() {
 
 /// The numbers in the old `/proc` belong to other processes.
 #[test]
+#[ignore = "needs a PID namespace"]
 fn old_proc_in_a_namespace_harms_no_other_process() {
     let sandbox = Sandbox::new();
-    let starter = ["unshare", "--pid", "--fork", "--kill-child"];
-    let mut probe = under(&sandbox, &starter, &["--version"]);
-    if !probe.output().is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: no namespace can be made here");
-        return;
-    }
+    let mut starter = first_process().to_vec();
+    starter.retain(|option| *option != "--mount-proc");
     let mut bystander = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
     let script = "(trap '' TERM; while :; do sleep 0.1; done) >/dev/null 2>&1 & exit 5";
     let run = ["run", "--kill-grace", "200ms", "a", "--", "sh", "-c", script];

@@ -8,7 +8,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, finish, line_of, there_is, under, wait_until};
+use crate::support::{Running, Sandbox, assert_code, finish, line_of, require, under, wait_until};
 use crate::terminal::at_terminal;
 
 /// Ends after two renewals.
@@ -48,9 +48,10 @@ fn control_s_during_the_wait_does_not_keep_the_lock() {
 
 /// CMD has the terminal, so `leaselock` writes from the background: its warning of `docker run`.
 #[test]
+#[ignore = "needs tmux"]
 fn tostop_does_not_stop_the_renewals() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     fs::write(sandbox.file("run"), RENEWED).unwrap();
     terminal.run(&format!(
         "stty tostop; ln -s /bin/sh docker; leaselock run --ttl {SHORT_TTL_ARG} a -- ./docker run"
@@ -61,10 +62,9 @@ fn tostop_does_not_stop_the_renewals() {
 
 /// Each update of the status file by the main thread would hang, as on a share that does not answer.
 #[test]
+#[ignore = "needs strace"]
 fn hanging_status_file_does_not_keep_the_lock() {
-    if !there_is("strace") {
-        return;
-    }
+    require("strace");
     let sandbox = Sandbox::new();
     let strace = ["strace", "-o", "calls", "-e", "inject=/^rename:delay_enter=100s:when=2+"];
     let run = ["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", RENEWED];

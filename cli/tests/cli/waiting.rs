@@ -29,10 +29,11 @@ fn wait_for_waiters(sandbox: &Sandbox, count: usize) {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn spinner_disappears_after_the_wait() {
     for environment in ["", "NO_COLOR=1 "] {
         let sandbox = Sandbox::new();
-        let Some(terminal) = Terminal::open(&sandbox) else { return };
+        let terminal = Terminal::open(&sandbox);
         let holder = held(&sandbox);
         terminal.run(&format!("{environment}leaselock run a -- true"));
         let line = || {
@@ -52,10 +53,11 @@ fn spinner_disappears_after_the_wait() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn signal_clears_the_spinner() {
     for signal in [Signal::SIGTERM, Signal::SIGHUP] {
         let sandbox = Sandbox::new();
-        let Some(terminal) = Terminal::open(&sandbox) else { return };
+        let terminal = Terminal::open(&sandbox);
         let holder = held(&sandbox);
         terminal.run("sh -c 'echo $$ > pid; exec leaselock run a -- true'");
         terminal.wait_to_see(SITUATION);
@@ -67,9 +69,10 @@ fn signal_clears_the_spinner() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn control_c_clears_the_spinner() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     let holder = held(&sandbox);
     terminal.run("sh -c 'echo $$ > pid; exec leaselock run a -- true'");
     terminal.wait_to_see(SITUATION);
@@ -85,9 +88,10 @@ fn control_c_clears_the_spinner() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn background_job_prints_lines_instead_of_a_spinner() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     let holder = held(&sandbox);
     terminal.type_in(&format!("{} run a -- true &", env!("CARGO_BIN_EXE_leaselock")));
     terminal.press("Enter");
@@ -100,9 +104,10 @@ fn background_job_prints_lines_instead_of_a_spinner() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn dumb_terminal_gets_lines_instead_of_a_spinner() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     let holder = held(&sandbox);
     terminal.run("TERM=dumb leaselock run a -- true");
     terminal.wait_to_see(&format!("leaselock: {SITUATION}"));
@@ -111,9 +116,10 @@ fn dumb_terminal_gets_lines_instead_of_a_spinner() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn closed_terminal_ends_the_wait() {
     let sandbox = Sandbox::new();
-    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    let terminal = Terminal::open(&sandbox);
     let holder = held(&sandbox);
     terminal.run("sh -c 'echo $$ > pid; exec leaselock run --fair a -- true'");
     terminal.wait_to_see(SITUATION);
@@ -155,7 +161,7 @@ fn quiet_wait_prints_nothing() {
 }
 
 #[test]
-#[cfg(feature = "test-clock")]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
 fn wait_without_a_terminal_prints_a_line_a_minute() {
     let sandbox = Sandbox::new();
     let holder = hold(&sandbox, "a", &["--owner", "crew", "--ttl", "1h"]);

@@ -9,7 +9,7 @@ use leaselock_test_support::timing::BEYOND_STALL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    Running, Sandbox, assert_code, finish, line_of, lives, pid_in, stderr, stdout, there_is, under,
+    Running, Sandbox, assert_code, finish, line_of, lives, pid_in, require, stderr, stdout, under,
     wait_until, watchdog_of,
 };
 
@@ -159,10 +159,9 @@ fn busy_lock_does_not_stop_xargs() {
 }
 
 #[test]
+#[ignore = "needs make"]
 fn inner_make_shares_the_jobserver() {
-    if !there_is("make") {
-        return;
-    }
+    require("make");
     let sandbox = Sandbox::new();
     let outer = "all:\n\t+$(LEASELOCK) run a -- $(MAKE) -f inner.mk\n";
     // Each job waits for the other one, so they must run in parallel.

@@ -186,6 +186,7 @@ fn object_that_two_writers_overwrite_holds_one_body() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overwritten_object_holds_the_body_or_is_deleted() {
     in_every_order([Act::Overwrite, Act::Delete], true, |won, body| {
         assert!(won[0]);

@@ -433,6 +433,7 @@ fn lock_with_the_last_token_cannot_be_acquired() {
 
 /// The random cases above reach every kind of decision.
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_decision_is_taken() {
     let mut runner = TestRunner::deterministic();
     let mut taken = BTreeMap::<String, u32>::new();

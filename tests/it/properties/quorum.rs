@@ -370,6 +370,7 @@ fn protocol_without_one_of_its_parts_fails() {
 
 /// A pre-vote only gives a proposal a chance. Each member checks the token itself.
 #[test]
+#[ignore = "slow"]
 fn pre_votes_are_not_needed_for_safety() {
     let (violation, seen) = explore(4000, Without::PreVotes);
     assert_eq!(violation, None);

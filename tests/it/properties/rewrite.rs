@@ -48,6 +48,7 @@ const NOW: ClockReading = ClockReading {
 const RESERVE: u64 = 1 << 16;
 
 #[test]
+#[ignore = "slow"]
 fn readable_record_can_be_rewritten_by_every_operation() {
     let mut done = BTreeMap::<&str, u32>::new();
     for text in GOLDEN {

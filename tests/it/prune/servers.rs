@@ -124,7 +124,7 @@ async fn young_records_are_not_read(test_store: TestStore) {
 #[cfg(unix)]
 async fn free_records_in_memory_and_in_a_directory_go() {
     for backend in [Backend::Memory, Backend::File] {
-        let url = backend.fresh_url().expect("needs no emulator");
+        let url = backend.fresh_url();
         let store = leaselock::open(&url).await.expect("opens");
         let token = use_lock(&store, "pay/1").await;
         let held = store.lock("pay/held").ttl(HOUR).acquire().await.expect("acquires");
@@ -153,20 +153,21 @@ fn program_without_async_can_prune() {
 }
 
 /// A store with `count` free locks.
-async fn used_today(backend: Backend, count: usize) -> Option<TestStore> {
-    let test_store = TestStore::on(backend)?;
+async fn used_today(backend: Backend, count: usize) -> TestStore {
+    let test_store = TestStore::on(backend);
     let store = test_store.open().await;
     for number in 0..count {
         use_lock(&store, &format!("pay/{number}")).await;
     }
-    Some(test_store)
+    test_store
 }
 
 /// The second attempt finds no object, to which S3 answers 404 and Azure 412.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn delete_whose_answer_was_lost_counts_as_done() {
     for backend in [Backend::Ministack, Backend::Azurite] {
-        let Some(test_store) = used_today(backend, 1).await else { continue };
+        let test_store = used_today(backend, 1).await;
         let was_lost = Arc::new(AtomicBool::new(false));
         let has_failed = Arc::clone(&was_lost);
         let (_proxy, store) = open_tomorrow(&test_store, move |request| {
@@ -185,8 +186,9 @@ async fn delete_whose_answer_was_lost_counts_as_done() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn delete_without_any_answer_counts_as_unknown() {
-    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let test_store = used_today(Backend::Ministack, 1).await;
     let fault = |request: &RequestView| deletes_a_record(request).then_some(Fault::CloseBefore);
     let (_proxy, store) = open_tomorrow(&test_store, fault).await;
 
@@ -196,8 +198,9 @@ async fn delete_without_any_answer_counts_as_unknown() {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn first_denial_ends_the_run_with_a_hint() {
-    let Some(test_store) = used_today(Backend::Ministack, 24).await else { return };
+    let test_store = used_today(Backend::Ministack, 24).await;
     let fault = |request: &RequestView| deletes_a_record(request).then_some(Fault::Status(403));
     let (proxy, store) = open_tomorrow(&test_store, fault).await;
     let progress = PruneProgress::new();
@@ -229,8 +232,9 @@ impl CredentialProvider for Login {
 }
 
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
-    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let test_store = used_today(Backend::Ministack, 1).await;
     let login = Arc::new(Login::default());
     let refused = Arc::clone(&login);
     let (_proxy, builder) = builder_for_tomorrow(&test_store, move |request| {
@@ -250,8 +254,9 @@ async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
 
 /// LocalStack answers like this.
 #[tokio::test]
+#[ignore = "needs an emulator"]
 async fn server_that_knows_no_conditional_delete_is_unfit() {
-    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let test_store = used_today(Backend::Ministack, 1).await;
     let fault = |request: &RequestView| {
         let is_conditional_delete =
             request.method == "DELETE" && request.header("if-match").is_some();

@@ -2,11 +2,11 @@
 //!
 //! An environment variable holds the complete URL of each store outside the test process, with its options.
 //! `localstack/up.sh` starts these stores, and `localstack/env.sh` prints the variables.
+//!
+//! A test that uses such a store has `#[ignore = "needs an emulator"]`, and fails if it is run without it.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::sync::{Mutex, PoisonError};
 
 use tempfile::TempDir;
 
@@ -27,18 +27,14 @@ pub enum Backend {
     Azurite,
     /// An emulator of Google Cloud Storage (fake-gcs-server).
     Gcs,
-    /// LocalStack, if it runs.
-    Localstack,
     /// The bucket of `./test bucket`. It may be in a real cloud, so no other test uses it.
     Bucket,
 }
 
 impl Backend {
-    /// The stores that CI must have.
+    /// The stores that need no account in a cloud.
     pub const ALL: [Self; 6] =
         [Self::Memory, Self::File, Self::Ministack, Self::Minio, Self::Azurite, Self::Gcs];
-    /// The stores that are tested only if they run.
-    pub const OPTIONAL: [Self; 1] = [Self::Localstack];
 
     /// The name in lower case.
     pub fn name(&self) -> &'static str {
@@ -49,7 +45,6 @@ impl Backend {
             Self::Azurite => "azurite",
             Self::Gcs => "gcs",
             Self::Minio => "minio",
-            Self::Localstack => "localstack",
             Self::Bucket => "bucket",
         }
     }
@@ -62,7 +57,6 @@ impl Backend {
             Self::Azurite => Some("LEASELOCK_TEST_AZURITE"),
             Self::Gcs => Some("LEASELOCK_TEST_GCS"),
             Self::Minio => Some("LEASELOCK_TEST_MINIO"),
-            Self::Localstack => Some("LEASELOCK_TEST_LOCALSTACK"),
             Self::Bucket => Some("LEASELOCK_TEST_BUCKET"),
         }
     }
@@ -82,13 +76,12 @@ impl Backend {
         }
     }
 
-    /// A URL for one test: a new prefix in the bucket, a new directory, or an empty memory. `None` when
-    /// [`require`] returns `None`.
+    /// A URL for one test: a new prefix in the bucket, a new directory, or an empty memory.
     ///
     /// # Panics
-    /// When [`require`] does, or when no temporary directory can be made.
+    /// When the store's variable is not set, or when no temporary directory can be made.
     #[track_caller]
-    pub fn fresh_url(&self) -> Option<TestUrl> {
+    pub fn fresh_url(&self) -> TestUrl {
         let mut dir = None;
         let url = match self {
             Self::Memory => "memory:///".into(),
@@ -101,9 +94,22 @@ impl Backend {
                 dir = Some(new);
                 url.into()
             }
-            _ => with_prefix(&require(*self)?, &format!("t-{}", random_hex())),
+            _ => with_prefix(&self.required_url(), &format!("t-{}", random_hex())),
         };
-        Some(TestUrl { url, backend: *self, dir })
+        TestUrl { url, backend: *self, dir }
+    }
+
+    #[track_caller]
+    fn required_url(&self) -> String {
+        let Some(url) = self.url() else {
+            let variable = self.variable().expect("a store outside the process");
+            let remedy = match self {
+                Self::Bucket => "./test bucket URL".to_owned(),
+                _ => format!("localstack/up.sh {self}, then eval \"$(localstack/env.sh)\""),
+            };
+            panic!("this test needs {self}, but {variable} is not set: run {remedy}");
+        };
+        url
     }
 }
 
@@ -111,31 +117,6 @@ impl fmt::Display for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
-}
-
-/// The store's URL from the environment, or `None` when this test is skipped. The first skipped test of a
-/// store prints a message on standard error.
-///
-/// # Panics
-/// When `CI=true` and the variable of a store that CI must have is not set. Also for [`Backend::File`], which
-/// has no fixed URL: use [`Backend::fresh_url`].
-#[track_caller]
-pub fn require(backend: Backend) -> Option<String> {
-    static REPORTED: Mutex<Option<HashSet<Backend>>> = Mutex::new(None);
-    if let Some(url) = backend.url() {
-        return Some(url);
-    }
-    let variable = backend.variable().expect("a backend outside the process");
-    let optional = Backend::OPTIONAL.contains(&backend);
-    assert!(
-        optional || std::env::var("CI").as_deref() != Ok("true"),
-        "{variable} is not set: run localstack/up.sh, then eval \"$(localstack/env.sh)\""
-    );
-    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
-    if reported.get_or_insert_default().insert(backend) {
-        eprintln!("skipped: {variable} not set");
-    }
-    None
 }
 
 /// A store URL for one test. Dropping it deletes its temporary directory, if it has one. Objects that a test
@@ -218,11 +199,18 @@ mod tests {
         assert_eq!(with_prefix("gs://locks/base/?a=b", "t"), "gs://locks/base/t?a=b");
     }
 
+    /// No suite that runs this test names a bucket.
+    #[test]
+    #[should_panic(expected = "this test needs bucket, but LEASELOCK_TEST_BUCKET is not set")]
+    fn missing_store_fails_the_test() {
+        Backend::Bucket.fresh_url();
+    }
+
     #[test]
     fn fresh_urls_differ() {
         assert_ne!(random_hex(), random_hex());
-        let one = Backend::File.fresh_url().expect("a directory");
-        let two = Backend::File.fresh_url().expect("a directory");
+        let one = Backend::File.fresh_url();
+        let two = Backend::File.fresh_url();
         assert_ne!(one.as_str(), two.as_str());
         assert!(one.as_str().starts_with("file:///"));
         let dir = one.dir().expect("a directory").to_owned();

@@ -22,17 +22,14 @@ pub struct TestStore {
 }
 
 impl TestStore {
-    /// A new prefix on this backend. `None` when its emulator does not run.
+    /// A new prefix on this backend.
     ///
     /// # Panics
-    /// When `CI=true` and the emulator does not run.
-    pub fn on(backend: Backend) -> Option<Self> {
-        let memory = Arc::new(InMemory::new());
-        if backend == Backend::Memory {
-            return Some(Self { backend, url: None, memory });
-        }
-        let url = backend.fresh_url()?;
-        Some(Self { backend, url: Some(url), memory })
+    /// When its emulator does not run.
+    #[track_caller]
+    pub fn on(backend: Backend) -> Self {
+        let url = if backend == Backend::Memory { None } else { Some(backend.fresh_url()) };
+        Self { backend, url, memory: Arc::new(InMemory::new()) }
     }
 
     /// The backend of the prefix.
@@ -176,46 +173,23 @@ pub fn install_crypto_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// Makes a test of each async function on every store, in a module named after the store. Windows has no
-/// directory store.
+/// Makes a test of each async function on every store, in a module named after the store. Those on emulators are
+/// ignored unless they are asked for. Windows has no directory store.
 ///
-/// With `and_bucket:` before the functions, there is also a module `bucket`. Its tests are ignored, because
-/// they may cost money, and `./test bucket` runs them.
+/// With `and_bucket:` before the functions, there is also a module `bucket`. Its tests may cost money, so only
+/// `./test bucket` runs them.
 #[macro_export]
 macro_rules! on_every_store {
     (and_bucket: $($body:ident),* $(,)?) => {
         $crate::on_every_store!($($body),*);
-        mod bucket {
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                #[ignore = "needs the bucket of ./test bucket"]
-                async fn $body() {
-                    let backend = $crate::emulators::Backend::Bucket;
-                    let test_store = $crate::test_store::TestStore::on(backend);
-                    super::$body(test_store.expect("./test bucket names the bucket")).await;
-                }
-            )*
-        }
+        $crate::on_store!(bucket Bucket, test_store => test_store;
+            $(#[ignore = "needs the bucket of ./test bucket"] $body)*);
     };
     ($($body:ident),* $(,)?) => {
-        $crate::on_every_store!(@ memory Memory test_store test_store; $($body)*);
+        $crate::on_store!(memory Memory, test_store => test_store; $($body)*);
         #[cfg(unix)]
-        $crate::on_every_store!(@ file File test_store test_store; $($body)*);
+        $crate::on_store!(file File, test_store => test_store; $($body)*);
         $crate::on_every_http_store!(test_store => test_store; $($body),*);
-    };
-    (@ $module:ident $backend:ident $test_store:ident $argument:expr; $($body:ident)*) => {
-        mod $module {
-            use super::*;
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $body() {
-                    let backend = $crate::emulators::Backend::$backend;
-                    if let Some($test_store) = $crate::test_store::TestStore::on(backend) {
-                        super::$body($argument).await;
-                    }
-                }
-            )*
-        }
     };
 }
 
@@ -224,9 +198,36 @@ macro_rules! on_every_store {
 #[macro_export]
 macro_rules! on_every_http_store {
     ($test_store:ident => $argument:expr; $($body:ident),* $(,)?) => {
-        $crate::on_every_store!(@ ministack Ministack $test_store $argument; $($body)*);
-        $crate::on_every_store!(@ minio Minio $test_store $argument; $($body)*);
-        $crate::on_every_store!(@ azurite Azurite $test_store $argument; $($body)*);
-        $crate::on_every_store!(@ gcs Gcs $test_store $argument; $($body)*);
+        $crate::on_store!(ministack Ministack, $test_store => $argument;
+            $(#[ignore = "needs an emulator"] $body)*);
+        $crate::on_store!(minio Minio, $test_store => $argument;
+            $(#[ignore = "needs an emulator"] $body)*);
+        $crate::on_store!(azurite Azurite, $test_store => $argument;
+            $(#[ignore = "needs an emulator"] $body)*);
+        $crate::on_store!(gcs Gcs, $test_store => $argument;
+            $(#[ignore = "needs an emulator"] $body)*);
+    };
+}
+
+/// Makes the module of one store, for the macros above.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! on_store {
+    (
+        $module:ident $backend:ident, $test_store:ident => $argument:expr;
+        $($(#[$attribute:meta])* $body:ident)*
+    ) => {
+        mod $module {
+            use super::*;
+            $(
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                $(#[$attribute])*
+                async fn $body() {
+                    let backend = $crate::emulators::Backend::$backend;
+                    let $test_store = $crate::test_store::TestStore::on(backend);
+                    super::$body($argument).await;
+                }
+            )*
+        }
     };
 }

@@ -19,16 +19,19 @@ fn overlaps(text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_without_a_lock_overlap() {
     overlaps(&run_with_mutant("no-lock"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_without_a_watchdog_overlap() {
     overlaps(&run_with_mutant("no-watchdog"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_with_too_different_clocks_overlap() {
     overlaps(&run_with_mutant("clocks"));
 }

@@ -62,6 +62,7 @@ fn assert_kept(outcome: &Outcome) {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn everything_that_matters_happens_and_every_promise_is_kept() {
     let mut counts = Counts::default();
     for seed in 0..300 {
@@ -76,6 +77,7 @@ fn everything_that_matters_happens_and_every_promise_is_kept() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn faults_found_once_stay_mended() {
     for seed in REGRESSIONS {
         assert_kept(&run(*seed, &Options::default()));
@@ -83,6 +85,7 @@ fn faults_found_once_stay_mended() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn a_seed_repeats_in_any_order_and_with_a_timeline() {
     let trace = |seed, timeline| run(seed, &Options { timeline, ..Options::default() }).trace;
     let forwards: Vec<_> = (0..40).map(|seed| trace(seed, false)).collect();
@@ -95,7 +98,7 @@ fn a_seed_repeats_in_any_order_and_with_a_timeline() {
 /// and a shutdown, which wakes several tasks at once. We compare whole timelines, because the digest
 /// ignores the order of the events of one instant.
 #[test]
-#[cfg_attr(not(tokio_unstable), ignore = "needs a seeded tokio: ./test simulation-tests")]
+#[ignore = "needs a seeded tokio: ./test simulation-tests"]
 fn a_seed_repeats_although_tokio_wakes_tasks_in_a_random_order() {
     let options = Options { timeline: true, ..Options::default() };
     let timeline = |seed| run(seed, &options).timeline.expect("was asked for").to_string();
@@ -110,6 +113,7 @@ fn a_seed_repeats_although_tokio_wakes_tasks_in_a_random_order() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn a_seed_repeats_in_another_process() {
     for seed in [3, 11] {
         let picture =
@@ -127,6 +131,7 @@ fn a_seed_repeats_in_another_process() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn clocks_beyond_the_promised_margin_are_found_out() {
     let options = Options { rates_beyond: true, ..Options::default() };
     let outcome = first_violation(2000, &options).expect("17 % is too much");
@@ -135,6 +140,7 @@ fn clocks_beyond_the_promised_margin_are_found_out() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn stores_that_are_none_are_found_out() {
     for mutant in [Mutant::ReusedEtag, Mutant::IgnoredIfMatch, Mutant::PlainDelete] {
         let options = Options { mutant: Some(mutant), ..Options::default() };
@@ -143,6 +149,7 @@ fn stores_that_are_none_are_found_out() {
 }
 
 #[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn a_schedule_is_shrunk_and_what_is_left_still_fails() {
     let options = Options { mutant: Some(Mutant::ReusedEtag), ..Options::default() };
     let failed = first_violation(2000, &options).expect("fails");

@@ -7,7 +7,7 @@ use std::process::Command;
 use nix::unistd::geteuid;
 
 use super::{Home, setting, write};
-use crate::support::{assert_code, finish, stderr, without_configuration};
+use crate::support::{assert_code, finish, require_root, stderr, without_configuration};
 
 /// The TTL, which is different in each file.
 fn ttl(command: &mut Command) -> String {
@@ -148,11 +148,9 @@ fn world_writable_file_is_refused_unless_it_is_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn file_or_link_of_another_user_is_refused() {
-    if !geteuid().is_root() {
-        eprintln!("not tested: only root can give files away");
-        return;
-    }
+    require_root();
     let home = Home::new();
     let file = home.write("ttl = '11s'");
     chown(&file, Some(65534), None).unwrap();

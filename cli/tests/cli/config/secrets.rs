@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 use std::thread;
 
-use leaselock_test_support::emulators::{Backend, require};
+use leaselock_test_support::emulators::Backend;
 
 use super::Home;
 use crate::support::{assert_code, finish, stderr, stdout};
@@ -211,11 +211,9 @@ fn environment_and_status_file_of_cmd_have_no_secret() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
 fn cmd_gets_the_address_of_a_bucket_without_credentials() {
-    if require(Backend::Ministack).is_none() {
-        return;
-    }
-    let url = Backend::Ministack.fresh_url().unwrap().as_str().to_owned();
+    let url = Backend::Ministack.fresh_url().as_str().to_owned();
     let (place, query) = url.split_once('?').unwrap();
     let mut options: Vec<_> = query.split('&').collect();
     options.retain(|option| !option.starts_with("aws_secret_access_key="));

@@ -194,6 +194,7 @@ async fn equal_bodies_have_different_etags() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn racing_threads_have_one_winner() {
     const THREADS: usize = 8;
     const ROUNDS: usize = 50;
@@ -493,6 +494,7 @@ async fn open_needs_a_directory_and_create_makes_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readers_never_see_a_mixture() {
     for pad in [10, 70_000] {
         let (_directory, store) = store();

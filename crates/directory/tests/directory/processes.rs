@@ -87,7 +87,7 @@ impl Drop for Process {
 
 fn spawn(role: &str, root: &FilePath, padding: usize) -> Process {
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "processes::child_process", "--nocapture"])
+        .args(["--exact", "processes::child_process", "--ignored", "--nocapture"])
         .env(ROLE, role)
         .env(ROOT, root)
         .env(PADDING, padding.to_string())
@@ -97,12 +97,11 @@ fn spawn(role: &str, root: &FilePath, padding: usize) -> Process {
     Process(child)
 }
 
-/// Runs the role of a child process. Does nothing unless another test started this process.
+/// Runs the role of a child process.
 #[tokio::test]
+#[ignore = "is a child process of other tests"]
 async fn child_process() {
-    let Ok(role) = std::env::var(ROLE) else {
-        return;
-    };
+    let role = std::env::var(ROLE).expect("another test has started this process");
     let store = DirectoryStore::open(std::env::var(ROOT).unwrap()).unwrap();
     let padding = std::env::var(PADDING).unwrap().parse().unwrap();
     let increments = match role.as_str() {
@@ -196,6 +195,7 @@ async fn concurrent_processes_lose_no_increment() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn concurrent_processes_lose_no_increment_with_long_attributes() {
     check_concurrent_increments(70_000).await;
 }
@@ -206,6 +206,7 @@ async fn killed_writers_leave_whole_objects() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn killed_writers_leave_whole_objects_with_long_attributes() {
     check_killed_writers(70_000).await;
 }

@@ -21,8 +21,9 @@ fn promise(is_kept: bool, otherwise: String) -> Verdict {
 }
 
 macro_rules! worlds {
-    ($($module:ident::$name:ident,)*) => {
+    ($($(#[$attribute:meta])* $module:ident::$name:ident,)*) => {
         $(#[test]
+        $(#[$attribute])*
         fn $name() {
             assert_eq!($module::$name(), Ok(()));
         })*
@@ -58,10 +59,12 @@ worlds! {
     waiters::one_wrong_wall_clock_does_not_slow_the_queue,
     waiters::acquisition_that_was_given_up_sets_no_waiter_hint,
     waiters::long_wait_costs_one_write_of_the_record,
+    #[ignore = "slow"]
     queues::queue_keeps_moving_with_few_polls,
     queues::waiter_does_not_lose_each_race,
     queues::waiter_gets_in_between_fair_tasks_of_one_process,
     queues::waiter_whose_ticket_failed_to_open_queues_later,
+    #[ignore = "slow"]
     queues::hosts_keep_their_rate_under_a_write_limit,
     queues::call_stays_behind_a_release_that_awaits_its_listing,
     queues::failed_listing_delays_no_release,
