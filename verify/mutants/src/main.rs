@@ -161,10 +161,10 @@ impl LibraryCopy {
     fn test(&self, name: &str) -> Result<Option<String>> {
         let output = self
             .cargo("test")
-            .args(["-p", "leaselock", "--test", "it", "--", "--exact", name])
+            .args(["-p", "leaselock", "--test", "it", "--", "--include-ignored", name])
             .output()?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let ended = |how: &str| text.contains(&format!("test {name} ... {how}"));
+        let ended = |how: &str| text.contains(&format!("{name} ... {how}"));
         match () {
             () if ended("FAILED") => Ok(Some(format!("by {name}"))),
             () if ended("ok") => Ok(None),
@@ -220,7 +220,7 @@ fn library_only(manifest: &str) -> Result<String> {
     for line in manifest.lines() {
         if line.starts_with("members = ") {
             kept.push(format!("members = {MEMBERS:?}"));
-        } else {
+        } else if !line.starts_with("default-members = ") {
             kept.push(line.to_owned());
         }
     }

@@ -1,4 +1,4 @@
-//! The library's metrics for Prometheus: `cargo run --example prometheus -- [ADDRESS]`.
+//! The library's metrics for Prometheus: `cargo run -p leaselock-prometheus-example -- [ADDRESS]`.
 //!
 //! Installs an exporter as a service would, uses a lock, and breaks it. Then it reads the page that
 //! Prometheus would read, and prints the metrics.
