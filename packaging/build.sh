@@ -15,6 +15,7 @@
 # the result.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/tools.sh
 
 size_limit=15000000
 # That of manylinux2014, and the oldest that Rust supports.
@@ -31,16 +32,6 @@ fi
 packages=$PWD/target/packages
 stage=$packages/stage
 binary=target/$target/release/leaselock
-
-install_tools() {
-    local folder=$PWD/target/packaging-tools tools=(maturin)
-    [[ $host != *-linux-gnu ]] || tools+=(cargo-zigbuild ziglang)
-    python3 -m venv "$folder"
-    local programs=$folder/bin
-    [[ $host != *-windows-* ]] || programs=$folder/Scripts
-    "$programs/pip" install -q --disable-pip-version-check -c packaging/constraints.txt "${tools[@]}"
-    PATH=$programs:$PATH
-}
 
 build_command() {
     # On ARM, the C code of ring would look for a cross compiler.
@@ -119,7 +110,7 @@ build_wheel() {
 
 rm -rf "$packages"
 mkdir -p "$packages"
-install_tools
+install_packaging_tools
 if [[ $host != *-windows-* ]]; then
     build_command
     stage_command

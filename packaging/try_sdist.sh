@@ -5,14 +5,13 @@
 # we unpack it outside the repository, where cargo finds neither our workspace nor our configuration.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/tools.sh
 
-repository=$PWD
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-python3 -m venv "$work/tools"
-"$work/tools/bin/pip" install -q --disable-pip-version-check -c packaging/constraints.txt maturin
-"$work/tools/bin/maturin" sdist --manifest-path python/Cargo.toml --out "$work"
+install_packaging_tools
+maturin sdist --manifest-path python/Cargo.toml --out "$work"
 
 cd "$work"
 mkdir source
@@ -20,5 +19,5 @@ tar -xzf leaselock-*.tar.gz -C source --strip-components=1
 # An optimised build would take much longer, and need the same files. The shared folder keeps the compiled
 # dependencies for the next run.
 CARGO_TARGET_DIR=$repository/target/sdist MATURIN_PEP517_ARGS="--profile dev" \
-    tools/bin/pip wheel -q --disable-pip-version-check --no-cache-dir --wheel-dir wheels ./source
+    pip wheel -q --disable-pip-version-check --no-cache-dir --wheel-dir wheels ./source
 "$repository/packaging/try.sh" wheels

@@ -9,36 +9,27 @@
 # the slow examples, and the recipes of docs/DATA.md for small tools.
 set -euo pipefail
 cd "$(dirname "$0")"
+# shellcheck source-path=SCRIPTDIR source=../scripts/tools.sh
+. ../scripts/tools.sh
 
 only=
 [[ ${1-} != --install ]] || { only=$1; shift; }
-target=${CARGO_TARGET_DIR:-$(cd .. && pwd)/target}
-tools=$target/python-tools
+tools=$repository/target/python-tools
 is_long() { [[ ${LEASELOCK_TESTS-} == long ]]; }
 small="Delta DuckDB Zarr polars pyarrow"
 
-install() { # FOLDER PACKAGE…
-    local folder=$1 pinned=${*:2}
-    if [[ $(cat "$folder/pinned" 2>/dev/null) != "$pinned" ]]; then
-        rm -rf "$folder"
-        python3 -m venv "$folder"
-        # shellcheck disable=SC2086
-        "$folder/bin/pip" install -q --disable-pip-version-check --no-compile $pinned
-        echo "$pinned" >"$folder/pinned"
-    fi
-}
-
+# The subshells keep these environments out of PATH.
 # shellcheck disable=SC2046,SC2086
 if [[ $# == 0 ]]; then
-    install "$tools" mypy==2.4.1 pyright==1.1.414 pytest==9.2.0 pytest-xdist==3.9.0 \
+    (from_pypi python-tools mypy==2.4.1 pyright==1.1.414 pytest==9.2.0 pytest-xdist==3.9.0 \
         eventlet==0.41.4 gevent==26.9.0 greenlet==3.5.6 joblib==1.6.0 obstore==0.12.1 \
         boto3==1.43.117 botocore==1.43.117 \
         fastapi==0.168.5 httpx==0.29.0 uvicorn==0.58.0 \
-        $(python3 tests/recipes.py ../docs --packages $small)
+        $(python3 tests/recipes.py ../docs --packages $small))
 fi
 for recipe in "$@"; do
     # shellcheck disable=SC2046
-    install "$target/recipes/$recipe" $(python3 tests/recipes.py ../docs --packages "$recipe")
+    (from_pypi "recipes/$recipe" $(python3 tests/recipes.py ../docs --packages "$recipe"))
 done
 
 [[ -z $only ]] || exit 0
@@ -46,7 +37,7 @@ done
 extension=${LEASELOCK_EXTENSION:-}
 if [[ -z $extension ]]; then
     cargo build -p leaselock-python
-    extension=$target/debug/lib_leaselock.so
+    extension=${CARGO_TARGET_DIR:-$repository/target}/debug/lib_leaselock.so
 fi
 
 folder=$(mktemp -d)
@@ -56,7 +47,7 @@ if [[ $# != 0 ]]; then
     cp -r leaselock "$folder"
     cp "$extension" "$folder/leaselock/_leaselock.abi3.so"
     for recipe in "$@"; do
-        PYTHONPATH=$folder "$target/recipes/$recipe/bin/python" tests/recipes.py ../docs "$recipe"
+        PYTHONPATH=$folder "$repository/target/recipes/$recipe/bin/python" tests/recipes.py ../docs "$recipe"
     done
     exit
 fi
