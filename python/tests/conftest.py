@@ -63,6 +63,13 @@ def tmp_path(tmp_path):
     return tmp_path
 
 
+def skip_unless_in_ci(reason):
+    """Skips a test that lacks a store or a program. With CI=true, which ./test sets, the test fails instead."""
+    if os.environ.get("CI") == "true":
+        pytest.fail(reason)
+    pytest.skip(reason)
+
+
 def url_on(name, tmp_path):
     if name == "file":
         if sys.platform == "win32":
@@ -70,8 +77,7 @@ def url_on(name, tmp_path):
         return f"file://{tmp_path}/locks"
     url = os.environ.get(f"LEASELOCK_TEST_{name.upper()}")
     if not url:
-        assert os.environ.get("CI") != "true", f"{name} is not running: localstack/up.sh"
-        pytest.skip(f"{name} is not running")
+        skip_unless_in_ci(f"{name} is not running: localstack/up.sh")
     parts = urlsplit(url)
     return urlunsplit(parts._replace(path=f"{parts.path.rstrip('/')}/t-{uuid.uuid4().hex}"))
 
@@ -101,8 +107,7 @@ def command():
     """The command `leaselock`."""
     tool = os.environ.get("LEASELOCK_COMMAND") or shutil.which("leaselock")
     if not tool:
-        assert os.environ.get("CI") != "true", "LEASELOCK_COMMAND does not name the command"
-        pytest.skip("the command is not installed")
+        skip_unless_in_ci("the command is not installed, and LEASELOCK_COMMAND does not name it")
     return str(Path(tool).resolve())
 
 

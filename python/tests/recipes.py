@@ -203,9 +203,7 @@ def airflow_commands(lake, file):
 def main(titles):
     emulator = os.environ.get("LEASELOCK_TEST_MINISTACK")
     if not emulator:
-        assert os.environ.get("CI") != "true", "ministack is not running: localstack/up.sh"
-        print("NOT CHECKED: the recipes of docs/DATA.md, because ministack is not running")
-        return
+        sys.exit("the recipes of docs/DATA.md need ministack, which is not running: localstack/up.sh")
     settings = {key: value for key, [value] in parse_qs(urlsplit(emulator).query).items()}
     endpoint, bucket = settings["aws_endpoint"], f"recipes-{uuid.uuid4().hex}"
     urllib.request.urlopen(urllib.request.Request(f"{endpoint}/{bucket}", method="PUT")).close()

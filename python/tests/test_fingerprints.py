@@ -13,7 +13,7 @@ from decimal import Decimal
 import pytest
 
 import leaselock
-from conftest import PATIENCE
+from conftest import PATIENCE, skip_unless_in_ci
 
 #: The canonical form of RFC 8785, as its appendix A writes it in JavaScript. Prints a digest for each value.
 NODE = """
@@ -66,8 +66,9 @@ def test_command_agrees(store, command):
         assert subprocess.call(words, env={**os.environ, "LEASELOCK_STORE": store.url}, timeout=PATIENCE) == code
 
 
-@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 def test_javascript_agrees():
+    if not shutil.which("node"):
+        skip_unless_in_ci("Node.js is not installed")
     rng = random.Random(1)
     doubles = [number for (number,) in struct.iter_unpack("d", rng.randbytes(80_000)) if math.isfinite(number)]
     requests = [
