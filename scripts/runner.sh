@@ -8,7 +8,9 @@
 
 # --- describing steps --------------------------------------------------------
 
-suite_names=(quick s3 verify usual long)
+# The suites that run their steps thoroughly, with slow tests and more random cases.
+long_suites=(verify interop release long)
+suite_names=(short all rest "${long_suites[@]}")
 # The names of all steps, in the order in which a suite runs them.
 step_names=()
 # The descriptions and properties of all steps, by "STEP.KEY".
@@ -21,7 +23,7 @@ step() { # name description [key=value…]
     step_properties[$name.description]=$2
     for setting in "${@:3}"; do
         case ${setting%%=*} in
-            suites | emulators | packages | root_packages | prepare | lints)
+            suites | emulators | packages | root_packages | prepare)
                 step_properties[$name.${setting%%=*}]=${setting#*=}
                 ;;
             *)
@@ -46,7 +48,7 @@ contains() { # word words…
 }
 
 list_steps() {
-    local name format='%-17s %-17s %s\n'
+    local name format='%-17s %-11s %s\n'
     # shellcheck disable=SC2059 # The format is a constant.
     {
         printf "$format" STEP SUITES DESCRIPTION
@@ -63,10 +65,15 @@ suite=
 selected_steps=()
 
 select_suite() { # suite
-    local name
+    local name parts=$1
     suite=$1
+    case $suite in
+        # Only the step `tests` differs, which looks at the suite.
+        rest) parts=all ;;
+        long) parts='all|verify|interop|release' ;;
+    esac
     for name in "${step_names[@]}"; do
-        if [[ " $(property "$name" suites) " == *" $suite "* ]]; then
+        if [[ " $(property "$name" suites) " =~ \ ($parts)\  ]]; then
             selected_steps+=("$name")
         fi
     done
@@ -127,7 +134,7 @@ await_emulators() {
     fi
     emulators_job=
     eval "$(localstack/env.sh)"
-    # With CI=true, tests fail if their store is missing. Otherwise they would be skipped.
+    # With CI=true, Python's tests fail if a store or a program is missing. Otherwise they would be skipped.
     export CI=true
 }
 
@@ -142,22 +149,17 @@ stop_emulators() {
 
 # --- running steps -----------------------------------------------------------
 
-run_step() { # step
-    # clippy-driver compiles and lints at once. A separate `cargo clippy` would build everything a
-    # second time, and so would a step that uses the same programs without these variables.
-    if [[ $(property "$1" lints) == yes ]]; then
-        export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
-    else
-        unset RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS
-    fi
+# What the steps have not tested. The run ends by printing it.
+left_out=()
 
+run_step() { # step
     local began=$SECONDS
     "$1"
     printf -- '-- %s: %s s\n' "$1" $((SECONDS - began))
 }
 
 main() { # the arguments of ./test
-    local first=${1:-usual}
+    local first=${1:-short}
     if [[ $first == --list ]]; then
         list_steps
         return
@@ -172,7 +174,9 @@ main() { # the arguments of ./test
 
     # With `long`, tests try more random cases, and slow examples run too.
     export LEASELOCK_TESTS=
-    [[ $suite != long ]] || LEASELOCK_TESTS=long
+    if contains "$suite" "${long_suites[@]}"; then
+        LEASELOCK_TESTS=long
+    fi
     export RUST_BACKTRACE="${RUST_BACKTRACE:-0}"
     # Many container images set this. We install Python packages without compiling them, so each of the
     # hundreds of processes that the tests start would compile all that it imports again.
@@ -194,4 +198,8 @@ main() { # the arguments of ./test
     done
     echo
     echo "everything passed in $SECONDS s"
+    if ((${#left_out[@]} > 0)); then
+        printf '\nThis run left out:\n'
+        printf -- '- %s\n' "${left_out[@]}"
+    fi
 }

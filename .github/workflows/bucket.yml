@@ -31,7 +31,7 @@ jobs:
           persist-credentials: false
       - name: Check that the environment is set up
         run: verify/bucket/run.py announce
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
 
       - if: inputs.cloud == 'aws'
         uses: aws-actions/configure-aws-credentials@v5

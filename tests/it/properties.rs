@@ -11,7 +11,7 @@ mod timing;
 
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-/// Runs `cases` random cases in `./test long`, and a quarter of them otherwise.
+/// Runs `cases` random cases in `./test verify`, and a quarter of them otherwise.
 fn cases(cases: u32) -> Config {
     let all = std::env::var_os("LEASELOCK_TESTS").is_some_and(|tests| tests == "long");
     let cases = if all { cases } else { cases / 4 };

@@ -227,12 +227,12 @@ class Run:
     def run_conformance(self, tests):
         if self.wants_bare_etags:
             return self.skipped_for_bare_etags()
-        module = "conformance::bucket::"
-        listed = self.call([tests, "--list", "--ignored", module])
-        names = [name for name in re.findall(rf"{module}(\w+): test", listed.stdout) if name not in SKIPPED_TESTS]
+        listed = self.call([tests, "--list", "--ignored", "conformance::bucket::"])
+        paths = {name: module + name for module, name in re.findall(r"(\S+::)(\w+): test", listed.stdout)}
+        names = [name for name in paths if name not in SKIPPED_TESTS]
 
         # Each test has a process of its own, as under nextest.
-        commands = [[tests, "--ignored", "--exact", module + name] for name in names]
+        commands = [[tests, "--ignored", "--exact", paths[name]] for name in names]
         outputs = self.call_all(commands, at_once=CONFORMANCE_TESTS_AT_ONCE)
         failed = [name for name, output in zip(names, outputs, strict=True) if "ok. 1 passed" not in output.stdout]
         lines = [f"{len(names) - len(failed)} of {len(names)} tests passed.\n"]

@@ -1,0 +1,36 @@
+# Runs the long suites each week, which are too slow for a push. With test.yml they make up `./test long`.
+name: long
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+permissions:
+  contents: read
+defaults:
+  run:
+    shell: bash
+env:
+  # The same as in test.yml, because a new lint should not fail these jobs either.
+  RUSTUP_TOOLCHAIN: 1.95.0
+jobs:
+  suite:
+    # GitHub ends a job after six hours, so each suite has its own.
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [verify, interop, release]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    env:
+      SUITE: ${{ matrix.suite }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # As root, ./test installs the system packages of its steps, and runs the tests that change users. sudo would
+      # drop the paths of Rust and Python.
+      - run: sudo --preserve-env env "PATH=$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" ./test "$SUITE"
