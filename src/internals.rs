@@ -48,11 +48,21 @@ pub fn share_keys(one: Kind, other: Kind) -> bool {
 /// The state machine of one record, and the types of its inputs and outputs.
 pub mod machine {
     pub use crate::lease::guard::{LeaseOp, ReleaseKind};
-    pub use crate::lease::options::{LeaseConfig, LockOptions};
+    pub use crate::lease::options::LeaseConfig;
+    use crate::lease::options::LockOptions;
     pub use crate::machine::*;
     pub use crate::record::salvage::SalvagedFields;
     pub use crate::runtime::rng::Randomness;
     pub use crate::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome};
+    use crate::types::error::Result;
+
+    /// The config that an acquisition with these options gives to its machine.
+    ///
+    /// # Errors
+    /// An option is out of bounds.
+    pub fn lease_config(options: &LockOptions) -> Result<LeaseConfig> {
+        options.check()
+    }
 }
 
 /// The pure decisions of the protocol.

@@ -137,7 +137,7 @@ mod types;
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
 pub use lease::guard::{LockGuard, ReleaseOutcome};
-pub use lease::options::PollPolicy;
+pub use lease::options::{DeadIf, LockOptions, PollPolicy};
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 #[cfg(unix)]
 pub use leaselock_directory as directory;
@@ -148,7 +148,7 @@ pub use primitives::detached::DetachedLease;
 pub use primitives::listing::Listing;
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
-pub use primitives::rwlock::{RwLock, RwLockWriteGuard};
+pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};
 pub use primitives::{election, latch, once, prune, shards};

@@ -3,13 +3,15 @@
 import asyncio
 import gc
 import queue
+import shutil
 import subprocess
 import sys
+import threading
 
 import pytest
 
 import leaselock
-from conftest import PATIENCE
+from conftest import PATIENCE, unix_only
 
 
 def in_block(context, work):
@@ -129,9 +131,9 @@ def test_downgrade_keeps_the_guard_of_the_block(store):
         guard.check()
         assert lock.is_held
         assert store.write_lock("x").try_acquire() is None
-        assert store.read_lock("x").acquire(timeout=PATIENCE).release()
-        with pytest.raises(TypeError, match="only a writer"):
-            guard.downgrade()
+        with store.read_lock("x", timeout=PATIENCE) as reader:
+            with pytest.raises(leaselock.InvalidOptions, match="only a writer"):
+                reader.downgrade()
 
     with lock as guard:
         reader = guard.downgrade()
@@ -163,3 +165,18 @@ def test_cancelled_downgrade_keeps_the_lock(store):
         assert not await store.write_lock("x").locked_async()
 
     asyncio.run(main())
+
+
+@unix_only
+def test_guard_under_a_session_can_notice_that_its_lock_is_gone(tmp_path):
+    store = leaselock.open(tmp_path.as_uri())
+    with store.session(renew_every=0.05) as session:
+        guard = session.lock("x").acquire()
+        lost = threading.Event()
+        guard.on_lost(lambda reason: lost.set())
+        guard.confirm_at_each_renewal()
+
+        for record in tmp_path.glob("x*"):
+            shutil.rmtree(record)
+        assert lost.wait(PATIENCE)
+        assert "deleted" in guard.loss

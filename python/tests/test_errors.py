@@ -79,15 +79,30 @@ def test_shutdown_releases_all_locks(store):
         store.lock("x").acquire()
 
 
-def test_methods_accept_exactly_the_options_of_their_signature(store):
+def test_every_kind_of_lock_accepts_the_options_in_the_signature_of_lock(store):
+    def defaults(method):
+        required = {"name": "x", "names": ["x"], "key": "x", "limit": 1}
+        parameters = inspect.signature(method).parameters.values()
+        return {one.name: required.get(one.name, one.default) for one in parameters if one.kind != one.VAR_KEYWORD}
+
+    options = defaults(store.lock)
+    del options["name"]
     session, quorum = store.session(), leaselock.Quorum([store])
-    required = {"name": "x", "names": ["x"], "key": "x", "limit": 1}
     for method in [
         *(store.lock, store.read_lock, store.write_lock, store.semaphore, store.lock_all, store.election, store.once),
-        *(session.lock, session.read_lock, session.write_lock, session.semaphore, store.session, quorum.lock),
+        *(session.lock, session.read_lock, session.write_lock, session.semaphore, quorum.lock),
     ]:
-        parameters = inspect.signature(method).parameters.values()
-        arguments = {parameter.name: required.get(parameter.name, parameter.default) for parameter in parameters}
+        arguments = {**defaults(method), **options}
         assert method(**arguments)
         with pytest.raises(TypeError, match="unknown option"):
             method(**arguments, tll=3)
+
+
+def test_library_says_why_an_option_cannot_work(store):
+    with pytest.raises(leaselock.InvalidOptions, match="a reader cannot have an identity: only a plain lock"):
+        store.read_lock("x", identity="pod").acquire()
+    with pytest.raises(leaselock.InvalidOptions, match="a session cannot have options for waiting"):
+        store.session(fair=True)
+
+    with store.write_lock("x", payload=7, store_clock=False):
+        assert store.lock("x").inspect()["payload"] == 7

@@ -8,7 +8,6 @@ use futures::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::acquire::AcquireHandle;
-use crate::driver::dead_if::DeadIf;
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
@@ -21,10 +20,11 @@ use crate::driver::{execute, list, sessions, telemetry};
 use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::primitive::{Primitive, ensure_supported_under_session};
 use crate::lease::state::LeaseState;
 use crate::machine::{AcquireRequest, Role, Update, Wait};
 use crate::protocol::admission::Access;
-use crate::record::{Explanation, HolderEntry, Kind, Mode, Record, key};
+use crate::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record, key};
 use crate::runtime::clock::{ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
@@ -83,13 +83,19 @@ impl Client {
 
     /// A target for an exclusive lease that has its own renewals, and is not fair.
     pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> LockTarget {
+        let primitive = match kind {
+            Kind::RwLock => Primitive::Writer,
+            Kind::Semaphore => Primitive::Permits,
+            Kind::Once => Primitive::Once,
+            _ => Primitive::Lock,
+        };
         LockTarget {
             client: Arc::clone(self),
             kind,
+            primitive,
             name: name.into(),
             access: Access::EXCLUSIVE,
             session: None,
-            dead_if: None,
         }
     }
 
@@ -110,6 +116,7 @@ impl Client {
         options: &LockOptions,
         wait: Wait,
     ) -> Result<Arc<SessionHandle>> {
+        Primitive::Session.ensure_supports(options)?;
         sessions::open(&self.driver, options, wait).await
     }
 
@@ -259,11 +266,12 @@ impl Client {
 pub(crate) struct LockTarget {
     pub(crate) client: Arc<Client>,
     pub(crate) kind: Kind,
+    /// Decides which options are allowed. Several primitives use records of the same `kind`.
+    pub(crate) primitive: Primitive,
     pub(crate) name: String,
     pub(crate) access: Access,
     /// The caller's session, if it wants to hold the lock under one.
     pub(crate) session: Option<Arc<SessionHandle>>,
-    pub(crate) dead_if: Option<DeadIf>,
 }
 
 impl LockTarget {
@@ -297,7 +305,7 @@ impl LockTarget {
         let config = self.lease_config(options)?;
         telemetry::report_attempt(self.kind);
 
-        let outcome = match &self.dead_if {
+        let outcome = match &options.dead_if {
             None => self.start_with_new_id(config, wait)?.reply().await?,
             Some(dead_if) => {
                 let start = || self.start_with_new_id(Arc::clone(&config), wait);
@@ -330,7 +338,11 @@ impl LockTarget {
         wait: Wait,
     ) -> Result<AcquireHandle> {
         let session = self.session.as_ref();
-        let access = Access { session: session.map(|session| session.id), ..self.access };
+        let access = Access {
+            session: session.map(|session| session.id),
+            queue: self.access.queue || config.fair,
+            ..self.access
+        };
         let since = self.client.store.clock.now();
 
         let request = AcquireRequest { id, kind: self.kind, access, config, role, since, wait };
@@ -381,39 +393,64 @@ impl LockTarget {
         self.record()?.rewrite(update, decide).await
     }
 
-    /// Validates the options, also against the session that the lease would be held under.
+    /// Validates the options, also against the primitive and the session that the lease is for.
     fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
-        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidOptions, message));
-
-        // In a crowd, a reader or a permit holds its lease under its ticket, which is a session.
-        // Such an entry has no renewals of its own, so options for them would silently have no
-        // effect.
-        let has_session = self.access.mode == Mode::Shared || self.session.is_some();
-        if has_session && (options.manual_renewal || options.renew_every.is_some()) {
-            return invalid("a lock under a session is renewed with the session only".to_owned());
-        }
-        // An identity lets a restarted process take over its predecessor's entry at once. But
-        // contenders judge an entry under a session by that session alone, and do not compare its
-        // identity. The option would silently have no effect, and the restarted process would wait
-        // for the old session to expire.
-        if has_session && options.identity.is_some() {
-            return invalid("a lock with an identity cannot be shared or in a session".to_owned());
+        self.primitive.ensure_supports(options)?;
+        if self.kind == Kind::Semaphore {
+            check_permits(self.access.permits, self.access.limit)?;
         }
 
-        // The entry's TTL must be that of its session, because contenders fall back on it if the
-        // session's record is corrupt. A shorter one would let them take over too early.
         let services = &self.client.services;
-        let session_ttl = self.session.as_ref().map(|session| session.state.config.ttl);
-        match (options.rounded_ttl(), session_ttl) {
-            (Some(own), Some(ttl)) if own != ttl => {
-                invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
-            }
-            // The caller has chosen no TTL, so it gets that of the session, and not the default.
-            (None, Some(ttl)) => {
-                services.lease_config(&LockOptions { ttl: Some(ttl), ..options.clone() })
-            }
-            // The TTLs are equal, or the caller has no session.
-            _ => services.lease_config(options),
-        }
+        let config = match &self.session {
+            Some(session) => services.lease_config(&under_session(options, &session.state.config)?),
+            None => services.lease_config(options),
+        }?;
+        Ok(if self.primitive == Primitive::Election { for_candidate(&config) } else { config })
     }
+}
+
+/// The options of a lock, with what it inherits from the session that it is under.
+fn under_session(options: &LockOptions, session: &LeaseConfig) -> Result<LockOptions> {
+    ensure_supported_under_session(options)?;
+
+    // The entry's TTL must be that of its session, because contenders fall back on it if the
+    // session's record is corrupt. A shorter one would let them take over too early.
+    if let Some(own) = options.rounded_ttl()
+        && own != session.ttl
+    {
+        let message = format!("the TTL is {own:?}, but the session has {:?}", session.ttl);
+        return Err(Error::new(ErrorKind::InvalidOptions, message));
+    }
+
+    let store_clock = options.store_clock && session.store_clock;
+    Ok(LockOptions { ttl: Some(session.ttl), store_clock, ..options.clone() })
+}
+
+/// What a candidate of an election does differently from any other contender for its lock.
+fn for_candidate(config: &LeaseConfig) -> Arc<LeaseConfig> {
+    let null = || Payload::from_json_str("null").expect("null is a small JSON value");
+    Arc::new(LeaseConfig {
+        // An acquisition without a payload keeps the one in the record. Observers would then see
+        // the former leader's address under the new leader's name, so we always write one.
+        payload: Some(config.payload.clone().unwrap_or_else(null)),
+        // A hand-off writes nothing, so observers would miss the new term.
+        local_handoff: false,
+        // A standby may wait for months, and the order of candidates does not matter. So it only
+        // polls, and saves the renewals of a ticket.
+        may_queue: false,
+        ..config.clone()
+    })
+}
+
+/// Refuses a semaphore's `limit` that the format of records does not allow, and a number of
+/// `permits` that could never be granted, which would block the queue.
+pub(crate) fn check_permits(permits: u32, limit: u32) -> Result<()> {
+    let message = if !(1..=MAX_PERMITS).contains(&limit) {
+        format!("a semaphore has 1 to {MAX_PERMITS} permits, not {limit}")
+    } else if !(1..=limit).contains(&permits) {
+        format!("cannot acquire {permits} permits: the number must be 1 to {limit}")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorKind::InvalidOptions, message))
 }

@@ -8,16 +8,13 @@
 //! passed to another process since the question.
 
 use std::convert::Infallible;
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
-
-use futures::future::BoxFuture;
 
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
 use crate::inspect::HolderInfo;
+use crate::lease::options::DeadIf;
 use crate::machine::{Snapshot, Update, Wait};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
@@ -35,10 +32,6 @@ const MAX_DELAY: Duration = Duration::from_secs(30);
 /// A callback that takes longer counts as having answered "alive". One that hangs would otherwise
 /// stop all further questions, and block an acquisition that does not wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The callback of `dead_if`. It returns true for a holder that is certainly dead.
-#[derive(Clone)]
-pub(crate) struct DeadIf(pub Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> + Send + Sync>);
 
 impl DeadIf {
     /// Runs the acquisition that `start` begins for `waiter`, and asks about the holders meanwhile.
@@ -97,7 +90,6 @@ impl DeadIf {
     /// Asks about each holder, and force-releases the dead ones. We use the acquisition's latest
     /// snapshot, so a question costs no request.
     async fn release_dead_holders(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
-        let Self(is_dead) = self;
         let lock: &str = record.name();
         let clock = &*record.store().clock;
 
@@ -115,7 +107,7 @@ impl DeadIf {
 
             // Only a timely "dead" counts. In doubt the holder stays, since two could otherwise
             // work at once.
-            if timeout(clock, ANSWER_TIMEOUT, is_dead(holder.clone())).await == Ok(true) {
+            if timeout(clock, ANSWER_TIMEOUT, self.is_dead(holder.clone())).await == Ok(true) {
                 tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
                 force_release(record, holder, entry.session_address(), waiter).await?;
             }
@@ -173,10 +165,4 @@ async fn force_release(
     });
     removal.await?;
     Ok(())
-}
-
-impl fmt::Debug for DeadIf {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DeadIf")
-    }
 }

@@ -63,7 +63,7 @@ impl GuardList {
             state: Arc::downgrade(&state),
             backend: Arc::downgrade(&backend),
         });
-        LockGuard { state, backend }
+        LockGuard::new(state, backend)
     }
 
     /// The kind and the backend of each guard of `name` whose lease has not ended.

@@ -25,7 +25,7 @@
 mod acquire;
 mod bindings;
 pub(crate) mod client;
-pub(crate) mod dead_if;
+mod dead_if;
 mod environment;
 mod execute;
 mod guards;

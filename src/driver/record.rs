@@ -42,7 +42,7 @@ use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, IdleMachine, NEVER, OpId, RecordMachine, Reply,
     Response, Snapshot, Update, Wait,
 };
-use crate::record::{HolderEntry, Kind, Record, SessionAddress, key};
+use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, key};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
@@ -975,7 +975,8 @@ impl LockedRecord<'_> {
             record: record.clone(),
             guard: op,
             kind: request.kind,
-            can_detach: session.is_none() && !request.can_hand_off(),
+            mode: request.access.mode,
+            can_detach: request.kind == Kind::Lock && session.is_none() && !request.can_hand_off(),
             has_released: AtomicBool::new(false),
         };
         let backend = Arc::new(backend);
@@ -984,7 +985,7 @@ impl LockedRecord<'_> {
         // whether the ticket may go. If the release of its holder has failed, it has to expire, or
         // the next holder would not learn that this hold has ended badly.
         if is_ticket {
-            return LockGuard { state, backend };
+            return LockGuard::new(state, backend);
         }
         record.services().guards.new_guard(request.kind, state, backend)
     }
@@ -996,8 +997,10 @@ struct RecordBackend {
     record: RecordHandle,
     guard: OpId,
     kind: Kind,
-    /// Another process can only resume an entry that is this guard's alone: not one that ends with
-    /// our session, and not one that several guards use in turn.
+    /// The mode in which the lock was acquired.
+    mode: Mode,
+    /// Another process can only resume a plain lock's entry that is this guard's alone: not one
+    /// that ends with our session, and not one that several guards use in turn.
     can_detach: bool,
     /// Whether the machine has been given this guard's release.
     has_released: AtomicBool,
@@ -1052,6 +1055,10 @@ impl LeaseBackend for RecordBackend {
 
     fn can_detach(&self) -> bool {
         self.can_detach
+    }
+
+    fn is_writer(&self) -> bool {
+        self.kind == Kind::RwLock && self.mode == Mode::Exclusive
     }
 }
 

@@ -6,6 +6,7 @@
 //! has to finish, and the shutdown waits.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{OnceCell, Semaphore, oneshot, watch};
 
@@ -39,6 +40,7 @@ pub(super) struct Services {
     /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
     shutdown_tokens: watch::Sender<()>,
     last_config: Mutex<Option<CachedConfig>>,
+    trusts_store_clock: AtomicBool,
 }
 
 /// What was decided when the store was opened.
@@ -75,6 +77,7 @@ impl Services {
             closing: watch::Sender::default(),
             shutdown_tokens: watch::Sender::default(),
             last_config: Mutex::default(),
+            trusts_store_clock: AtomicBool::new(true),
         }
     }
 
@@ -82,6 +85,12 @@ impl Services {
     /// user's own, with a custom clock, or on the program's runtime, which may have no I/O driver.
     pub(super) fn has_wakeups(&self) -> bool {
         self.features.has_wakeups
+    }
+
+    /// Whether no acquisition has ever turned the option `store_clock` off. Work that is done on no
+    /// caller's behalf goes by this.
+    pub(super) fn trusts_store_clock(&self) -> bool {
+        self.trusts_store_clock.load(Ordering::Relaxed)
     }
 
     /// What this process has learned about the store so far.
@@ -100,6 +109,14 @@ impl Services {
     /// # Errors
     /// As [`LockOptions::check`].
     pub(super) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
+        if !options.store_clock {
+            self.trusts_store_clock.store(false, Ordering::Relaxed);
+        }
+        // We must not keep the user's function, and all that it refers to, after its acquisition.
+        if options.dead_if.is_some() {
+            return options.check().map(Arc::new);
+        }
+
         let mut last = self.last_config.lock();
         if let Some(cached) = &*last
             && cached.options == *options

@@ -126,7 +126,9 @@ async fn remove_if_dead(lock: &RecordHandle, ticket: &Ticket, timeout: Duration)
     }
 
     // The listing proves nothing. If the owner is alive, a deletion would end its entry unnoticed.
-    let probe = SessionProbe { lock: lock.name(), ttl: ticket.ttl, store_clock: true, timeout };
+    // It may have been admitted since our snapshot, so ending its ticket can be a takeover.
+    let store_clock = lock.services().trusts_store_clock();
+    let probe = SessionProbe { lock: lock.name(), ttl: ticket.ttl, store_clock, timeout };
     if probe.run(&record, Freshness::MayBeCached).await?.is_some() {
         return Ok(());
     }

@@ -48,6 +48,18 @@ impl fmt::Debug for Fence {
 impl LockGuard {
     /// Writes objects with this guard's token, so that the store refuses late writes of earlier
     /// holders: see [`fencing`](crate::fencing).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// let fence = guard.fence(&store.objects());
+    /// fence.put_fenced("reports/latest.csv", "day,rows\n").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn fence(&self, objects: &Objects) -> Fence {
         Fence::new(objects.clone(), self.token(), Some(self.watch()))
     }

@@ -27,14 +27,20 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// Tells the backend that a guard has ended without a release, because its lease was lost.
     ///
     /// That matters for an overdue lease, which is lost only by that end. A late renewal may still
-    /// continue its session, which would then keep its entry or its shard forever (hazard H36). The
-    /// default does nothing, which suits a quorum, whose task watches the lease itself.
+    /// continue its session, which would then keep its entry or its shard forever (hazard H36). And
+    /// a quorum keeps its remaining members until the work has stopped.
     fn handle_loss(&self) {}
 
     /// Whether the lease belongs to this guard alone, so that another process can resume it. That
     /// is not so if a session renews it, or if it may be handed off. The default is for quorums and
     /// shards, which have no single entry of their own to resume.
     fn can_detach(&self) -> bool {
+        false
+    }
+
+    /// Whether the lease was acquired for the writer of a read-write lock, which alone can be
+    /// downgraded.
+    fn is_writer(&self) -> bool {
         false
     }
 }

@@ -16,9 +16,10 @@
 //! a quorum.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
+use futures::future::{BoxFuture, FutureExt, Shared};
 use tokio::sync::oneshot;
 
 pub use crate::lease::backend::ReleaseOutcome;
@@ -29,7 +30,7 @@ use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_
 pub(crate) use crate::lease::state::{lost, lost_or_ended};
 use crate::record::{Explanation, PastHolder, Payload};
 use crate::runtime::tasks::Spawn;
-use crate::types::error::Result;
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
@@ -47,10 +48,10 @@ use crate::types::token::FencingToken;
 /// its next request to that record. That is usually the next renewal. But a lock under a
 /// [`Session`](crate::Session), and a reader or a permit among more than four holders, renew a
 /// [session](LeaseWatch::is_under_session) instead. They stay held until the release, unless you
-/// call [`confirm`](Self::confirm) or await [`wanted`](Self::wanted).
+/// call [`confirm`](Self::confirm) or run [`confirm_at_each_renewal`](Self::confirm_at_each_renewal).
 ///
-/// Tasks share a guard in an `Arc`. The last clone releases the lock, and `Arc::into_inner` returns
-/// the guard for [`release`](Self::release). Renewals need no task of yours.
+/// Tasks share a guard in an `Arc`. The last clone releases the lock, unless one of them has called
+/// [`release_shared`](Self::release_shared). Renewals need no task of yours.
 ///
 /// Dropping the guard releases the lock in the background, in and outside a runtime. A process that
 /// exits at once may leave the lock to expire. To be sure, call [`release`](Self::release), or
@@ -59,6 +60,8 @@ use crate::types::token::FencingToken;
 pub struct LockGuard {
     pub(crate) state: Arc<LeaseState>,
     pub(crate) backend: Arc<dyn LeaseBackend>,
+    /// The outcome of a release that has left the guard alive, for those who ask again.
+    shared_release: OnceLock<Shared<BoxFuture<'static, Result<ReleaseOutcome>>>>,
 }
 
 impl fmt::Debug for LockGuard {
@@ -72,18 +75,55 @@ impl fmt::Debug for LockGuard {
 }
 
 impl LockGuard {
+    pub(crate) fn new(state: Arc<LeaseState>, backend: Arc<dyn LeaseBackend>) -> Self {
+        Self { state, backend, shared_release: OnceLock::new() }
+    }
+
     /// The lock's name.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let guard = store.lock("etl/nightly").acquire().await?;
+    /// assert_eq!(guard.name(), "etl/nightly");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn name(&self) -> &str {
         &self.state.name
     }
 
     /// The fencing token of this acquisition: larger than that of every earlier one.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// let first = lock.with(async |guard| guard.token()).await?;
+    /// let second = lock.with(async |guard| guard.token()).await?;
+    /// assert!(second > first);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn token(&self) -> FencingToken {
         self.state.token
     }
 
     /// The id of this acquisition. After a hand-off, the record still shows the id of the earlier
     /// holder whose entry we have inherited: see [`LeaseWatch::holders`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// assert_eq!(lock.inspect().await?.holders[0].id, guard.id());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn id(&self) -> HolderId {
         self.state.id
     }
@@ -91,11 +131,41 @@ impl LockGuard {
     /// Whether the lock is held now, by the clocks of this process and without a request. After the
     /// first false, it stays false, except with
     /// [late renewals](crate::StoreBuilder::late_renewals). Does not allocate.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let (mut files, import) = (vec!["a.csv"], async |_| ());
+    /// while guard.is_held() {
+    ///     let Some(file) = files.pop() else { break };
+    ///     import(file).await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn is_held(&self) -> bool {
         self.state.is_held()
     }
 
     /// Like [`is_held`](Self::is_held), for loops that end with an error.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let import = async |_| ();
+    /// for file in ["a.csv", "b.csv"] {
+    ///     guard.check()?;
+    ///     import(file).await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -107,6 +177,21 @@ impl LockGuard {
 
     /// The time for which the lock is certainly held without another renewal or heartbeat. A
     /// maximum hold shortens it too. It is zero if the lock is not held.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let step_of_five_seconds = async || ();
+    /// if guard.remaining() > Duration::from_secs(10) {
+    ///     step_of_five_seconds().await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn remaining(&self) -> Duration {
         self.state.remaining()
     }
@@ -119,6 +204,20 @@ impl LockGuard {
     /// The proof needs reads that show the last write. All stores that can hold a lock have them,
     /// but a cache in front of one may not.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let (append_to_log, acknowledge_to_client) = (async || (), async || ());
+    /// append_to_log().await;
+    /// guard.confirm().await?; // so the entry was written under the lock
+    /// acknowledge_to_client().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Lost`](crate::ErrorKind::Lost) if the lock is not in the record for this guard. After any
     /// other error, it is unknown whether the lock is held.
@@ -129,11 +228,63 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
+    /// Reads the lock's record after each renewal that has not touched it, and completes when the
+    /// lease has ended.
+    ///
+    /// A lease [under a session](LeaseWatch::is_under_session) needs this to notice that the lock's
+    /// record was deleted or replaced. That loss then shows like any other. For all other leases
+    /// this sends nothing, because their renewals write that record.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let long_query = async || ();
+    /// let guard = store.rwlock("tables/orders").reader().acquire().await?;
+    /// tokio::spawn(guard.confirm_at_each_renewal());
+    /// guard.run(long_query()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The future does not keep the lock held.
+    pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut watch = self.watch();
+        let backend = Arc::downgrade(&self.backend);
+
+        async move {
+            let mut status = watch.status();
+            while status.phase.is_live() {
+                let confirmed = status.renewals;
+                status = watch.changed().await;
+                // The watch also wakes us for a warning or a waiter, which need no read.
+                if status.renewals != confirmed && watch.is_under_session() {
+                    read_record(&backend).await;
+                }
+            }
+        }
+    }
+
     /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
     /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
     ///
     /// `None` for the first holder, and for a lock that was handed off within this process, where
     /// the last holder released it.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let remove_partial_output = async || ();
+    /// let guard = lock.acquire().await?;
+    /// if guard.previous().is_some_and(|previous| previous.ended.may_be_half_done()) {
+    ///     remove_partial_output().await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn previous(&self) -> Option<PastHolder> {
         self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
     }
@@ -174,6 +325,19 @@ impl LockGuard {
     ///
     /// It says that without this call if work given to [`run`](Self::run) has not returned by the
     /// time of the release, or if a [shutdown](crate::Store::shutdown) releases the guard.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// guard.mark_interrupted("SIGTERM");
+    /// guard.release().await?;
+    /// assert_eq!(lock.acquire().await?.previous().unwrap().ended.as_str(), "interrupted");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn mark_interrupted(&self, reason: impl Into<String>) {
         self.state.mark(Explanation::interrupted(reason));
     }
@@ -184,6 +348,20 @@ impl LockGuard {
     /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
     /// visible when it joins the queue, or after it has waited for half of its TTL. It can stay
     /// visible after it has left, if it could not delete its ticket.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let compact_next_segment = async || false;
+    /// // Compact for as long as nobody else needs the lock.
+    /// while guard.wanted_since().is_none() && compact_next_segment().await {}
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.state.wanted_since()
     }
@@ -192,26 +370,35 @@ impl LockGuard {
     /// [`wanted_since`](Self::wanted_since). The end of the lease does not complete it. Under a
     /// session, this costs a read at each renewal, until it completes.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let compact = async || ();
+    /// tokio::select! {
+    ///     _ = guard.wanted() => println!("making way for a waiter"),
+    ///     outcome = guard.run(compact()) => outcome?,
+    /// }
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
         let mut watch = self.watch();
-        // The future may outlive the guard. It must not keep the backend alive, which cleans up
-        // after a lost guard when it is dropped.
         let backend = Arc::downgrade(&self.backend);
 
         async move {
             loop {
                 // Waiters show up in the lock's record, which the renewals of a session never read.
-                // So we have the record read after each renewal. We only need that side effect of
-                // the confirmation, and try again next time if it fails. A lease with its own
-                // renewals sees the record anyway, and once we know of a waiter, a read would be
-                // wasted too. If the backend is gone, so is the guard, and there is nobody to ask.
-                let needs_read = watch.wanted_since().is_none() && watch.is_under_session();
-                if needs_read && let Some(backend) = backend.upgrade() {
-                    let (reply_to, reply) = oneshot::channel();
-                    backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
-                    let _ = reply.await;
+                // So we have the record read after each renewal. A lease with its own renewals sees
+                // the record anyway, and once we know of a waiter, a read would be wasted too.
+                if watch.wanted_since().is_none() && watch.is_under_session() {
+                    read_record(&backend).await;
                 }
 
                 // If nobody waits yet, we look again at the next change, such as a renewal.
@@ -228,6 +415,22 @@ impl LockGuard {
     /// It reads the clocks whenever it is polled. As the first branch of a `biased` `select!`, it
     /// therefore keeps your work from taking another step after the host has slept.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let import = async || ();
+    /// tokio::select! {
+    ///     biased;
+    ///     reason = guard.lost() => eprintln!("stopped, because {reason}"),
+    ///     () = import() => println!("done"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
@@ -237,6 +440,21 @@ impl LockGuard {
     /// Completes when the lease is lost or at risk: half of its TTL has passed without an
     /// acknowledged renewal. The library continues to renew, but new work should wait.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// let at_risk = guard.at_risk();
+    /// tokio::spawn(async move {
+    ///     at_risk.await;
+    ///     eprintln!("renewals are failing: saving a checkpoint");
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
@@ -245,6 +463,19 @@ impl LockGuard {
 
     /// Follows the lease: every renewal, the warning, the end. The watch reports changes from now
     /// on, and does not keep the lock held.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// let watch = guard.watch();
+    /// guard.release().await?;
+    /// assert_eq!(watch.ended().await, leaselock::LeasePhase::Released);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch::new(&self.state)
     }
@@ -252,6 +483,22 @@ impl LockGuard {
     /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every). This restarts
     /// that interval, and sends no request. It has no effect without that option, and a heartbeat
     /// that comes too late does not save the lease.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let import = async |_| ();
+    /// let guard = lock.heartbeat_every(Duration::from_secs(60)).acquire().await?;
+    /// for file in ["a.csv", "b.csv"] {
+    ///     import(file).await; // if this hangs for a minute, the lease is lost
+    ///     guard.heartbeat();
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn heartbeat(&self) {
         self.state.heartbeat();
     }
@@ -259,6 +506,21 @@ impl LockGuard {
     /// Renews the lease now, with one write. Use it without automatic renewal, if the program's
     /// threads freeze between calls. The guard of a shard refuses this with `InvalidOptions`,
     /// because it is renewed with its worker.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let import = async |_| ();
+    /// let guard = lock.auto_renew(false).acquire().await?;
+    /// for file in ["a.csv", "b.csv"] {
+    ///     import(file).await; // must take less than the TTL
+    ///     guard.renew().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Lost`](crate::ErrorKind::Lost) when the lease is lost. After any other error, the lease
@@ -273,6 +535,18 @@ impl LockGuard {
     /// Sets the lock's payload, which others can read. The write also renews the lease. The guard
     /// of a shard has no payload, and refuses this with `InvalidOptions`.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// guard.set_payload(leaselock::Payload::from_serialize(&"imported 3 of 7 files")?).await?;
+    /// assert!(lock.inspect().await?.payload.is_some());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`renew`](Self::renew).
     ///
@@ -280,6 +554,46 @@ impl LockGuard {
     /// Dropping the future does not stop the write, which completes in the background.
     pub async fn set_payload(&self, payload: Payload) -> Result<()> {
         self.execute(LeaseOp::Renew(Some(Box::new(payload)))).await
+    }
+
+    /// Turns the writer of a [`RwLock`](crate::RwLock) into a reader, with one write. No other
+    /// writer comes in between. Readers at the front of the queue join it once the first of them
+    /// has noticed. A second call changes nothing.
+    ///
+    /// **Stop writing before you call this, and do not write again, whatever the result.** Readers
+    /// may be admitted as soon as the request is sent, even if the call then fails.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let table = store.rwlock("tables/orders");
+    /// let guard = table.writer().acquire().await?;
+    /// guard.downgrade().await?;
+    /// assert!(table.reader().try_acquire().await.is_ok());
+    /// assert!(table.writer().try_acquire().await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this guard was never a writer's.
+    /// - [`Lost`](ErrorKind::Lost): the lease is lost.
+    /// - Any other kind: the store did not confirm the change, so the lock is still held, in either
+    ///   mode.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write, and does not release the lock.
+    pub async fn downgrade(&self) -> Result<()> {
+        // A shared entry in any other record would make that record invalid.
+        if !self.backend.is_writer() {
+            let message = format!(
+                "only a writer can become a reader, but this guard of {:?} is none",
+                self.name()
+            );
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        self.execute(LeaseOp::Downgrade).await
     }
 
     /// Submits an operation at once, even if the returned future is never polled. The future
@@ -313,6 +627,20 @@ impl LockGuard {
     /// Runs `work` while the lock is held, and drops it as soon as it is not. The clocks are read
     /// before each poll of the work, so it takes no further step after the host has slept.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// # let import = async || 42;
+    /// let rows = guard.run(import()).await?; // `Err` if the lease was lost meanwhile
+    /// assert_eq!(rows, 42);
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
     /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown or the end of its session released
@@ -341,6 +669,17 @@ impl LockGuard {
     /// answer, after retries until the end of the lease. After a [break](crate::Break), this lets
     /// the next holder in.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// let guard = lock.acquire().await?;
+    /// assert_eq!(guard.release().await?, leaselock::ReleaseOutcome::Released);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost before the release, so the work may
     ///   have overlapped with another holder's. The release may be the first to find that out.
@@ -350,15 +689,74 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.release_as(ReleaseKind::Release).await
+        match self.shared_release.get() {
+            Some(outcome) => outcome.clone().await,
+            None => self.release_as(ReleaseKind::Release).await,
+        }
     }
 
-    /// Releases a lock that no work has used, as when its caller has gone, or when a quorum or
-    /// `lock_all` got only some of its locks. The next holder then learns how the hold before this
-    /// one ended. An ordinary release would hide from it that the last real holder has crashed. The
-    /// release starts even if the future is dropped.
-    pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        self.release_as(ReleaseKind::Abandon)
+    /// As [`release`](Self::release), for a guard that tasks share. The guard is invalid for all of
+    /// them at once. Only the first call writes, and every later release gives the same outcome.
+    ///
+    /// Prefer `release` if you own the guard, because the compiler then refuses any further use.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// let guard = std::sync::Arc::new(lock.acquire().await?);
+    /// let in_another_task = guard.clone();
+    ///
+    /// guard.release_shared().await?;
+    /// assert!(!in_another_task.is_held());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn release_shared(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.release_once(ReleaseKind::Release)
+    }
+
+    /// As [`release_shared`](Self::release_shared), for a lock under which no work has begun, for
+    /// example because its caller has gone.
+    ///
+    /// The next holder's [`previous`](Self::previous) then skips this hold. An ordinary release would
+    /// hide from it that the last real holder has crashed. A minimum hold does not apply.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// lock.with(async |guard| guard.mark_failed("the disk is full")).await?;
+    /// lock.acquire().await?.abandon().await?;
+    ///
+    /// let previous = lock.acquire().await?.previous().unwrap();
+    /// assert_eq!(previous.reason.as_deref(), Some("the disk is full"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn abandon(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.release_once(ReleaseKind::Abandon)
+    }
+
+    fn release_once(
+        &self,
+        kind: ReleaseKind,
+    ) -> Shared<BoxFuture<'static, Result<ReleaseOutcome>>> {
+        self.shared_release.get_or_init(|| self.release_as(kind).boxed().shared()).clone()
     }
 
     /// Ends the guard and its renewals without a write, so that the caller can replace its entry by
@@ -441,6 +839,18 @@ impl Drop for LockGuard {
     }
 }
 
+/// Has the lock's record read, which tells the lease of waiters and of a loss. A store that does not
+/// answer proves nothing, so the caller simply tries again after the next renewal.
+///
+/// The reference is weak because the caller may outlive the guard, and the backend cleans up after
+/// a lost guard when it is dropped.
+async fn read_record(backend: &Weak<dyn LeaseBackend>) {
+    let Some(backend) = backend.upgrade() else { return };
+    let (reply_to, reply) = oneshot::channel();
+    backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
+    let _ = reply.await;
+}
+
 /// Runs `work`, and lets the releases of `guards` know if it panics or never returns.
 pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = T>) -> T {
     // A guard may outlive a panic of its work, for example if tasks share it.
@@ -468,12 +878,9 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
     use crate::lease::state::testing::{ManualClock, at, id};
     use crate::runtime::mutex::Mutex;
-    use crate::types::error::ErrorKind;
 
     /// A backend that keeps its commands for the test to look at.
     #[derive(Default)]
@@ -505,7 +912,7 @@ mod tests {
         let clock = ManualClock::new(at(100));
         let inbox = Arc::new(Inbox::default());
         let state = Arc::new(clock.lease(id(1), at(100)));
-        (LockGuard { state, backend: inbox.clone() }, clock, inbox)
+        (LockGuard::new(state, inbox.clone()), clock, inbox)
     }
 
     #[test]
@@ -517,6 +924,24 @@ mod tests {
 
         drop(guard);
         assert_eq!(inbox.releases(), 1);
+    }
+
+    #[test]
+    fn shared_release_writes_once_and_gives_everybody_its_outcome() {
+        let (guard, _, inbox) = acquire();
+        drop(guard.release_shared());
+        assert!(!guard.is_held());
+        let mut second = guard.release_shared().boxed();
+        assert!((&mut second).now_or_never().is_none());
+
+        let Some(GuardCommand::Release(_, Some(reply_to))) = inbox.commands.lock().pop() else {
+            panic!("the release was not submitted");
+        };
+        reply_to.send(Ok(ReleaseOutcome::Released)).unwrap();
+
+        assert_eq!(second.now_or_never().unwrap().unwrap(), ReleaseOutcome::Released);
+        assert_eq!(guard.release().now_or_never().unwrap().unwrap(), ReleaseOutcome::Released);
+        assert_eq!(inbox.releases(), 0, "no further release was submitted");
     }
 
     #[test]
@@ -568,7 +993,7 @@ mod tests {
     fn work_does_not_begin_under_an_overdue_lease() {
         let clock = ManualClock::new(at(130));
         let state = Arc::new(clock.lease(id(1), at(100)).with_late_renewals());
-        let guard = LockGuard { state, backend: Arc::new(Inbox::default()) };
+        let guard = LockGuard::new(state, Arc::new(Inbox::default()));
 
         let result: Result<()> = guard.run(async { unreachable!() }).now_or_never().unwrap();
 

@@ -10,11 +10,14 @@
 //!   such as a renewal or the release, and reports the outcome to the state.
 //!
 //! Nothing in this folder sends a request or starts a task. [`options`] has the settings of an
-//! acquisition, such as its TTL, and checks them before the first request.
+//! acquisition, such as its TTL, and checks them before the first request. [`primitive`] says which
+//! of them each primitive supports, and [`setters`] has the methods that set them.
 
 mod backend;
 mod bounds;
 pub(crate) mod guard;
 pub(crate) mod options;
 mod poll_policy;
+pub(crate) mod primitive;
+pub(crate) mod setters;
 pub(crate) mod state;

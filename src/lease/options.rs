@@ -1,8 +1,10 @@
 //! The options of an acquisition.
 //!
-//! The builders of locks collect what the user asks for in [`LockOptions`], without checking it.
-//! Before the first request, [`LockOptions::check`] refuses what cannot work, fills in the
-//! defaults, and returns the [`LeaseConfig`] that the rest of the library uses.
+//! Every primitive collects what the user asks for in [`LockOptions`], without checking it. Before
+//! the first request, [`Primitive::ensure_supports`](super::primitive::Primitive::ensure_supports)
+//! refuses the options that it could not honour. [`LockOptions::check`] then refuses values that
+//! cannot work, fills in the defaults, and returns the [`LeaseConfig`] that the rest of the library
+//! uses.
 //!
 //! Most times follow from the TTL. With the default of 30 s, measured from the last renewal:
 //!
@@ -12,9 +14,13 @@
 //!   renewal sent     next one     at risk               holder stops     others may take over
 //! ```
 
-use std::sync::OnceLock;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::inspect::HolderInfo;
 use crate::lease::bounds::{MILLISECOND, check_duration, check_length, invalid_options};
 pub use crate::lease::poll_policy::PollPolicy;
 use crate::protocol::expiry::holder_validity;
@@ -36,40 +42,131 @@ pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// stay well below that rate if the TTL allows it.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The options as the user has given them. `None` and `false` ask for the default.
-#[derive(Clone, Debug, Default, PartialEq)]
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+/// How a lease is acquired and held. Every primitive takes the same options.
+///
+/// A [`Lock`](crate::Lock) has a method for each option. The other primitives have methods for the
+/// most common ones, and take the rest as one value:
+///
+/// ```
+/// use std::time::Duration;
+/// use leaselock::LockOptions;
+///
+/// # fn example(store: leaselock::Store) {
+/// let options = LockOptions::new().owner("billing").max_hold(Duration::from_secs(600));
+/// let report = store.lock("reports/daily").options(options.clone());
+/// let payment = store.once("payments/42").options(options).ttl(Duration::from_secs(10));
+/// # }
+/// ```
+///
+/// The fields are public for programs that read their settings from elsewhere. Each is described at
+/// the method of the same name, and `None` asks for the default.
+///
+/// # Options that a primitive refuses
+///
+/// No option is silently ignored. If a primitive cannot honour one, its acquisition fails with
+/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) before any request, and says why.
+///
+/// | option | works for |
+/// | --- | --- |
+/// | `ttl`, `owner`, `note`, `store_clock`, `local_handoff` | everything |
+/// | `max_hold` | all but sessions and shards |
+/// | `heartbeat_every` | all but sessions, shards and `lock_all` |
+/// | `dead_if` | all but sessions, shards and quorums |
+/// | `polling` | all but sessions and quorums |
+/// | `fair` | all but sessions, quorums, elections and `once` |
+/// | `renew_every` | all but readers, permits and shards |
+/// | `payload` | plain locks, writers, elections and quorums |
+/// | `identity` | plain locks and elections |
+/// | `min_hold` | plain locks and `once` |
+/// | `auto_renew(false)` | plain locks |
+///
+/// A lock under a [`Session`](crate::Session) has the session's lease, so it also refuses
+/// `renew_every`, `auto_renew(false)`, `identity`, and any other TTL than the session's.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct LockOptions {
-    /// How long the lease lasts without a renewal: 1 s to 24 h, and 30 s by default.
+    /// How long the lease lasts without a renewal.
     pub ttl: Option<Duration>,
-    /// The interval of automatic renewals. By default it is about a third of the TTL.
+    /// The interval of automatic renewals.
     pub renew_every: Option<Duration>,
-    /// The time after the acquisition at which the lease is lost in spite of renewals: from 1 ms.
+    /// Whether the library renews the lease in the background.
+    pub auto_renew: bool,
+    /// The time after the acquisition at which the lease is lost in spite of renewals.
     pub max_hold: Option<Duration>,
-    /// The time for which the lock stays taken even if it is released earlier: up to 24 h, and at
-    /// most `max_hold`.
+    /// The time for which the lock stays taken even if it is released earlier.
     pub min_hold: Option<Duration>,
-    /// The time without a heartbeat of the work after which the lease is lost: from 1 ms.
+    /// The time without a heartbeat of the work after which the lease is lost.
     pub heartbeat_every: Option<Duration>,
-    /// The label of the holder, for people who read the record: up to 128 bytes.
+    /// The label of the holder, for people who read the record.
     pub owner: Option<String>,
-    /// Free text for people who read the record: up to 1,024 bytes.
+    /// Free text for people who read the record.
     pub note: Option<String>,
     /// A name that only one process has at a time, so that a restarted process can take over from
-    /// its predecessor at once: 1 to 128 bytes.
+    /// its predecessor at once.
     pub identity: Option<String>,
     /// The payload that the acquisition writes into the record.
     pub payload: Option<Payload>,
-    /// Turns automatic renewals off.
-    pub manual_renewal: bool,
-    /// Forbids using the store's clock to conclude that another holder's lease has expired.
-    pub no_store_clock: bool,
-    /// Forbids passing the lease on to a local waiter without a release.
-    pub no_local_handoff: bool,
-    /// Forbids taking a ticket, so that a waiter only polls.
-    pub no_queue: bool,
+    /// Whether a waiter joins the queue as soon as another process is in its way.
+    pub fair: bool,
+    /// Whether the store's clock may prove that another holder's lease has expired.
+    pub store_clock: bool,
+    /// Whether the lease may pass to a waiter of this process without a request.
+    pub local_handoff: bool,
     /// How often to poll while the lock is busy.
     pub polling: PollPolicy,
+    /// What a waiter asks whether a holder has died.
+    pub dead_if: Option<DeadIf>,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self {
+            ttl: None,
+            renew_every: None,
+            auto_renew: true,
+            max_hold: None,
+            min_hold: None,
+            heartbeat_every: None,
+            owner: None,
+            note: None,
+            identity: None,
+            payload: None,
+            fair: false,
+            store_clock: true,
+            local_handoff: true,
+            polling: PollPolicy::new(),
+            dead_if: None,
+        }
+    }
+}
+
+/// The function that was given to [`LockOptions::dead_if`]. Only its clones are equal to it.
+#[derive(Clone)]
+pub struct DeadIf(Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> + Send + Sync>);
+
+impl DeadIf {
+    pub(crate) fn new<F: Future<Output = bool> + Send + 'static>(
+        is_dead: impl Fn(HolderInfo) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(move |holder| is_dead(holder).boxed()))
+    }
+
+    /// Asks whether `holder` is certainly dead.
+    pub(crate) fn is_dead(&self, holder: HolderInfo) -> BoxFuture<'static, bool> {
+        (self.0)(holder)
+    }
+}
+
+impl PartialEq for DeadIf {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl fmt::Debug for DeadIf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DeadIf").finish_non_exhaustive()
+    }
 }
 
 /// Options that have passed [`LockOptions::check`], with all defaults filled in.
@@ -105,9 +202,16 @@ pub struct LeaseConfig {
     pub local_handoff: bool,
     /// Whether a waiter may take a ticket. Otherwise it only polls.
     pub may_queue: bool,
+    /// As [`LockOptions::fair`].
+    pub fair: bool,
 }
 
 impl LockOptions {
+    /// The defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
     /// The TTL that the user has given, as it would be in the record. `None` if the user has given
     /// none. The default is not filled in here, because a lock under a session, or a lease that is
     /// resumed, then takes the TTL of that session or entry.
@@ -120,8 +224,7 @@ impl LockOptions {
     /// # Errors
     /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions). If two options contradict each other,
     /// the message has both values.
-    #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-    pub fn check(&self) -> Result<LeaseConfig> {
+    pub(crate) fn check(&self) -> Result<LeaseConfig> {
         let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
         // A record with a TTL outside these bounds counts as corrupt, so we could not write it.
         check_duration("the TTL", ttl, MIN_TTL..=MAX_TTL)?;
@@ -137,7 +240,7 @@ impl LockOptions {
         let label = self.owner.clone().unwrap_or_default();
         Ok(LeaseConfig {
             ttl,
-            renew_every: if self.manual_renewal { None } else { Some(renew_every) },
+            renew_every: if self.auto_renew { Some(renew_every) } else { None },
             // With a long interval, half of the TTL passes before a renewal is even due. The
             // warning then waits for the latest time at which one is due, or a healthy lease would
             // be at risk for much of every interval.
@@ -150,10 +253,11 @@ impl LockOptions {
             owner: Owner::of_this_process(label, self.note.clone()),
             identity: self.identity.clone().map(identity_of_this_process),
             payload: self.payload.clone(),
-            store_clock: !self.no_store_clock,
+            store_clock: self.store_clock,
             polling: self.polling.check()?,
             local_handoff: self.allows_local_handoff(),
-            may_queue: !self.no_queue,
+            may_queue: true,
+            fair: self.fair,
         })
     }
 
@@ -211,7 +315,7 @@ impl LockOptions {
     fn allows_local_handoff(&self) -> bool {
         let has_hold_limit =
             self.min_hold.is_some() || self.max_hold.is_some() || self.heartbeat_every.is_some();
-        !self.no_local_handoff && !self.needs_own_entry() && !has_hold_limit
+        self.local_handoff && !self.needs_own_entry() && !has_hold_limit
     }
 
     /// Whether the acquisition has to write its entry itself, because that write carries its
@@ -219,7 +323,7 @@ impl LockOptions {
     /// comes from a hand-off was written for somebody else, so these options would be silently
     /// ignored.
     fn needs_own_entry(&self) -> bool {
-        self.manual_renewal || self.payload.is_some() || self.identity.is_some()
+        !self.auto_renew || self.payload.is_some() || self.identity.is_some()
     }
 }
 
@@ -386,7 +490,7 @@ mod tests {
         let with_note = check(|options| options.note = Some("batch 7".into())).unwrap();
         assert!(with_note.local_handoff && with_note.may_queue);
 
-        let manual = check(|options| options.manual_renewal = true).unwrap();
+        let manual = check(|options| options.auto_renew = false).unwrap();
         assert!(!manual.local_handoff && manual.may_queue);
     }
 

@@ -15,7 +15,6 @@ use crate::lease::guard::lost;
 use crate::lease::options::LockOptions;
 use crate::lease::state::{LossReason, Overdue};
 use crate::primitives::detached::entry_lost_error;
-use crate::primitives::methods::common_setters;
 use crate::protocol::expiry::{holder_validity, remaining};
 use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
 use crate::record::{Explanation, HolderEntry, Record};
@@ -99,7 +98,19 @@ impl LeaseGrant {
         Self { name, holder: id, token, ttl, state: Mutex::new(state), options }
     }
 
-    common_setters!(owner note);
+    /// A label for the record: see [`LockOptions::owner`].
+    #[must_use = "it returns the changed value"]
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.options.owner = Some(label.into());
+        self
+    }
+
+    /// Free text for the record: see [`LockOptions::note`].
+    #[must_use = "it returns the changed value"]
+    pub fn note(mut self, text: impl Into<String>) -> Self {
+        self.options.note = Some(text.into());
+        self
+    }
 
     /// The lock's name.
     pub fn name(&self) -> &str {

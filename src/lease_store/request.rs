@@ -1,12 +1,13 @@
 //! What a caller asks of [`LeaseStore::acquire`](crate::lease_store::LeaseStore::acquire).
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::lease::options::LockOptions;
-use crate::primitives::methods::{common_setters, setters};
 use crate::record::{Kind, Mode, Payload};
 
-/// The options of one [acquisition](crate::lease_store::LeaseStore::acquire).
+/// The options of one [acquisition](crate::lease_store::LeaseStore::acquire). It takes no
+/// [`LockOptions`], because most of those need tasks that wait and renew.
 #[derive(Clone)]
 pub struct LeaseRequest {
     pub(super) name: String,
@@ -54,10 +55,31 @@ impl LeaseRequest {
         Self { kind: Kind::RwLock, ..Self::lock(name) }
     }
 
-    common_setters!(ttl owner note);
+    /// How long the lease lasts without renewal: see [`LockOptions::ttl`].
+    #[must_use = "it returns the changed value"]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.options.ttl = Some(ttl);
+        self
+    }
 
-    setters! {
-        /// Replaces the lock's payload, which others can read.
-        payload(payload: Payload) { payload: Some(payload) }
+    /// A label for the record: see [`LockOptions::owner`].
+    #[must_use = "it returns the changed value"]
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.options.owner = Some(label.into());
+        self
+    }
+
+    /// Free text for the record: see [`LockOptions::note`].
+    #[must_use = "it returns the changed value"]
+    pub fn note(mut self, text: impl Into<String>) -> Self {
+        self.options.note = Some(text.into());
+        self
+    }
+
+    /// Replaces the lock's payload, which others can read.
+    #[must_use = "it returns the changed value"]
+    pub fn payload(mut self, payload: Payload) -> Self {
+        self.options.payload = Some(payload);
+        self
     }
 }

@@ -18,7 +18,7 @@ use crate::lease::state::{BeginRelease, LossReason};
 use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
-use crate::record::{Explanation, HolderEntry, Record};
+use crate::record::{Explanation, HolderEntry, Kind, Record};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -49,7 +49,7 @@ impl LockGuard {
     /// waits for a write that has begun. It only sends a request of its own if the lease has come
     /// from the lock's queue and has not been renewed since.
     ///
-    /// The lease must not be shared with other holders. Acquire it with
+    /// It must be the lease of a plain lock, and not shared with other holders. Acquire it with
     /// [`auto_renew(false)`](crate::Lock::auto_renew) or with
     /// [`local_handoff(false)`](crate::Lock::local_handoff). Limits such as
     /// [`max_hold`](crate::Lock::max_hold) end with this guard.
@@ -81,7 +81,8 @@ impl LockGuard {
         // An entry that tasks hand to each other, or that lives by our session, still depends on
         // this process.
         if !self.backend.can_detach() {
-            let message = "cannot detach a shared lease: acquire the lock with auto_renew(false)";
+            let message =
+                "cannot detach a shared lease: acquire a plain lock with auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 
@@ -116,6 +117,7 @@ pub(super) async fn resume(
     holder: HolderId,
 ) -> Result<LockGuard> {
     // Invalid options should fail before the first request.
+    target.primitive.ensure_supports(options)?;
     options.check()?;
     let client = &target.client;
 
@@ -215,6 +217,10 @@ fn record_of_detached<'a>(
     snapshot: &'a Snapshot,
     holder: HolderId,
 ) -> Result<&'a Record> {
+    // The entry of a reader, a writer or a permit belongs to a guard that would go on working.
+    if target.kind != Kind::Lock {
+        return Err(Error::new(ErrorKind::InvalidOptions, "only a plain lock can be detached"));
+    }
     let Some(record) = snapshot.readable(&target.name)? else {
         return Err(lost(&LossReason::RecordDeleted));
     };

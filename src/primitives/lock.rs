@@ -1,4 +1,4 @@
-//! [`Lock`]: one holder at a time.
+//! [`Lock`]: a plain lock, one side of a read-write lock, or permits of a semaphore.
 //!
 //! This file is the public face of a lock. It collects options, and passes each acquisition to the
 //! driver. The longer operations are in [`detached`], [`break_lease`] and [`expire`].
@@ -9,17 +9,22 @@ use std::time::Duration;
 use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
+use crate::lease::setters::{further_setters, option_methods};
 use crate::machine::Wait;
 use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
-use crate::primitives::methods::{common_setters, record_methods, setters};
+use crate::primitives::methods::record_methods;
 use crate::primitives::{detached, expire};
-use crate::record::{Explanation, Payload};
+use crate::record::Explanation;
 #[cfg(doc)]
 use crate::types::error::ErrorKind;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// A lock on a store, by name. Cheap to clone. Nothing is sent before the first acquisition.
+///
+/// [`Store::lock`](crate::Store::lock) gives a *plain* lock, which has one holder at a time. The
+/// readers and the writer of a [`RwLock`](crate::RwLock), and the permits of a
+/// [`Semaphore`](crate::Semaphore), are this type too. [`LockOptions`] says which options they have.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -51,60 +56,22 @@ impl Lock {
         Self { target, options: LockOptions::default() }
     }
 
-    pub(crate) fn with_options(target: LockTarget, options: LockOptions) -> Self {
-        Self { target, options }
-    }
-
-    /// Joins the lock's queue as soon as another process is in the way, so that waiters are served
-    /// in their order of arrival.
-    ///
-    /// Without this option, a waiter first only polls, which is cheaper if it is the only one. It
-    /// joins the same queue once it notices competitors, or has waited for half of its TTL.
-    ///
-    /// A place in the queue is a small object that the waiter creates, renews and deletes, so a
-    /// fair waiter needs the rights to list and to delete. A waiter that is killed delays the
-    /// others by about its TTL, and at most by about a minute.
-    #[must_use]
-    pub fn fair(mut self) -> Self {
-        self.target.access.queue = true;
-        self
-    }
-
-    common_setters!(ttl renew_every owner note identity max_hold polling store_clock dead_if);
-
-    setters! {
-        /// The shortest hold, up to 24 h. After an earlier release the lock stays taken until then:
-        /// schedulers with skewed clocks do not run a short job twice. It does not delay the expiry
-        /// of a crashed holder.
-        min_hold(time: Duration) { min_hold: Some(time) }
-
-        /// The lease is lost unless the work calls [`LockGuard::heartbeat`] at least this often.
-        /// For work that may hang while the library renews its lease.
-        heartbeat_every(interval: Duration) { heartbeat_every: Some(interval) }
-
-        /// A payload to set with the acquisition. Without one, the payload in the record stays.
-        payload(payload: Payload) { payload: Some(payload) }
-
-        /// Whether the library renews the lease in the background. On by default. Turn it off for
-        /// functions whose threads freeze between calls, and call [`LockGuard::renew`].
-        auto_renew(on: bool) { manual_renewal: !on }
-
-        /// Whether a release hands the lock to the next waiter in this process without a request.
-        /// On by default.
-        ///
-        /// It serves waiters with the same options, and gives each its own token. The record names
-        /// their process and owner, but shows only the first token. After six round trips to the
-        /// store, or sooner if other hosts queue, the lock is released there, so that they get it.
-        /// This takes 0.5 to 5 s.
-        ///
-        /// It is never used for a fair lock or in a session, without
-        /// [`auto_renew`](Self::auto_renew), or with a payload, a shortest or longest hold, or a
-        /// heartbeat.
-        local_handoff(on: bool) { no_local_handoff: !on }
-    }
+    option_methods!(r#"let lock = store.lock("etl/nightly")"#);
+    further_setters!(r#"let lock = store.lock("etl/nightly")"#);
 
     /// Acquires the lock. Waits while another owner holds it, and polls with conditional reads: see
     /// [`PollPolicy`](crate::PollPolicy).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let guard = store.lock("etl/nightly").acquire().await?;
+    /// println!("working with token {}", guard.token());
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
@@ -113,6 +80,8 @@ impl Lock {
     /// - [`Unavailable`](ErrorKind::Unavailable): the store has not answered for 30 s.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind)
     ///   if the name belongs to another primitive.
+    /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has another
+    ///   number of permits.
     ///
     /// # Cancel safety
     /// Cancel safe. If the future is dropped during a write, the write is completed in the
@@ -154,6 +123,19 @@ impl Lock {
     /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait;
     /// `None` waits forever.
     ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// let held = lock.acquire().await?;
+    /// let refused = lock.acquire_timeout(Duration::from_millis(20)).await.unwrap_err();
+    /// assert_eq!(refused.kind(), leaselock::ErrorKind::Busy);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another owner still holds the lock at the limit; the error
     /// names the [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a
@@ -175,6 +157,18 @@ impl Lock {
     /// is not looked at, so after an `Err` the history says `released`, unless the work has called
     /// [`LockGuard::mark_failed`].
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let import = async |_| 42;
+    /// let rows = lock.with(async |guard| import(guard.token()).await).await?;
+    /// assert_eq!(rows, 42);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
     ///
@@ -195,13 +189,26 @@ impl Lock {
     /// Resume a lease in one process only: a second one also gets a guard. The first reports its
     /// [loss](crate::LossReason::Cloned) at its next renewal, and until then both hold the lock.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("deploy/production").auto_renew(false);
+    /// # let holder = lock.acquire().await?.detach().await?.holder;
+    /// // `holder` is the id of a `DetachedLease`, which an earlier process has passed on.
+    /// let guard = store.lock("deploy/production").resume(holder).await?;
+    /// assert!(guard.is_held());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also
     /// - [`Lost`](ErrorKind::Lost): the lease is no longer in the record.
     /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease
     ///   stays in the record, so you can try again.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL, or the lease is
-    ///   under a session.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL or is no plain
+    ///   lock, or the lease is under a session.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
@@ -212,6 +219,18 @@ impl Lock {
     /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
     /// that has expired or was released before is no error. A [shortest hold](Self::min_hold) does
     /// not count.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("deploy/production").auto_renew(false);
+    /// # let holder = lock.acquire().await?.detach().await?.holder;
+    /// lock.release_detached(holder).await?;
+    /// assert!(lock.try_acquire().await.is_ok());
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire), and the lock is free when the lease expires.
@@ -226,6 +245,18 @@ impl Lock {
 
     /// As [`release_detached`](Self::release_detached), after work that has failed: see
     /// [`LockGuard::mark_failed`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("deploy/production").auto_renew(false);
+    /// # let holder = lock.acquire().await?.detach().await?.holder;
+    /// lock.release_detached_as_failed(holder, "the tests of the new version failed").await?;
+    /// assert_eq!(lock.acquire().await?.previous().unwrap().ended.as_str(), "failed");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`release_detached`](Self::release_detached).
@@ -242,6 +273,18 @@ impl Lock {
 
     /// As [`release_detached`](Self::release_detached), after work that was stopped: see
     /// [`LockGuard::mark_interrupted`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("deploy/production").auto_renew(false);
+    /// # let holder = lock.acquire().await?.detach().await?.holder;
+    /// lock.release_detached_as_interrupted(holder, "the pipeline was cancelled").await?;
+    /// assert_eq!(lock.acquire().await?.previous().unwrap().ended.as_str(), "interrupted");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`release_detached`](Self::release_detached).
@@ -266,6 +309,22 @@ impl Lock {
     /// A new record in place of a corrupt one continues from the largest known token: the one that
     /// is parseable there, the one that this process knows, or the store's time.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let _hung = lock.acquire().await?;
+    /// use leaselock::Break;
+    ///
+    /// // With the token, the break cannot hit a holder that has come since we looked.
+    /// if let Some(holder) = lock.inspect().await?.holders.first() {
+    ///     lock.break_lease(Break::expecting(holder.token).reason("hangs since noon")).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have
@@ -277,9 +336,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        let store_clock =
-            if self.options.no_store_clock { StoreClock::Ignored } else { StoreClock::Trusted };
-        break_lease::run(&self.target, order, store_clock).await
+        break_lease::run(&self.target, order, StoreClock::of(&self.options)).await
     }
 
     /// Ends the lease of a process that is known to be dead, so that waiters need not wait for its
@@ -290,6 +347,21 @@ impl Lock {
     /// history as `expired`. If the entry was under a session, the session is deleted, which also
     /// ends every other lock under it. One call removes at most one entry, and it is no error if
     /// there is none.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let lock = store.lock("etl/nightly");
+    /// # let guard = lock.acquire().await?;
+    /// // The holder has told its supervisor these ids.
+    /// let holders = guard.watch().holders();
+    ///
+    /// // The supervisor has seen that process die, and has stopped all of its work.
+    /// lock.expire(&holders).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Warning
     /// Nothing checks that the holder is dead, and the lock is free at once. **You vouch that the
@@ -306,5 +378,5 @@ impl Lock {
         expire::expire(&self.target, holders).await
     }
 
-    record_methods!();
+    record_methods!(r#"let lock = store.lock("etl/nightly");"#, "lock.acquire()", "lock");
 }

@@ -23,9 +23,10 @@ use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
 use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome, observe};
 use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::primitive::Primitive;
+use crate::lease::setters::option_methods;
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
-use crate::primitives::methods::common_setters;
 use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -72,6 +73,7 @@ impl fmt::Debug for MultiLock {
 
 impl MultiLock {
     pub(crate) fn new(target: LockTarget, names: BTreeSet<String>) -> Self {
+        let target = LockTarget { primitive: Primitive::MultiLock, ..target };
         Self { target, names, options: LockOptions::default() }
     }
 
@@ -80,7 +82,7 @@ impl MultiLock {
         self.names.iter().map(String::as_str)
     }
 
-    common_setters!(ttl owner note max_hold polling dead_if);
+    option_methods!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
 
     waiting_methods! {
         /// Acquires all locks, one after the other. Waits while another owner holds one of them.
@@ -134,7 +136,7 @@ impl MultiLock {
     /// too, for the caller to release.
     async fn attempt(&self, wait: Wait, guards: &mut Vec<LockGuard>) -> Result<Attempt> {
         // Each lock gets an entry and a lease of its own: it is not handed over by another task.
-        let options = LockOptions { no_local_handoff: true, ..self.options.clone() };
+        let options = LockOptions { local_handoff: false, ..self.options.clone() };
 
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
@@ -177,7 +179,7 @@ impl MultiLock {
             return;
         }
         let clock = Arc::clone(self.clock());
-        let releases = join_all(guards.into_iter().map(LockGuard::abandon));
+        let releases = join_all(guards.into_iter().map(|guard| guard.abandon()));
 
         // The timer runs in a task of the library, because the caller may have no runtime.
         let wait_for_releases = async move { Ok(timeout(&*clock, allowance, releases).await) };
@@ -204,6 +206,12 @@ pub struct MultiLockGuard {
 }
 
 impl MultiLockGuard {
+    /// The guard of each lock, in the order of their names. If you release one of them, the whole is
+    /// no longer held.
+    pub fn guards(&self) -> &[LockGuard] {
+        &self.guards
+    }
+
     /// The fencing token of each lock, by its name. Tokens of different locks are not comparable.
     pub fn tokens(&self) -> BTreeMap<&str, FencingToken> {
         self.guards.iter().map(|guard| (guard.name(), guard.token())).collect()
@@ -218,6 +226,14 @@ impl MultiLockGuard {
     /// not allocate.
     pub fn is_held(&self) -> bool {
         self.guards.iter().all(LockGuard::is_held)
+    }
+
+    /// Like [`is_held`](Self::is_held), for loops that end with an error.
+    ///
+    /// # Errors
+    /// As [`LockGuard::check`].
+    pub fn check(&self) -> Result<()> {
+        self.guards.iter().try_for_each(LockGuard::check)
     }
 
     /// The time for which all locks are certainly held without a renewal. Zero once one is lost.
@@ -321,29 +337,48 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        let all = self.guards.len();
-        release_all(self.guards, all, ReleaseKind::Release).await
+        self.release_shared().await
+    }
+
+    /// As [`release`](Self::release), for a guard that tasks share: see
+    /// [`LockGuard::release_shared`].
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn release_shared(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let outcomes = self.guards.iter().map(LockGuard::release_shared).collect();
+        combine_releases(outcomes, self.guards.len())
     }
 }
 
-/// Releases all guards concurrently, and combines their outcomes for a lock that is held while
-/// `needed` of them are: all for a [`MultiLock`], a majority for a quorum.
-///
-/// It returns as soon as `needed` releases are confirmed, so that a slow store does not delay a
-/// quorum. The other releases continue in the background.
+/// Releases all guards concurrently, and [combines](combine_releases) their outcomes.
 pub(crate) async fn release_all(
     guards: Vec<LockGuard>,
     needed: usize,
     kind: ReleaseKind,
 ) -> Result<ReleaseOutcome> {
+    // `release_as` starts the write at once, and dropping its future does not stop it.
+    let outcomes = guards.into_iter().map(|guard| guard.release_as(kind.clone())).collect();
+    combine_releases(outcomes, needed).await
+}
+
+/// Combines the outcomes of releases, for a lock that is held while `needed` of their guards are:
+/// all for a [`MultiLock`], a majority for a quorum.
+///
+/// It returns as soon as `needed` releases are confirmed, so that a slow store does not delay a
+/// quorum. The other releases continue in the background.
+async fn combine_releases(
+    mut outcomes: FuturesUnordered<impl Future<Output = Result<ReleaseOutcome>>>,
+    needed: usize,
+) -> Result<ReleaseOutcome> {
     let mut released = 0;
-    let mut not_lost = guards.len();
+    let mut not_lost = outcomes.len();
     let mut first_loss = None;
     let mut first_error = None;
 
-    // `release_as` starts the write at once, and dropping its future does not stop it.
-    let mut outcomes: FuturesUnordered<_> =
-        guards.into_iter().map(|guard| guard.release_as(kind.clone())).collect();
     while let Some(outcome) = outcomes.next().await {
         match outcome {
             Ok(ReleaseOutcome::Released) => released += 1,

@@ -23,7 +23,7 @@ pub mod latch;
 pub(crate) mod listing;
 pub(crate) mod lock;
 pub(crate) mod lock_all;
-pub(crate) mod methods;
+mod methods;
 pub mod once;
 pub(crate) mod outage;
 pub mod prune;

@@ -4,19 +4,20 @@
 //! who is admitted are in `protocol::admission`, so this file only chooses the mode.
 
 use std::fmt;
-use std::ops::Deref;
 
-use crate::driver::{LockTarget, waiting_methods};
-use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome};
+use crate::driver::LockTarget;
 use crate::lease::options::LockOptions;
-use crate::machine::Wait;
-use crate::primitives::methods::{common_setters, record_methods};
+use crate::lease::primitive::Primitive;
+use crate::lease::setters::option_methods;
+use crate::primitives::lock::Lock;
 use crate::protocol::admission::Access;
 use crate::record::Mode;
-use crate::types::error::Result;
 
 /// A lock that one writer holds alone, or up to 1,024 readers together. Cheap to clone. Nothing is
 /// sent before the first acquisition.
+///
+/// Each side is a [`Lock`]: see [`reader`](Self::reader) and [`writer`](Self::writer). Either of
+/// them can [inspect](Lock::inspect) the whole lock, or [break](Lock::break_lease) any of its leases.
 ///
 /// Waiters queue in order of arrival. A reader that arrives after a waiting writer waits behind it,
 /// so neither starves. A writer's token exceeds all earlier tokens.
@@ -26,22 +27,22 @@ use crate::types::error::Result;
 /// One write of the record admits all readers at the front of the queue. Waiting needs the rights
 /// to list and to delete, as for a [fair lock](crate::Lock::fair).
 ///
-/// A reader cannot become a writer: two of them would wait for each other. Release it, and call
-/// [`write`](Self::write). A writer can become a reader: see [`RwLockWriteGuard::downgrade`].
+/// A reader cannot become a writer: two of them would wait for each other. Release it, and acquire
+/// the writer. A writer can become a reader: see [`downgrade`](crate::LockGuard::downgrade).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
 /// let table = store.rwlock("tables/orders");
-/// let (one, other) = (table.read().await?, table.read().await?); // together
-/// assert!(one.is_held() && other.is_held());
+/// let (one, other) = (table.reader().acquire().await?, table.reader().acquire().await?);
+/// assert!(one.is_held() && other.is_held()); // together
 /// one.release().await?;
 /// other.release().await?;
 ///
-/// let writer = table.write().await?; // alone
-/// let reader = writer.downgrade().await?; // no other writer comes in between
-/// reader.release().await?;
+/// let guard = table.writer().acquire().await?; // alone
+/// guard.downgrade().await?; // now a reader, and no other writer has come in between
+/// guard.release().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -60,13 +61,6 @@ impl fmt::Debug for RwLock {
     }
 }
 
-/// A writer's guard: a [`LockGuard`] that can become a reader's.
-#[derive(Debug)]
-#[must_use = "the lock is released when the guard is dropped"]
-pub struct RwLockWriteGuard {
-    guard: LockGuard,
-}
-
 impl RwLock {
     pub(crate) fn new(mut target: LockTarget) -> Self {
         // Without the queue, readers that overlap would keep a writer out for ever.
@@ -74,104 +68,19 @@ impl RwLock {
         Self { target, options: LockOptions::default() }
     }
 
-    common_setters!(ttl owner note max_hold polling dead_if);
+    option_methods!(r#"let table = store.rwlock("tables/orders")"#);
 
-    waiting_methods! {
-        /// Acquires the lock beside other readers. Waits behind writers that came before.
-        ///
-        /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire).
-        ///
-        /// # Cancel safety
-        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is
-        /// removed.
-        read, try_read, read_timeout() -> LockGuard, by contend_to_read
+    /// The lock to hold beside other readers, with the options of this handle. It waits behind
+    /// writers that came before.
+    pub fn reader(&self) -> Lock {
+        let access = Access { mode: Mode::Shared, ..self.target.access };
+        let target = LockTarget { access, primitive: Primitive::Reader, ..self.target.clone() };
+        Lock::new(target).options(self.options.clone())
     }
 
-    waiting_methods! {
-        /// Acquires the lock alone. Readers and writers that come later wait behind this writer.
-        ///
-        /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire).
-        ///
-        /// # Cancel safety
-        /// As [`read`](Self::read).
-        write, try_write, write_timeout() -> RwLockWriteGuard, by contend_to_write
-    }
-
-    record_methods!();
-
-    async fn contend_to_read(&self, wait: Wait) -> Result<LockGuard> {
-        self.contend(Mode::Shared, wait).await
-    }
-
-    async fn contend_to_write(&self, wait: Wait) -> Result<RwLockWriteGuard> {
-        let guard = self.contend(Mode::Exclusive, wait).await?;
-        Ok(RwLockWriteGuard { guard })
-    }
-
-    async fn contend(&self, mode: Mode, wait: Wait) -> Result<LockGuard> {
-        let access = Access { mode, ..self.target.access };
-        let target = LockTarget { access, ..self.target.clone() };
-        target.guard(&self.options, wait).await
-    }
-}
-
-impl RwLockWriteGuard {
-    /// Becomes a reader. No other writer comes in between. Readers at the front of the queue join
-    /// it once the first of them has noticed.
-    ///
-    /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost): the lease is lost. Any other error: the store did not
-    /// confirm the change, and the lock is released.
-    ///
-    /// # Cancel safety
-    /// Dropping the future releases the lock in the background.
-    pub async fn downgrade(self) -> Result<LockGuard> {
-        self.downgrade_in_place().await?;
-        Ok(self.guard)
-    }
-
-    /// As [`downgrade`](Self::downgrade), for callers that cannot give up the guard, such as the
-    /// bindings of another language. Prefer `downgrade` where you can.
-    ///
-    /// # Warning
-    /// **Stop writing before you call this, and do not write again, whatever the result.** Readers
-    /// may be admitted as soon as the request is sent, even if the call then fails. The guard keeps
-    /// its type and stays held, but from then on it only proves that no other *writer* holds the
-    /// lock.
-    ///
-    /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost): the lease is lost. Any other error: the store did not
-    /// confirm the change, so the lock is still held, in either mode.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the write, and does not release the lock.
-    pub async fn downgrade_in_place(&self) -> Result<()> {
-        self.guard.execute(LeaseOp::Downgrade).await
-    }
-
-    /// Releases the lock: see [`LockGuard::release`].
-    ///
-    /// # Errors
-    /// As [`LockGuard::release`].
-    ///
-    /// # Cancel safety
-    /// As [`LockGuard::release`].
-    pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.guard.release().await
-    }
-
-    /// Turns this into an ordinary guard, still a writer's.
-    pub fn into_guard(self) -> LockGuard {
-        self.guard
-    }
-}
-
-impl Deref for RwLockWriteGuard {
-    type Target = LockGuard;
-
-    fn deref(&self) -> &LockGuard {
-        &self.guard
+    /// The lock to hold alone, with the options of this handle. Readers and writers that come later
+    /// wait behind it.
+    pub fn writer(&self) -> Lock {
+        Lock::new(self.target.clone()).options(self.options.clone())
     }
 }

@@ -5,18 +5,22 @@
 
 use std::fmt;
 
-use crate::driver::{LockTarget, waiting_methods};
-use crate::lease::guard::LockGuard;
+use crate::driver::LockTarget;
+use crate::driver::client::check_permits;
 use crate::lease::options::LockOptions;
-use crate::machine::{Update, Wait, limit_mismatch, wrong_kind};
-use crate::primitives::methods::{common_setters, record_methods};
+use crate::lease::setters::option_methods;
+use crate::machine::{Update, limit_mismatch, wrong_kind};
+use crate::primitives::lock::Lock;
 use crate::protocol::admission::Access;
 use crate::protocol::lock::resize;
-use crate::record::{Kind, MAX_PERMITS, Mode};
+use crate::record::{Kind, Mode};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// A number of permits on a store. Up to 1,024 holders have one or several each. Cheap to clone.
 /// Nothing is sent before the first acquisition.
+///
+/// [`permits`](Self::permits) gives the [`Lock`] to acquire, which can also [inspect](Lock::inspect)
+/// the whole semaphore, or [break](Lock::break_lease) any of its leases.
 ///
 /// The first acquisition records the number of permits. A handle with another number gets an error;
 /// [`resize`](Self::resize) changes the number. Waiters queue in order of arrival, so small
@@ -35,9 +39,10 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
 /// let licences = store.semaphore("licences/solver", 4);
-/// let one = licences.acquire().await?;
-/// let three = licences.acquire_many(3).await?; // all or none
-/// assert_eq!(licences.try_acquire().await.unwrap_err().kind(), leaselock::ErrorKind::Busy);
+/// let one = licences.permits(1).acquire().await?;
+/// let three = licences.permits(3).acquire().await?; // all or none
+/// let refused = licences.permits(1).try_acquire().await.unwrap_err();
+/// assert_eq!(refused.kind(), leaselock::ErrorKind::Busy);
 /// three.release().await?;
 /// one.release().await?;
 /// # Ok(())
@@ -71,32 +76,16 @@ impl Semaphore {
         self.target.access.limit
     }
 
-    common_setters!(ttl owner note max_hold polling dead_if);
+    option_methods!(r#"let licences = store.semaphore("licences/solver", 4)"#);
 
-    waiting_methods! {
-        /// Acquires one permit. Waits behind those that came before.
-        ///
-        /// # Errors
-        /// As [`acquire_many`](Self::acquire_many).
-        ///
-        /// # Cancel safety
-        /// As [`acquire_many`](Self::acquire_many).
-        acquire, try_acquire, acquire_timeout() -> LockGuard, by contend_for_one
-    }
-
-    waiting_methods! {
-        /// Acquires `permits` together: all of them or none, under one guard.
-        ///
-        /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire); also
-        /// [`LimitMismatch`](ErrorKind::LimitMismatch) if the semaphore in the record has another
-        /// number of permits, and [`InvalidOptions`](ErrorKind::InvalidOptions) for zero permits,
-        /// more than there are, or a limit that is not 1 to 65,536.
-        ///
-        /// # Cancel safety
-        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is
-        /// removed.
-        acquire_many, try_acquire_many, acquire_many_timeout(permits: u32) -> LockGuard, by contend
+    /// The lock that stands for this many permits, with the options of this handle. It gets all of
+    /// them or none, under one guard, and waits behind those that came before.
+    ///
+    /// Its acquisition fails with [`InvalidOptions`](ErrorKind::InvalidOptions) for zero permits,
+    /// for more than there are, and for a limit that is not 1 to 65,536.
+    pub fn permits(&self, permits: u32) -> Lock {
+        let access = Access { permits, ..self.target.access };
+        Lock::new(LockTarget { access, ..self.target.clone() }).options(self.options.clone())
     }
 
     /// Changes the number of permits in the record, 1 to 65,536, and returns a handle with the new
@@ -106,14 +95,14 @@ impl Semaphore {
     /// number get [`LimitMismatch`](ErrorKind::LimitMismatch).
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire). [`LimitMismatch`](ErrorKind::LimitMismatch) means that
+    /// As [`Lock::acquire`]. [`LimitMismatch`](ErrorKind::LimitMismatch) means that
     /// another process has changed the number, and [`NotHeld`](ErrorKind::NotHeld) that there is no
     /// record yet.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
     pub async fn resize(&self, limit: u32) -> Result<Self> {
-        check_limit(limit)?;
+        check_permits(1, limit)?;
 
         let name = self.target.name.clone();
         let old_limit = self.limit();
@@ -142,36 +131,4 @@ impl Semaphore {
         resized.target.access.limit = limit;
         Ok(resized)
     }
-
-    record_methods!();
-
-    async fn contend_for_one(&self, wait: Wait) -> Result<LockGuard> {
-        self.contend(1, wait).await
-    }
-
-    async fn contend(&self, permits: u32, wait: Wait) -> Result<LockGuard> {
-        // The constructor cannot fail, so the limit is checked here.
-        let limit = self.limit();
-        check_limit(limit)?;
-
-        // A request for more than the limit could never be granted, and would block the queue.
-        if !(1..=limit).contains(&permits) {
-            let message =
-                format!("cannot acquire {permits} permits: the number must be 1 to {limit}");
-            return Err(Error::new(ErrorKind::InvalidOptions, message));
-        }
-
-        let access = Access { permits, ..self.target.access };
-        let target = LockTarget { access, ..self.target.clone() };
-        target.guard(&self.options, wait).await
-    }
-}
-
-/// Refuses a limit that the format of records does not allow.
-fn check_limit(limit: u32) -> Result<()> {
-    if (1..=MAX_PERMITS).contains(&limit) {
-        return Ok(());
-    }
-    let message = format!("a semaphore has 1 to {MAX_PERMITS} permits, not {limit}");
-    Err(Error::new(ErrorKind::InvalidOptions, message))
 }

@@ -17,10 +17,10 @@ use crate::driver::client::Client;
 use crate::driver::sessions::SessionHandle;
 use crate::lease::guard::{ReleaseKind, ReleaseOutcome};
 use crate::lease::options::LockOptions;
+use crate::lease::setters::option_methods;
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::primitives::lock::Lock;
-use crate::primitives::methods::common_setters;
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
 use crate::record::Kind;
@@ -85,7 +85,7 @@ impl SessionBuilder {
         Self { client, options: LockOptions::default() }
     }
 
-    common_setters!(ttl renew_every owner);
+    option_methods!("let builder = store.session()");
 
     /// Opens the session, with one write.
     ///

@@ -32,6 +32,7 @@ use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
 use crate::record::Explanation;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -69,19 +70,27 @@ pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<Lo
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
     context.coordinator().detached_tasks.spawn(task.run());
-    Ok(LockGuard { state, backend: Arc::new(CompositeBackend { commands: sender }) })
+    Ok(LockGuard::new(state, Arc::new(CompositeBackend { commands: Mutex::new(Some(sender)) })))
 }
 
 /// Forwards the commands of the user's guard to the [`CompositeTask`].
 #[derive(Debug)]
 struct CompositeBackend {
-    commands: mpsc::UnboundedSender<GuardCommand>,
+    /// `None` once the guard has ended after a loss.
+    commands: Mutex<Option<mpsc::UnboundedSender<GuardCommand>>>,
 }
 
 impl LeaseBackend for CompositeBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
         // If the task has ended, this drops the reply channel, which is how the guard finds out.
-        let _ = self.commands.send(command);
+        if let Some(commands) = &*self.commands.lock() {
+            let _ = commands.send(command);
+        }
+    }
+
+    fn handle_loss(&self) {
+        // A shared guard may live on long after its release, so its drop would come too late.
+        *self.commands.lock() = None;
     }
 }
 
@@ -139,7 +148,7 @@ impl CompositeTask {
                     Some(GuardCommand::Release(kind, reply)) => {
                         return self.release_for_guard(kind, reply).await;
                     }
-                    // A lost guard is dropped without a command.
+                    // A lost guard ends without a command.
                     None => return self.release_remaining().await,
                 },
                 Some((index, report)) = self.round.next_report() => {

@@ -36,11 +36,12 @@ use crate::driver::client::Client;
 use crate::driver::waiting_methods;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
+use crate::lease::primitive::Primitive;
+use crate::lease::setters::option_methods;
 use crate::machine::Wait;
-use crate::primitives::methods::{common_setters, setters};
 use crate::quorum::context::QuorumContext;
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
-use crate::record::{Kind, Payload, key};
+use crate::record::{Kind, key};
 use crate::runtime::clock::Clock;
 use crate::store::Store;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -143,6 +144,9 @@ impl Quorum {
 }
 
 /// A lock over a [`Quorum`], by name. Cheap to clone. Nothing is sent before the first acquisition.
+///
+/// A [payload](LockOptions::payload) is set at every store. [`LockGuard::set_payload`] replaces it
+/// at a majority, and at the other stores if possible.
 #[derive(Clone)]
 pub struct QuorumLock {
     quorum: Quorum,
@@ -165,13 +169,7 @@ impl QuorumLock {
         &self.name
     }
 
-    common_setters!(ttl renew_every owner note max_hold store_clock);
-
-    setters! {
-        /// A payload to set at every store. [`LockGuard::set_payload`] replaces it at a majority,
-        /// and at the other stores if possible.
-        payload(payload: Payload) { payload: Some(payload) }
-    }
+    option_methods!(r#"let lock = quorum.lock("failover/primary")"#);
 
     waiting_methods! {
         /// Acquires the lock. Waits while another owner holds it. Returns as soon as a majority of
@@ -220,6 +218,7 @@ impl QuorumLock {
     }
 
     async fn contend(&self, wait: Wait) -> Result<LockGuard> {
+        Primitive::Quorum.ensure_supports(&self.options)?;
         let config = self.options.check()?;
         self.check_name()?;
 

@@ -17,8 +17,8 @@ const LAYERS: [&str; 18] = [
     "fencing",     // writes of objects that carry a token
     "driver",      // runs the machines: tasks, timers, requests
     "machine",     // what a process does next with a record
-    "inspect",     // what a record says, for readers
     "lease",       // a lease that this process holds: renewal, loss, release
+    "inspect",     // what a record says, for readers
     "storage",     // everything that is sent to a store
     "protocol",    // decisions, as pure functions
     "record",      // the format of records

@@ -110,7 +110,7 @@ fn unused_guards_cause_a_warning() {
     }
     #[expect(unused_must_use)]
     {
-        block_on(store.rwlock("table").write()).expect("acquires");
+        block_on(store.rwlock("table").writer().acquire()).expect("acquires");
     }
     #[expect(unused_must_use)]
     {

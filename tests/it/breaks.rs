@@ -53,8 +53,8 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
             let session = store.session().open().await.expect("opens");
             held!(session.lock("x").acquire())
         }
-        Kind::Writer => held!(store.rwlock("x").write()),
-        Kind::Permit => held!(store.semaphore("x", 1).acquire()),
+        Kind::Writer => held!(store.rwlock("x").writer().acquire()),
+        Kind::Permit => held!(store.semaphore("x", 1).permits(1).acquire()),
         Kind::Several => held!(store.lock_all(["x"]).acquire()),
         Kind::Leader => {
             let leader = store.election("x").campaign().await.expect("leads");

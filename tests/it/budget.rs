@@ -118,7 +118,7 @@ async fn permit_costs_no_more_than_a_lock() {
     let store = process(&objects, &clock).await;
     store.lock("warm-up").acquire().await.expect("acquires").release().await.expect("releases");
     objects.reset();
-    let licences = store.semaphore("licences", 3);
+    let licences = store.semaphore("licences", 3).permits(1);
     let first = licences.acquire().await.expect("acquires");
     assert_eq!(objects.counts(), counts(1, 1, 0), "the first");
     objects.reset();
@@ -359,8 +359,8 @@ async fn hundred_readers_or_permits_of_one_process_share_their_requests() {
         objects.answer_after(&clock, Duration::from_millis(50));
         objects.reset();
         let enter = async |_| match are_readers {
-            true => store.rwlock("x").read().await,
-            false => store.semaphore("x", 100).acquire().await,
+            true => store.rwlock("x").reader().acquire().await,
+            false => store.semaphore("x", 100).permits(1).acquire().await,
         };
         let guards = clock
             .passing(futures::future::try_join_all((0..100).map(enter)))

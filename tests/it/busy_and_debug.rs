@@ -27,8 +27,8 @@ async fn busy_lock_of_every_kind_is_an_error_that_carries_the_holder() {
     let quorum = Quorum::new([memory().await, memory().await, memory().await]).expect("are three");
     let _held = (
         store.lock("x").owner("first").acquire().await.expect("is free"),
-        store.rwlock("rw").owner("first").write().await.expect("is free"),
-        store.semaphore("s", 1).owner("first").acquire().await.expect("is free"),
+        store.rwlock("rw").owner("first").writer().acquire().await.expect("is free"),
+        store.semaphore("s", 1).permits(1).owner("first").acquire().await.expect("is free"),
         store.once("o").owner("first").start().await.expect("is new"),
         quorum.lock("q").owner("first").acquire().await.expect("is free"),
     );
@@ -37,9 +37,9 @@ async fn busy_lock_of_every_kind_is_an_error_that_carries_the_holder() {
     assert_names_the_holder(store.lock("x").acquire_timeout(soon).await);
     assert_names_the_holder(store.election("x").try_campaign().await);
     assert_names_the_holder(store.lock_all(["w", "x"]).try_acquire().await);
-    assert_names_the_holder(store.rwlock("rw").try_read().await);
-    assert_names_the_holder(store.rwlock("rw").try_write().await);
-    assert_names_the_holder(store.semaphore("s", 1).try_acquire().await);
+    assert_names_the_holder(store.rwlock("rw").reader().try_acquire().await);
+    assert_names_the_holder(store.rwlock("rw").writer().try_acquire().await);
+    assert_names_the_holder(store.semaphore("s", 1).permits(1).try_acquire().await);
     assert_names_the_holder(store.once("o").try_start().await);
     assert_names_the_holder(quorum.lock("q").try_acquire().await);
 
@@ -82,7 +82,7 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
         &store.shards("x", 2),
         &store.session(),
         &store.objects().read("manifest").await.expect("reads"),
-        &store.rwlock("rw").write().await.expect("is free"),
+        &store.rwlock("rw").writer().acquire().await.expect("is free"),
         &store.lock_all(["a", "b"]).acquire().await.expect("are free"),
         &store.election("leader").campaign().await.expect("is free"),
         &guard,

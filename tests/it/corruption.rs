@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::inspect::LockState;
 use leaselock::{
-    Break, ErrorKind, FencingToken, HolderId, LockGuard, ReleaseOutcome, Store, TaskRuntime,
+    Break, ErrorKind, FencingToken, HolderId, LockGuard, LockOptions, ReleaseOutcome, Store,
+    TaskRuntime,
 };
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::on_every_store;
@@ -141,7 +142,12 @@ async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: T
 /// session.
 async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_session(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().renew_every(FAST_RENEWAL).open().await.expect("opens");
+    let session = store
+        .session()
+        .options(LockOptions::new().renew_every(FAST_RENEWAL))
+        .open()
+        .await
+        .expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     let mut corrupt = test_store.get("x.lock").await;
     corrupt.truncate(corrupt.len() - 1);

@@ -139,7 +139,7 @@ impl Process {
 
 /// Lets all processes ask for the read lock at the same moment, and waits until they all hold it.
 async fn read_together(world: &World, readers: &[Process], limit: Duration) -> Vec<LockGuard> {
-    let read = async |reader: &Process| reader.store.rwlock("x").read().await;
+    let read = async |reader: &Process| reader.store.rwlock("x").reader().acquire().await;
     let guards = world.within(limit, try_join_all(readers.iter().map(read))).await;
     guards.expect("no call fails")
 }
@@ -168,7 +168,7 @@ async fn crowd_of_readers_gets_in_at_once_with_four_writes_each() {
 
     // Most readers have only deleted their tickets, which a writer has to find out.
     let writer = world.process().await.store.rwlock("x");
-    let _writer = world.within(SECOND, writer.try_write()).await.expect("is free");
+    let _writer = world.within(SECOND, writer.writer().try_acquire()).await.expect("is free");
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn readers_in_a_crowd_keep_a_writer_out_without_writing_the_record() {
     let world = World::new();
     let mut guards = read_together(&world, &world.crowd().await, 2 * SECOND).await;
     let writer = world.process().await.store.rwlock("x");
-    let writing = tokio::spawn(async move { writer.write().await });
+    let writing = tokio::spawn(async move { writer.writer().acquire().await });
 
     let under_tickets = |record: Record| {
         let entries = record.holders.into_iter().filter(|entry| entry.ticket.is_some());
@@ -204,7 +204,8 @@ async fn crowd_gets_its_permits_in_rounds_and_never_exceeds_the_limit() {
     let (held, most) = (AtomicU32::new(0), AtomicU32::new(0));
     let hold = 5 * SECOND;
     let work = async |process: &Process| {
-        let guard = process.store.semaphore("x", LIMIT).acquire().await.expect("acquires");
+        let guard =
+            process.store.semaphore("x", LIMIT).permits(1).acquire().await.expect("acquires");
         most.fetch_max(held.fetch_add(1, SeqCst) + 1, SeqCst);
         world.clock.sleep_until(world.clock.now().boot.plus(hold)).await;
         held.fetch_sub(1, SeqCst);
@@ -330,7 +331,8 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
 async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
     let world = World::new();
     let crowd = world.crowd().await;
-    let reads = crowd.iter().map(async |process| process.store.rwlock("x").read().await);
+    let reads =
+        crowd.iter().map(async |process| process.store.rwlock("x").reader().acquire().await);
     let mut readers = world.within(TTL, try_join_all(reads)).await.expect("acquire");
     let failing = readers.pop().expect("is a crowd");
     assert!(failing.watch().is_under_session(), "it could release by deleting its ticket");
@@ -346,7 +348,7 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
     }
 
     let writer = world.process().await.store.rwlock("x");
-    let _guard = world.within(TTL, writer.write()).await.expect("acquires");
+    let _guard = world.within(TTL, writer.writer().acquire()).await.expect("acquires");
     let history = world.record().history;
     let count = |ended| history.iter().filter(|hold| hold.ended == ended).count();
     assert_eq!((count(EndReason::Failed), count(EndReason::Released)), (1, 15), "{history:?}");
@@ -407,8 +409,8 @@ async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
 async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
     let world = World::new();
     let process = world.process_with(|builder| builder.late_renewals(true)).await;
-    let table = process.store.rwlock("x");
-    let reading = try_join_all((0..6).map(|_| table.read()));
+    let table = process.store.rwlock("x").reader();
+    let reading = try_join_all((0..6).map(|_| table.acquire()));
     let readers = world.within(5 * SECOND, reading).await.expect("is free");
     let under_ticket = readers.iter().find(|reader| reader.watch().is_under_session());
     let under_ticket = under_ticket.expect("six readers are a crowd");
@@ -436,8 +438,8 @@ async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for
         let hold_all = async {
             (
                 other.store.lock("x").acquire().await.expect("is free"),
-                other.store.rwlock("table").write().await.expect("is free"),
-                other.store.semaphore("licences", 1).acquire().await.expect("is free"),
+                other.store.rwlock("table").writer().acquire().await.expect("is free"),
+                other.store.semaphore("licences", 1).permits(1).acquire().await.expect("is free"),
             )
         };
         let (held, _writer, _permit) = world.within(2 * SECOND, hold_all).await;
@@ -445,8 +447,8 @@ async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for
         let need_the_queue = async {
             [
                 user.store.lock("x").fair().acquire().await,
-                user.store.rwlock("table").read().await,
-                user.store.semaphore("licences", 1).acquire().await,
+                user.store.rwlock("table").reader().acquire().await,
+                user.store.semaphore("licences", 1).permits(1).acquire().await,
             ]
         };
         for result in world.within(5 * SECOND, need_the_queue).await {
@@ -470,16 +472,16 @@ async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for
 async fn tasks_of_one_process_wait_in_their_order_behind_one_ticket() {
     let world = World::new();
     let other = world.process().await.store.semaphore("x", 3);
-    let mut held = world.within(SECOND, other.acquire_many(2)).await.expect("is free");
+    let mut held = world.within(SECOND, other.permits(2).acquire()).await.expect("is free");
     let licences = world.process().await.store.semaphore("x", 3);
     let mut waiting = Vec::new();
     for permits in [3, 1] {
         let licences = licences.clone();
-        waiting.push(tokio::spawn(async move { licences.acquire_many(permits).await }));
+        waiting.push(tokio::spawn(async move { licences.permits(permits).acquire().await }));
         world.pass(SECOND).await;
     }
     assert_eq!(world.tickets(), 1);
-    assert!(world.within(SECOND, licences.try_acquire()).await.is_busy());
+    assert!(world.within(SECOND, licences.permits(1).try_acquire()).await.is_busy());
 
     for next in waiting {
         assert!(!next.is_finished());
@@ -546,12 +548,12 @@ async fn check_paused_readers_after_a_takeover(backend: Backend) {
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
-    let table = store.rwlock("x").ttl(EXPIRING_TTL);
-    let readers = try_join_all((0..6).map(|_| table.read())).await.expect("is free");
+    let table = store.rwlock("x").ttl(EXPIRING_TTL).reader();
+    let readers = try_join_all((0..6).map(|_| table.acquire())).await.expect("is free");
     assert!(readers.iter().any(|reader| reader.watch().is_under_session()));
 
     let other = test_store.open().await;
-    let writer = other.rwlock("x").write_timeout(60 * SECOND).await.acquired();
+    let writer = other.rwlock("x").writer().acquire_timeout(60 * SECOND).await.acquired();
     let writer = writer.expect("the readers have expired");
     writer.release().await.expect("releases");
     // This waits until the writer has dealt with the ticket of the readers.
@@ -624,7 +626,7 @@ async fn inspection_hides_only_holders_whose_tickets_are_really_gone() {
     let stale = world.process().await;
     world.within(SECOND, stale.objects.freeze_listings()).await;
     let holders_seen_by = async |process: &Process| {
-        let info = world.within(5 * SECOND, process.store.rwlock("x").inspect()).await;
+        let info = world.within(5 * SECOND, process.store.rwlock("x").writer().inspect()).await;
         info.expect("reads").holders.len()
     };
 
@@ -685,9 +687,9 @@ async fn waiter_that_is_admitted_after_a_resize_is_told_of_the_new_limit() {
     let world = World::new();
     let (holder, waiter) = (world.process().await, world.process().await);
     let semaphore = holder.store.semaphore("x", 1);
-    let first = world.within(SECOND, semaphore.acquire()).await.expect("is free");
+    let first = world.within(SECOND, semaphore.permits(1).acquire()).await.expect("is free");
     let old = waiter.store.semaphore("x", 1);
-    let waiting = tokio::spawn(async move { old.acquire().await });
+    let waiting = tokio::spawn(async move { old.permits(1).acquire().await });
     world.pass(TTL).await;
 
     // The waiter polls every few seconds by now, and we want both writes between two of its polls.

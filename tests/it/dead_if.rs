@@ -10,7 +10,7 @@ use leaselock::clock::Clock as _;
 use leaselock::inspect::{HolderInfo, LockInfo};
 use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 use leaselock::once::Start;
-use leaselock::{LossReason, Store};
+use leaselock::{LockOptions, LossReason, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -71,15 +71,17 @@ async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option
     let store = world.process().await;
     macro_rules! call {
         ($lock:expr, $method:ident) => {{
-            let lock = $lock.ttl(DAY).owner(owner).dead_if(world.by_label());
+            let options = LockOptions::new().ttl(DAY).owner(owner).dead_if(world.by_label());
+            let lock = $lock.options(if kind == "fair" { options.fair() } else { options });
             world.clock.passing(lock.$method(limit)).await
         }};
     }
     Some(match kind {
-        "plain" => Box::new(call!(store.lock("x"), acquire_timeout).acquired()?),
-        "fair" => Box::new(call!(store.lock("x").fair(), acquire_timeout).acquired()?),
-        "writer" => Box::new(call!(store.rwlock("x"), write_timeout).acquired()?),
-        "permit" => Box::new(call!(store.semaphore("x", 1), acquire_timeout).acquired()?),
+        "plain" | "fair" => Box::new(call!(store.lock("x"), acquire_timeout).acquired()?),
+        "writer" => Box::new(call!(store.rwlock("x").writer(), acquire_timeout).acquired()?),
+        "permit" => {
+            Box::new(call!(store.semaphore("x", 1).permits(1), acquire_timeout).acquired()?)
+        }
         "several" => Box::new(call!(store.lock_all(["w", "x"]), acquire_timeout).acquired()?),
         "leader" => Box::new(call!(store.election("x"), campaign_timeout).acquired()?),
         _ => match call!(store.once("x"), start_timeout).acquired()? {
@@ -161,8 +163,8 @@ async fn waiter_asks_again_if_the_store_refuses_the_release() {
 async fn h48_wrong_answer_ends_one_guard_of_a_session() {
     let world = World::new();
     let session = world.process().await.session().open().await.unwrap();
-    let wronged = session.rwlock("x").owner("dead").read().await.unwrap();
-    let other = session.rwlock("x").owner("alive").read().await.unwrap();
+    let wronged = session.rwlock("x").owner("dead").reader().acquire().await.unwrap();
+    let other = session.rwlock("x").owner("alive").reader().acquire().await.unwrap();
     assert!(hold(&world, "writer", "next", Duration::ZERO).await.is_none());
     assert_eq!(world.info().await.holders.len(), 1);
     world.clock.pass(SECOND * 12).await;

@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures::{FutureExt, Stream, StreamExt};
 use leaselock::election::{CandidateHealth, Election, Leader, Leadership};
 use leaselock::inspect::LockState;
-use leaselock::{Break, ErrorKind, FencingToken, LossReason, Payload, ReleaseOutcome, Result};
+use leaselock::{
+    Break, ErrorKind, FencingToken, LockOptions, LossReason, Payload, ReleaseOutcome, Result,
+};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -194,7 +196,8 @@ async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
 }
 
 async fn work_is_dropped_after_a_loss_and_starts_again(test_store: TestStore) {
-    let election = election(&test_store).await.renew_every(FAST_RENEWAL);
+    let election =
+        election(&test_store).await.options(LockOptions::new().renew_every(FAST_RENEWAL));
     let (started, mut terms) = mpsc::unbounded_channel();
     let dropped = Arc::new(AtomicBool::new(false));
     let leading = tokio::spawn({
@@ -541,7 +544,7 @@ async fn invalid_names_and_options_are_refused_by_every_call() {
     assert_eq!(reported[0].as_ref().expect_err("bad").kind(), ErrorKind::InvalidName);
     for bad in [
         store.election("x").ttl(Duration::from_millis(999)),
-        store.election("x").ttl(SECOND * 10).renew_every(SECOND * 9),
+        store.election("x").options(LockOptions::new().ttl(SECOND * 10).renew_every(SECOND * 9)),
         store.election("x").owner("o".repeat(129)),
         store.election("x").note("n".repeat(1025)),
     ] {

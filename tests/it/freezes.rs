@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use leaselock::Semaphore;
+use leaselock::Lock;
 use leaselock::inspect::LockState;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
@@ -14,9 +14,9 @@ use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 const TTL: Duration = Duration::from_secs(30);
 
 /// A semaphore with one permit in a new process.
-async fn semaphore(clock: &ManualClock, objects: &CountingStore) -> Semaphore {
+async fn semaphore(clock: &ManualClock, objects: &CountingStore) -> Lock {
     let store = clock.process(objects.as_store()).open().await.expect("opens");
-    store.semaphore("api", 1).ttl(TTL)
+    store.semaphore("api", 1).permits(1).ttl(TTL)
 }
 
 /// How often a lease has been counted as lost or at risk.

@@ -102,8 +102,8 @@ async fn h65_paused_creator_starts_again_with_a_larger_token() {
 #[tokio::test]
 async fn h65_all_entries_of_a_late_creation_are_abandoned() {
     let world = World::new();
-    let table = world.slow_process().await.rwlock("x").ttl(LONG_TTL);
-    let reading = tokio::spawn(async move { try_join_all((0..3).map(|_| table.read())).await });
+    let table = world.slow_process().await.rwlock("x").reader().ttl(LONG_TTL);
+    let reading = tokio::spawn(async move { try_join_all((0..3).map(|_| table.acquire())).await });
     let earlier = world.use_and_delete().await;
 
     world.thaw();

@@ -490,8 +490,8 @@ async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
     let crashed = acquire(&backup).await.expect("is free");
     let live = acquire(&backup).await.expect("is shared");
     let rwlock = test_store.open().await.rwlock("x");
-    rwlock.read().await.expect("is shared").release().await.expect("releases");
-    assert!(rwlock.try_write().await.is_busy());
+    rwlock.reader().acquire().await.expect("is shared").release().await.expect("releases");
+    assert!(rwlock.writer().try_acquire().await.is_busy());
     for _ in 0..4 {
         clock.advance(TTL / 3);
         leases.renew(&live).await.expect("renews");
@@ -501,7 +501,7 @@ async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
     assert!(acquire(&prune).await.expect("the other has expired").token() > live.token());
     assert_eq!(leases.renew(&crashed).await.expect_err("is lost").kind(), ErrorKind::Lost);
     assert!(acquire(&backup).await.is_none());
-    assert!(rwlock.try_read().await.is_busy());
+    assert!(rwlock.reader().try_acquire().await.is_busy());
     assert_eq!(
         leases.acquire(&request()).await.expect_err("is no lock").kind(),
         ErrorKind::WrongKind

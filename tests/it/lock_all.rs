@@ -10,7 +10,9 @@ use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
-use leaselock::{Break, ErrorKind, LeasePhase, LossReason, MultiLockGuard, ReleaseOutcome, Store};
+use leaselock::{
+    Break, ErrorKind, LeasePhase, LockOptions, LossReason, MultiLockGuard, ReleaseOutcome, Store,
+};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -316,7 +318,8 @@ async fn maximum_hold_starts_when_all_locks_are_held() {
     let world = World::new();
     let store = world.open().await;
     let held = store.lock("b").acquire().await.expect("acquires");
-    let all = world.open().await.lock_all(["a", "b"]).max_hold(20 * SECOND);
+    let all =
+        world.open().await.lock_all(["a", "b"]).options(LockOptions::new().max_hold(20 * SECOND));
     let waiting = tokio::spawn(async move { all.acquire().await });
     world.pass(25 * SECOND).await;
     held.release().await.expect("releases");

@@ -47,6 +47,7 @@ mod lock_all;
 mod once;
 mod once_recording;
 mod one_process;
+mod options;
 mod outcomes;
 mod pause;
 mod policies;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{FutureExt, TryStreamExt};
 use leaselock::inspect::{Completed, LockState};
 use leaselock::once::{Bytes, Forget, Once, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store};
+use leaselock::{Break, ErrorKind, LockOptions, LossReason, ReleaseOutcome, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -178,7 +178,7 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
     let outcome = again.try_run(async |_| Ok::<_, Infallible>(receipt(3))).await.expect("runs");
     assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
     // With a minimum hold the key stays taken for a while.
-    let patient = once(&test_store, "patient").await.min_hold(LONG);
+    let patient = once(&test_store, "patient").await.options(LockOptions::new().min_hold(LONG));
     let failed = patient.run(async |_| Err::<Receipt, _>(())).await.expect("runs");
     assert!(matches!(failed, Outcome::Failed(())), "{failed:?}");
     let other = once(&test_store, "patient").await;
@@ -217,7 +217,9 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
 
 async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: TestStore) {
     // A run that exceeds `max_hold` renews its lease no more, and leaves it to expire.
-    let slow = once(&test_store, "x").await.ttl(SHORT_TTL).max_hold(BEYOND_STALL);
+    let slow = once(&test_store, "x")
+        .await
+        .options(LockOptions::new().ttl(SHORT_TTL).max_hold(BEYOND_STALL));
     let run = start_run(&slow).await;
     let token = run.guard().token();
     let reason = tokio::time::timeout(LONG, run.guard().lost()).await.expect("is lost");
@@ -678,7 +680,11 @@ async fn history_says_why_a_run_failed_also_after_a_minimum_hold() {
     let other = world.process(&clock).await.once("x");
 
     start_run(&once).await.fail("exit 3").await.expect("ends");
-    start_run(&once.clone().min_hold(LONG)).await.fail("é".repeat(600)).await.expect("ends");
+    start_run(&once.clone().options(LockOptions::new().min_hold(LONG)))
+        .await
+        .fail("é".repeat(600))
+        .await
+        .expect("ends");
     let failed = clock.passing(other.run(async |_| Err::<(), _>(()))).await;
     assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
 

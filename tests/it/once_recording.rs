@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leaselock::inspect::LockState;
 use leaselock::once::{Forget, Once, Outcome, Start};
-use leaselock::{Break, ErrorKind, Store};
+use leaselock::{Break, ErrorKind, LockOptions, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
@@ -76,7 +76,8 @@ fn assert_not_repeated(outcome: &Outcome<u32, Infallible>) {
 async fn late_result_replaces_its_entry_in_one_write_ahead_of_a_waiter() {
     let world = World::new();
     let once = world.once().await.ttl(MINUTE);
-    let run = start_run(&once.clone().max_hold(SECOND)).await;
+    let run =
+        start_run(&once.clone().options(LockOptions::new().ttl(MINUTE).max_hold(SECOND))).await;
     let token = run.guard().token();
     let waiter = duplicate(&once);
     world.clock.pass(2 * SECOND).await;

@@ -47,7 +47,7 @@ async fn waiter_with_a_short_ttl_cuts_no_renewal_short() {
 async fn endless_operations_let_other_acquisitions_succeed() {
     for renews in [false, true] {
         let (clock, objects, store) = process().await;
-        let permits = store.semaphore("x", 2);
+        let permits = store.semaphore("x", 2).permits(1);
         let guard = Arc::new(permits.acquire().await.expect("acquires"));
         objects.answer_after(&clock, SECOND / 10);
         for guard in vec![guard; 4] {

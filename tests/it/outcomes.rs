@@ -9,7 +9,7 @@ use leaselock::inspect::{EndReason, PastHolder};
 use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Start;
 use leaselock::quorum::Quorum;
-use leaselock::{LockGuard, Store};
+use leaselock::{LockGuard, LockOptions, Store};
 use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
 use object_store::memory::InMemory;
@@ -43,9 +43,9 @@ async fn mark_reaches_the_next_holder_of_every_kind_of_lock() {
             "plain" => store.lock(kind).acquire().await,
             "fair" => store.lock(kind).fair().acquire().await,
             "session" => session.lock(kind).acquire().await,
-            "reader" => store.rwlock(kind).read().await,
-            "writer" => store.rwlock(kind).write().await.map(|guard| guard.into_guard()),
-            "permit" => store.semaphore(kind, 1).acquire().await,
+            "reader" => store.rwlock(kind).reader().acquire().await,
+            "writer" => store.rwlock(kind).writer().acquire().await,
+            "permit" => store.semaphore(kind, 1).permits(1).acquire().await,
             _ => quorum.lock(kind).acquire().await,
         };
         guard.expect("acquires")
@@ -226,7 +226,10 @@ async fn lost_lease_under_a_session_or_in_a_quorum_does_not_count_as_released() 
     let quorum = Quorum::new(stores.clone()).expect("are three");
     let guards = [
         clock.passing(session.lock("x").max_hold(max_hold).acquire()).await.expect("is free"),
-        clock.passing(quorum.lock("q").max_hold(max_hold).acquire()).await.expect("is free"),
+        clock
+            .passing(quorum.lock("q").options(LockOptions::new().max_hold(max_hold)).acquire())
+            .await
+            .expect("is free"),
     ];
 
     clock.pass(max_hold * 2).await;

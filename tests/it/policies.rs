@@ -78,8 +78,8 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     guard.release().await?;
     store.lock_all(["APP/a", "APP/b"]).acquire().await?.release().await?;
     store.lock("APP/fair").fair().acquire().await?.release().await?;
-    store.rwlock("APP/table").read().await?.release().await?;
-    store.semaphore("APP/licences", 2).acquire().await?.release().await?;
+    store.rwlock("APP/table").reader().acquire().await?.release().await?;
+    store.semaphore("APP/licences", 2).permits(1).acquire().await?.release().await?;
     store.election("APP/leader").campaign().await?.resign().await?;
     store.latch("APP/latch", 1).arrive_and_wait("only").await?;
     store.latch("APP/closed", 2).arrive("first").await?;
@@ -149,7 +149,7 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     store.lock("APP/nightly").break_lease(order).await?;
     // This holder has a session, which a break ends as well.
     let session = holder.session().open().await?;
-    let held = session.rwlock("APP/table").read().await?;
+    let held = session.rwlock("APP/table").reader().acquire().await?;
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
     store.once("APP/close").forget(leaselock::once::Forget::force()).await?;

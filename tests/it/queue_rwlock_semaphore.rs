@@ -12,7 +12,8 @@ use futures::future::join_all;
 use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
+    Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, ReleaseOutcome, Store,
+    TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
@@ -64,36 +65,41 @@ async fn release(guard: LockGuard) {
 async fn readers_share_the_lock_and_a_writer_excludes_them(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
     let (table, elsewhere) = (store.rwlock("table"), other.rwlock("table"));
-    let readers = join_all([table.read(), table.read(), elsewhere.read()]).await;
+    let readers = join_all([
+        table.reader().acquire(),
+        table.reader().acquire(),
+        elsewhere.reader().acquire(),
+    ])
+    .await;
     let readers: Vec<_> = readers.into_iter().map(|guard| guard.expect("reads")).collect();
     let tokens: BTreeSet<_> = readers.iter().map(LockGuard::token).collect();
     assert_eq!(tokens.len(), 3, "each reader has its own token");
-    assert!(elsewhere.try_write().await.is_busy());
-    let info = table.inspect().await.expect("reads");
+    assert!(elsewhere.writer().try_acquire().await.is_busy());
+    let info = table.reader().inspect().await.expect("reads");
     assert_eq!((info.holders.len(), info.state), (3, LockState::Held));
     for reader in readers {
         release(reader).await;
     }
-    let writer = elsewhere.try_write().await.expect("is free");
-    assert!(table.try_read().await.is_busy());
-    assert!(table.try_write().await.is_busy());
+    let writer = elsewhere.writer().try_acquire().await.expect("is free");
+    assert!(table.reader().try_acquire().await.is_busy());
+    assert!(table.writer().try_acquire().await.is_busy());
     assert_eq!(writer.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
 async fn waiting_writer_keeps_new_readers_out(test_store: TestStore) {
     let store = test_store.open().await;
     let table = store.rwlock("table");
-    let reader = table.read().await.expect("reads");
+    let reader = table.reader().acquire().await.expect("reads");
     let writing = tokio::spawn({
         let table = test_store.open().await.rwlock("table");
-        async move { table.write().await.expect("writes") }
+        async move { table.writer().acquire().await.expect("writes") }
     });
     wait_for_queue(&store, "table", 1).await;
-    let refused = table.try_read().await;
+    let refused = table.reader().try_acquire().await;
     assert!(refused.is_busy(), "a writer is ahead in the queue");
     let late = tokio::spawn({
         let table = test_store.open().await.rwlock("table");
-        async move { table.read().await.expect("reads") }
+        async move { table.reader().acquire().await.expect("reads") }
     });
     wait_for_queue(&store, "table", 2).await;
     release(reader).await;
@@ -109,19 +115,20 @@ async fn waiting_writer_keeps_new_readers_out(test_store: TestStore) {
 async fn downgraded_writer_never_loses_the_lock(test_store: TestStore) {
     let store = test_store.open().await;
     let table = store.rwlock("table");
-    let writer = table.write().await.expect("writes");
+    let writer = table.writer().acquire().await.expect("writes");
     let reading = tokio::spawn({
         let table = test_store.open().await.rwlock("table");
-        async move { table.read().await.expect("reads") }
+        async move { table.reader().acquire().await.expect("reads") }
     });
     wait_for_queue(&store, "table", 1).await;
     let writing = tokio::spawn({
         let table = test_store.open().await.rwlock("table");
-        async move { table.write().await.expect("writes") }
+        async move { table.writer().acquire().await.expect("writes") }
     });
     wait_for_queue(&store, "table", 2).await;
     let (token, id) = (writer.token(), writer.id());
-    let reader = writer.downgrade().await.expect("downgrades");
+    writer.downgrade().await.expect("downgrades");
+    let reader = writer;
     assert_eq!((reader.token(), reader.id()), (token, id));
     let other = reading.await.expect("no panic");
     assert!(reader.is_held() && other.is_held() && !writing.is_finished());
@@ -137,12 +144,12 @@ async fn writers_token_exceeds_those_of_earlier_readers(test_store: TestStore) {
     let mut highest = None;
     for _ in 0..3 {
         for _ in 0..3 {
-            let reader = table.read().await.expect("reads");
+            let reader = table.reader().acquire().await.expect("reads");
             assert!(Some(reader.token()) > highest);
             highest = Some(reader.token());
             release(reader).await;
         }
-        let writer = table.write().await.expect("writes");
+        let writer = table.writer().acquire().await.expect("writes");
         assert!(Some(writer.token()) > highest);
         highest = Some(writer.token());
         writer.release().await.expect("releases");
@@ -158,7 +165,7 @@ async fn permits_never_exceed_the_limit(test_store: TestStore) {
         tokio::spawn(async move {
             for _ in 0..3 {
                 let permits = 1 + number as u32 % 2;
-                let guard = semaphore.acquire_many(permits).await.expect("acquires");
+                let guard = semaphore.permits(permits).acquire().await.expect("acquires");
                 let now = held.fetch_add(permits, Ordering::SeqCst) + permits;
                 largest.fetch_max(now, Ordering::SeqCst);
                 tokio::task::yield_now().await;
@@ -171,30 +178,30 @@ async fn permits_never_exceed_the_limit(test_store: TestStore) {
         task.expect("no panic");
     }
     assert!(largest.load(Ordering::SeqCst) <= 3, "{largest:?}");
-    let info = stores[0].semaphore("licences", 3).inspect().await.expect("reads");
+    let info = stores[0].semaphore("licences", 3).permits(1).inspect().await.expect("reads");
     assert_eq!((info.state, info.limit, info.waiters.len()), (LockState::Free, Some(3), 0));
 }
 
 async fn permits_are_acquired_together_or_not_at_all(test_store: TestStore) {
     let store = test_store.open().await;
     let licences = store.semaphore("licences", 4);
-    let one = licences.acquire().await.expect("acquires");
-    assert!(licences.try_acquire_many(4).await.is_busy());
-    let three = licences.try_acquire_many(3).await.acquired();
+    let one = licences.permits(1).acquire().await.expect("acquires");
+    assert!(licences.permits(4).try_acquire().await.is_busy());
+    let three = licences.permits(3).try_acquire().await.acquired();
     let three = three.expect("are free");
     // Later requests for fewer permits do not overtake a request for many.
     let many = tokio::spawn({
         let licences = test_store.open().await.semaphore("licences", 4);
-        async move { licences.acquire_many(4).await.expect("acquires") }
+        async move { licences.permits(4).acquire().await.expect("acquires") }
     });
     wait_for_queue(&store, "licences", 1).await;
     release(three).await;
-    assert!(licences.try_acquire().await.is_busy());
+    assert!(licences.permits(1).try_acquire().await.is_busy());
     assert!(!many.is_finished());
     release(one).await;
     release(many.await.expect("no panic")).await;
     for (limit, permits) in [(4, 5), (4, 0), (0, 1), (65_537, 1)] {
-        let error = store.semaphore("bad", limit).acquire_many(permits).await;
+        let error = store.semaphore("bad", limit).permits(permits).acquire().await;
         assert_eq!(error.expect_err("is refused").kind(), ErrorKind::InvalidOptions);
     }
 }
@@ -204,8 +211,11 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     let (two, three) = (store.semaphore("licences", 2), store.semaphore("licences", 3));
     let missing = two.resize(3).await.expect_err("does not exist yet");
     assert_eq!(missing.kind(), ErrorKind::NotHeld);
-    let guards = [two.acquire().await.expect("acquires"), two.acquire().await.expect("acquires")];
-    let error = three.acquire().await.expect_err("has two permits");
+    let guards = [
+        two.permits(1).acquire().await.expect("acquires"),
+        two.permits(1).acquire().await.expect("acquires"),
+    ];
+    let error = three.permits(1).acquire().await.expect_err("has two permits");
     assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 2 });
     let error = three.resize(5).await.expect_err("has two permits");
     assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 2 });
@@ -213,19 +223,19 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     // granted.
     let one = two.resize(1).await.expect("resizes");
     assert!(guards.iter().all(LockGuard::is_held));
-    assert!(one.try_acquire().await.is_busy());
+    assert!(one.permits(1).try_acquire().await.is_busy());
     let [first, second] = guards;
     release(first).await;
-    assert!(one.try_acquire().await.is_busy());
+    assert!(one.permits(1).try_acquire().await.is_busy());
     release(second).await;
-    release(one.try_acquire().await.expect("is free")).await;
-    let error = two.acquire().await.expect_err("has one permit");
+    release(one.permits(1).try_acquire().await.expect("is free")).await;
+    let error = two.permits(1).acquire().await.expect_err("has one permit");
     assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 1 });
     // A larger limit grants permits to the waiters.
-    let held = one.acquire().await.expect("acquires");
+    let held = one.permits(1).acquire().await.expect("acquires");
     let waiting = tokio::spawn({
         let one = test_store.open().await.semaphore("licences", 1);
-        async move { one.acquire().await }
+        async move { one.permits(1).acquire().await }
     });
     wait_for_queue(&store, "licences", 1).await;
     one.resize(2).await.expect("resizes");
@@ -241,16 +251,16 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
 async fn name_belongs_to_one_primitive(test_store: TestStore) {
     let store = test_store.open().await;
     release(store.lock("lock").acquire().await.expect("acquires")).await;
-    release(store.rwlock("rwlock").read().await.expect("reads")).await;
-    release(store.semaphore("semaphore", 2).acquire().await.expect("acquires")).await;
+    release(store.rwlock("rwlock").reader().acquire().await.expect("reads")).await;
+    release(store.semaphore("semaphore", 2).permits(1).acquire().await.expect("acquires")).await;
     let kinds = ["lock", "rwlock", "semaphore"];
     for name in kinds {
         let before = store.lock(name).inspect().await.expect("reads").to_json();
         let errors = [
             store.lock(name).acquire().await.map(drop),
             store.lock(name).fair().try_acquire().await.map(drop),
-            store.rwlock(name).write().await.map(drop),
-            store.semaphore(name, 2).acquire().await.map(drop),
+            store.rwlock(name).writer().acquire().await.map(drop),
+            store.semaphore(name, 2).permits(1).acquire().await.map(drop),
             store.semaphore(name, 2).resize(3).await.map(drop),
         ];
         let of_kind = [0, 0, 1, 2, 2];
@@ -337,14 +347,15 @@ async fn cancelled_waiter_leaves_the_queue(test_store: TestStore) {
 async fn new_reader_does_not_overtake_the_queue(test_store: TestStore) {
     let store = test_store.open().await;
     let table = store.rwlock("table");
-    let writer = table.write().await.expect("writes");
+    let writer = table.writer().acquire().await.expect("writes");
     let waiting = tokio::spawn({
         let table = test_store.open().await.rwlock("table");
-        async move { table.write().await.expect("writes") }
+        async move { table.writer().acquire().await.expect("writes") }
     });
     wait_for_queue(&store, "table", 1).await;
-    let reader = writer.downgrade().await.expect("downgrades");
-    assert!(table.try_read().await.is_busy());
+    writer.downgrade().await.expect("downgrades");
+    let reader = writer;
+    assert!(table.reader().try_acquire().await.is_busy());
     release(reader).await;
     waiting.await.expect("no panic").release().await.expect("releases");
 }
@@ -386,8 +397,8 @@ async fn session_holds_many_locks(test_store: TestStore) {
     release(guards.remove(0)).await;
     let attempt = other.lock("shards/0").try_acquire().await;
     release(attempt.expect("is free")).await;
-    let permit = session.semaphore("licences", 1).acquire().await.expect("acquires");
-    let reader = session.rwlock("table").read().await.expect("reads");
+    let permit = session.semaphore("licences", 1).permits(1).acquire().await.expect("acquires");
+    let reader = session.rwlock("table").reader().acquire().await.expect("reads");
     assert!(guards.iter().chain([&permit, &reader]).all(LockGuard::is_held));
     drop(guards);
     let again = other.lock("shards/4").acquire_timeout(LONG).await;
@@ -420,7 +431,12 @@ async fn closed_session_releases_everything(test_store: TestStore) {
 
 async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
-    let session = store.session().renew_every(FAST_RENEWAL).open().await.expect("opens");
+    let session = store
+        .session()
+        .options(LockOptions::new().renew_every(FAST_RENEWAL))
+        .open()
+        .await
+        .expect("opens");
     let broken = session.lock("a").acquire().await.expect("acquires");
     let second = session.lock("b").acquire().await.expect("acquires");
     let order = Break::expecting(broken.token());
@@ -506,13 +522,13 @@ async fn shutdown_releases_everything(test_store: TestStore) {
     let guards = [
         session.lock("a").acquire().await.expect("acquires"),
         store.lock("b").fair().acquire().await.expect("acquires"),
-        store.semaphore("c", 1).acquire().await.expect("acquires"),
-        store.rwlock("d").read().await.expect("reads"),
+        store.semaphore("c", 1).permits(1).acquire().await.expect("acquires"),
+        store.rwlock("d").reader().acquire().await.expect("reads"),
     ];
     let report = store.shutdown().await;
     assert_eq!((report.released, report.unconfirmed), (4, 0));
     assert!(guards.iter().all(|guard| !guard.is_held()));
-    let free = other.semaphore("c", 1).try_acquire().await.acquired();
+    let free = other.semaphore("c", 1).permits(1).try_acquire().await.acquired();
     release(free.expect("is free")).await;
     for name in ["a", "b", "d"] {
         assert_eq!(other.lock(name).inspect().await.expect("reads").state, LockState::Free);
@@ -529,7 +545,7 @@ async fn h26_release_outlasts_repeated_conflicts() {
     let store = store.open().await.expect("opens");
     let session = store.session().open().await.expect("opens");
     let licences = session.semaphore("licences", 2);
-    let (other, guard) = (licences.acquire().await, licences.acquire().await);
+    let (other, guard) = (licences.permits(1).acquire().await, licences.permits(1).acquire().await);
     let (other, guard) = (other.expect("acquires"), guard.expect("acquires"));
     // Before each of the next writes, the hook changes the record, so that the write is refused.
     let conflicts = AtomicU32::new(12);
@@ -548,6 +564,6 @@ async fn h26_release_outlasts_repeated_conflicts() {
         raw.put(key, body).now_or_never().expect("at once").expect("is written");
     });
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Released);
-    assert_eq!(licences.inspect().await.expect("reads").holders.len(), 1);
+    assert_eq!(licences.permits(1).inspect().await.expect("reads").holders.len(), 1);
     assert!(other.is_held());
 }

@@ -14,7 +14,8 @@ use leaselock::inspect::LockState;
 use leaselock::internals::record::Record;
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{
-    Break, ErrorKind, FencingToken, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
+    Break, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome,
+    Store,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
@@ -63,6 +64,11 @@ impl Member {
     }
 }
 
+/// The options of every lock in a `World`.
+fn options() -> LockOptions {
+    LockOptions::new().ttl(TTL).store_clock(false)
+}
+
 struct World {
     members: Vec<Member>,
     clock: ManualClock,
@@ -89,7 +95,7 @@ impl World {
     /// The lock as another process opens it.
     async fn lock(&self) -> QuorumLock {
         let quorum = Quorum::new(self.stores().await).expect("an odd number");
-        quorum.lock("x").ttl(TTL).store_clock(false)
+        quorum.lock("x").options(options())
     }
 
     async fn acquire(&self) -> LockGuard {
@@ -137,9 +143,9 @@ async fn acquire_writes_one_token_to_all_members_and_release_frees_them() {
     let lock = world
         .lock()
         .await
+        .options(options().payload(Payload::from_json_str("7").expect("is JSON")))
         .owner("us")
-        .note("together")
-        .payload(Payload::from_json_str("7").expect("is JSON"));
+        .note("together");
     let guard = lock.acquire().await.expect("acquires");
     run_ready_tasks().await;
     assert_eq!((guard.name(), guard.is_held()), ("x", true));
@@ -672,7 +678,7 @@ async fn directory_that_was_opened_twice_is_no_quorum() {
 #[tokio::test]
 async fn maximum_hold_ends_the_lock_at_all_members() {
     let world = World::of(3);
-    let lock = world.lock().await.max_hold(40 * SECOND);
+    let lock = world.lock().await.options(options().max_hold(40 * SECOND));
     let guard = world.passing(lock.acquire()).await.expect("acquires");
     world.pass(39 * SECOND).await;
     assert!(guard.is_held());

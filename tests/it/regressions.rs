@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{
-    ErrorKind, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store, StoreBuilder,
-    TaskRuntime,
+    ErrorKind, Lock, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome, Store,
+    StoreBuilder, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
@@ -106,9 +106,9 @@ async fn lock_under_a_session_is_released_at_its_maximum_hold() {
     let (store, other) = (open(&objects).await, open(&objects).await);
     let limit = Duration::from_millis(10);
     let session = store.session().open().await.expect("opens");
-    let writer = session.rwlock("x").max_hold(limit).write().await.expect("writes");
+    let writer = session.rwlock("x").writer().max_hold(limit).acquire().await.expect("writes");
     let table = other.rwlock("x");
-    let other = tokio::time::timeout(LONG, table.write()).await;
+    let other = tokio::time::timeout(LONG, table.writer().acquire()).await;
     let other = other.expect("in time").expect("writes");
     assert!(!writer.is_held(), "its guard still exists");
     assert_eq!(other.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -198,10 +198,10 @@ async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
     let session = store.session().ttl(ttl).open().await.expect("opens");
-    let _held = session.rwlock("x").write().await.expect("writes");
+    let _held = session.rwlock("x").writer().acquire().await.expect("writes");
     clock.pass(ttl * 5).await;
     objects.reset();
-    let waited = clock.passing(other.rwlock("x").ttl(ttl).write_timeout(ttl * 2)).await;
+    let waited = clock.passing(other.rwlock("x").ttl(ttl).writer().acquire_timeout(ttl * 2)).await;
     assert!(waited.is_busy());
     let counts = objects.counts();
     assert_eq!((counts.creates, counts.deletes), (0, 0), "probes: {counts:?}");
@@ -250,7 +250,12 @@ async fn loss_watcher_under_a_slowly_renewed_session_sleeps() {
     let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
     // Despite its jitter, the renewal comes after half of the TTL, and a stall before the deadline.
     let (ttl, every) = (Duration::from_secs(14), Duration::from_millis(8200));
-    let session = store.session().ttl(ttl).renew_every(every).open().await.expect("opens");
+    let session = store
+        .session()
+        .options(LockOptions::new().ttl(ttl).renew_every(every))
+        .open()
+        .await
+        .expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     let _lost = tokio::time::timeout(every * 6 / 5, guard.lost()).await.expect_err("is kept");
     let reads = clock.0.load(Ordering::Relaxed);
@@ -293,7 +298,7 @@ async fn lease_that_begins_too_late_is_reported_as_unavailable() {
         // The cleanup of that write comes later than the next read.
         failing.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     });
-    let tried = tokio::time::timeout(LONG, store.semaphore("x", 1).try_acquire()).await;
+    let tried = tokio::time::timeout(LONG, store.semaphore("x", 1).permits(1).try_acquire()).await;
     let error = tried.expect("does not hang").expect_err("finds its own expired entry");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
@@ -375,9 +380,9 @@ async fn waiter_from_the_queue_sets_its_payload() {
 async fn semaphore_can_be_acquired_after_a_resize() {
     let store = open(&CountingStore::in_memory()).await;
     let four = store.semaphore("x", 4);
-    four.acquire().await.expect("acquires").release().await.expect("releases");
+    four.permits(1).acquire().await.expect("acquires").release().await.expect("releases");
     let eight = four.resize(8).await.expect("resizes");
-    let tried = eight.try_acquire().await;
+    let tried = eight.permits(1).try_acquire().await;
     assert!(tried.acquired().is_some_and(|guard| guard.is_held()));
 }
 
@@ -398,8 +403,9 @@ async fn session_closes_although_a_record_cannot_be_read() {
 #[tokio::test]
 async fn timeout_includes_the_creation_of_a_ticket() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
-    let semaphore =
-        async || clock.process(objects.as_store()).open().await.expect("opens").semaphore("x", 1);
+    let semaphore = async || {
+        clock.process(objects.as_store()).open().await.expect("opens").semaphore("x", 1).permits(1)
+    };
     let _held = semaphore().await.acquire().await.expect("acquires");
     objects.reset();
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);

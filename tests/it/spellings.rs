@@ -335,10 +335,10 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
     // Readers in a crowd are under tickets, which are below their own prefix too.
     let mut readers = Vec::new();
     for _ in 0..6 {
-        readers.push(outer.rwlock("a/table").read().await.expect("has room"));
+        readers.push(outer.rwlock("a/table").reader().acquire().await.expect("has room"));
     }
     assert!(readers[5].watch().is_under_session());
-    let error = inner.rwlock("table").try_write().await.expect_err("is held");
+    let error = inner.rwlock("table").writer().try_acquire().await.expect_err("is held");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
 

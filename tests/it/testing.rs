@@ -43,7 +43,7 @@ async fn loss_is_visible_at_once_for_each_kind_of_lock() {
         let under_session = session.lock("under-session").acquire().await.unwrap();
         let plain = store.lock("plain").acquire().await.unwrap();
         let fair = store.lock("fair").fair().acquire().await.unwrap();
-        let permit = store.semaphore("permit", 2).acquire().await.unwrap();
+        let permit = store.semaphore("permit", 2).permits(1).acquire().await.unwrap();
         let Start::Run(run) = store.once("key").start().await.unwrap() else { panic!("is new") };
 
         for guard in [&plain, &under_session, &fair, &permit, run.guard()] {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use leaselock::{Break, Lock, PollPolicy, Store};
+use leaselock::{Break, Lock, LockOptions, PollPolicy, Store};
 use leaselock_test_support::clock::{eventually, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
@@ -107,21 +107,20 @@ async fn release_before_the_response_to_the_first_read_wakes_the_waiter() {
 
 /// Waits for a lock of this kind, and returns its guard.
 async fn acquire(store: Store, kind: &str) -> Box<dyn Any + Send> {
-    macro_rules! guard {
-        ($lock:expr, $method:ident) => {
-            Box::new($lock.ttl(HOUR).polling(RARELY).$method().await.expect("acquires"))
-        };
-    }
-
-    match kind {
-        "plain" => guard!(store.lock("x"), acquire),
-        "with a note" => guard!(store.lock("x").note("why"), acquire),
-        "fair" => guard!(store.lock("x").fair(), acquire),
-        "writer" => guard!(store.rwlock("x"), write),
-        "permit" => guard!(store.semaphore("x", 1), acquire),
-        "several" => guard!(store.lock_all(["x"]), acquire),
+    let options = LockOptions::new().ttl(HOUR).polling(RARELY);
+    let lock = match kind {
+        "plain" => store.lock("x").options(options),
+        "with a note" => store.lock("x").options(options).note("why"),
+        "fair" => store.lock("x").options(options).fair(),
+        "writer" => store.rwlock("x").options(options).writer(),
+        "permit" => store.semaphore("x", 1).options(options).permits(1),
+        "several" => {
+            let locks = store.lock_all(["x"]).options(options);
+            return Box::new(locks.acquire().await.expect("acquires"));
+        }
         _ => unreachable!("{kind}"),
-    }
+    };
+    Box::new(lock.acquire().await.expect("acquires"))
 }
 
 #[tokio::test]
@@ -145,15 +144,16 @@ async fn release_wakes_the_waiter_of_each_kind_of_lock() {
 #[ignore = "needs an emulator"]
 async fn downgrade_wakes_the_readers() {
     let world = World::new();
-    let writer = world.process().await.rwlock("x").ttl(HOUR).write().await.expect("is free");
+    let writer =
+        world.process().await.rwlock("x").ttl(HOUR).writer().acquire().await.expect("is free");
     let mut readers = Vec::new();
     for _ in 0..3 {
-        let table = world.process().await.rwlock("x").ttl(HOUR).polling(RARELY);
-        readers.push(tokio::spawn(async move { table.read().await }));
+        let table = world.process().await.rwlock("x").reader().ttl(HOUR).polling(RARELY);
+        readers.push(tokio::spawn(async move { table.acquire().await }));
     }
     world.until_tickets(3).await;
 
-    let _still_reads = writer.downgrade().await.expect("is held");
+    writer.downgrade().await.expect("is held");
     for reader in readers {
         assert!(woken(reader).await.expect("no panic").expect("acquires").is_held());
     }
@@ -163,10 +163,10 @@ async fn downgrade_wakes_the_readers() {
 #[ignore = "needs an emulator"]
 async fn withdrawal_wakes_the_waiter_behind_it() {
     let world = World::new();
-    let own = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
+    let own = world.process().await.semaphore("x", 3).permits(1).ttl(HOUR).polling(RARELY);
     let _held = own.acquire().await.expect("is free");
-    let other = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
-    let large = tokio::spawn(async move { other.acquire_many(3).await });
+    let other = world.process().await.semaphore("x", 3).permits(3).ttl(HOUR).polling(RARELY);
+    let large = tokio::spawn(async move { other.acquire().await });
     world.until_tickets(1).await;
     // The only holder is in this waiter's own process. It waits for the other process's ticket alone.
     let small = tokio::spawn(async move { own.acquire().await });

@@ -66,9 +66,9 @@ impl Process {
             Primitive::CommandLock => {
                 store.lock(NAME).owner(label).queue_after_lost_race(false).acquire().await?
             }
-            Primitive::ReadLock => store.rwlock(NAME).owner(label).read().await?,
+            Primitive::ReadLock => store.rwlock(NAME).owner(label).reader().acquire().await?,
             Primitive::Semaphore { permits } => {
-                store.semaphore(NAME, permits).owner(label).acquire().await?
+                store.semaphore(NAME, permits).permits(1).owner(label).acquire().await?
             }
             Primitive::Latch => return self.pass_latch(store).await,
             Primitive::Shards => return self.work_on_shards(store).await,

@@ -39,8 +39,8 @@ pub async fn measure(store: &TestStore, name: &str, holders: Holders) -> Result<
     // The first acquisition of a handle also checks the store.
     store.lock(format!("{name}-first")).acquire().await?.release().await?;
     let acquisitions = (0..TASKS).map(async |_| match holders {
-        Holders::Readers => store.rwlock(name).read().await,
-        Holders::Permits => store.semaphore(name, TASKS).acquire().await,
+        Holders::Readers => store.rwlock(name).reader().acquire().await,
+        Holders::Permits => store.semaphore(name, TASKS).permits(1).acquire().await,
     });
     let (guards, acquired) = counted(&proxy, try_join_all(acquisitions)).await?;
     let releases = guards.into_iter().map(async |guard| guard.release().await);

@@ -5,9 +5,10 @@
 //! needs to know: the fencing tokens.
 
 use std::convert::Infallible;
+use std::slice;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all, try_join_all};
 use leaselock::inspect::PastHolder;
 use leaselock::once::Run;
 use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
@@ -38,14 +39,19 @@ pub(crate) struct Tokens {
 }
 
 impl AnyGuard {
+    /// The library's guards: one for each lock, and one that stands for all shards.
+    fn guards(&self) -> &[LockGuard] {
+        match self {
+            Self::Lock(guard) => slice::from_ref(guard),
+            Self::Locks(guard) => guard.guards(),
+            Self::Run(run) => slice::from_ref(run.guard()),
+            Self::Shards(set) => slice::from_ref(set.first_guard()),
+        }
+    }
+
     /// Whether work may rely on the lease, by our own clocks. It sends no request.
     pub(crate) fn is_held(&self) -> bool {
-        match self {
-            Self::Lock(guard) => guard.is_held(),
-            Self::Locks(guard) => guard.is_held(),
-            Self::Run(run) => run.guard().is_held(),
-            Self::Shards(set) => set.watch().status().phase.is_held(),
-        }
+        self.watch().is_held()
     }
 
     /// Follows the lease. Several locks count as one lease, which ends with the first of them.
@@ -107,40 +113,15 @@ impl AnyGuard {
     /// the lock whatever the clocks say. The error `Lost` means that we do not. After any other
     /// error, it is unknown.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
-        match self {
-            Self::Lock(guard) => guard.confirm().await,
-            Self::Locks(guard) => guard.confirm().await,
-            Self::Run(run) => run.guard().confirm().await,
-            Self::Shards(set) => set.confirm().await,
-        }
+        try_join_all(self.guards().iter().map(LockGuard::confirm)).await?;
+        Ok(())
     }
 
-    /// Reads the lock's record after each renewal that has not touched it, until dropped.
-    ///
-    /// One of many readers or holders of permits renews only its ticket, which is a session with a
-    /// record of its own. Without these reads we would not notice that the lock's record was deleted
-    /// or replaced, and would work on beside a second holder. The loss appears in
-    /// [`watch`](Self::watch) like any other.
+    /// Runs [`LockGuard::confirm_at_each_renewal`] until dropped, so that one of many readers or a
+    /// worker notices the deletion of its record. The loss appears in [`watch`](Self::watch).
     pub(crate) async fn confirm_at_each_renewal(&self) -> Infallible {
-        let mut watch = self.watch();
-
-        // An ordinary renewal writes the lock's record, and so notices by itself. The watch of
-        // shards follows the session itself, so it does not count as being under one. Shards need
-        // the reads all the same, because those renewals do not touch the group's record.
-        if !watch.is_under_session() && !matches!(self, Self::Shards(_)) {
-            return std::future::pending().await;
-        }
-
-        let mut confirmed = watch.status().renewals;
-        loop {
-            let renewals = watch.changed().await.renewals;
-            // The watch also wakes up for a warning or a loss. Those would only cost further reads.
-            if renewals != confirmed {
-                confirmed = renewals;
-                // A store that does not answer proves nothing. We ask again after the next renewal.
-                let _ = self.confirm().await;
-            }
-        }
+        join_all(self.guards().iter().map(LockGuard::confirm_at_each_renewal)).await;
+        std::future::pending().await
     }
 
     /// The numbers of the shards, one a line, for the child's `LEASELOCK_SHARDS`. `None` for other
@@ -161,10 +142,8 @@ impl AnyGuard {
                 guard.release().await
             }
             (Self::Locks(guard), end) => {
-                match end {
-                    WorkEnd::Succeeded => {}
-                    WorkEnd::Failed(reason) => guard.mark_failed(reason),
-                    WorkEnd::Interrupted(reason) => guard.mark_interrupted(reason),
+                for one in guard.guards() {
+                    end.mark(one);
                 }
                 guard.release().await
             }

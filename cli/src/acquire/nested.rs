@@ -15,7 +15,7 @@ use leaselock::FencingToken;
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
 
 use crate::acquire::guard::Tokens;
-use crate::acquire::request::{AcquireRequest, Records};
+use crate::acquire::request::{AcquireRequest, Records, Share};
 
 /// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
@@ -171,7 +171,7 @@ fn find_blocker(
     }
 
     match request {
-        AcquireRequest::Shared(_) => {
+        AcquireRequest::Lock(_, Share::Reader) => {
             // Readers can share the lock with an outer reader. But they queue behind a waiting
             // writer, which in turn waits for the outer command.
             if outer.iter().any(|holder| holder.mode == Mode::Exclusive) {
@@ -182,7 +182,7 @@ fn find_blocker(
                 None
             }
         }
-        AcquireRequest::Permits(_, wanted) => {
+        AcquireRequest::Lock(_, Share::Permits(wanted)) => {
             // We count only the outer permits, because other holders will return theirs. The queue
             // is served in order, so a waiter that never fits blocks us even if our own permits
             // would fit.

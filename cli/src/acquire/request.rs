@@ -1,8 +1,9 @@
 //! Turns the options of a command into the library's primitive that it asks for.
 //!
-//! [`check`] refuses combinations of options that no primitive supports. [`AcquireRequest::new`]
-//! then picks the primitive and configures it, and the other methods hide which one it is. A
-//! request sends nothing until it is acquired, and can be acquired again and again.
+//! [`check`] refuses a command that names no single primitive. [`AcquireRequest::new`] then picks
+//! the primitive and gives it the options, of which the library refuses those that do not apply.
+//! The other methods hide which primitive it is. A request sends nothing until it is acquired, and
+//! can be acquired again and again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,26 +13,20 @@ use futures::future::{join_all, try_join_all};
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
 use leaselock::once::{Once, Start};
 use leaselock::quorum::{Quorum, QuorumLock};
-use leaselock::{Lock, MultiLock, RwLock, Semaphore, Store};
+use leaselock::{Lock, LockOptions, MultiLock, Store};
 
 #[cfg(unix)]
 use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::shards::ShardGroup;
-use crate::args::RunArgs;
+use crate::args::{OwnerArgs, RunArgs};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
 #[derive(Debug)]
 pub(crate) enum AcquireRequest {
-    /// A lock with one holder at a time, whether plain or fair.
-    Lock(Lock),
-    /// The read side of a read-write lock.
-    Shared(RwLock),
-    /// The write side of a read-write lock.
-    Exclusive(RwLock),
-    /// This many permits of a semaphore.
-    Permits(Semaphore, u32),
+    /// A plain lock, one side of a read-write lock, or permits of a semaphore.
+    Lock(Lock, Share),
     /// The right to run the work of a key, unless it has succeeded before.
     Once(Once),
     /// Whichever shards of a group fall to this worker.
@@ -40,6 +35,14 @@ pub(crate) enum AcquireRequest {
     Locks(MultiLock, Vec<Lock>),
     /// One lock on several stores.
     Quorum(QuorumLock),
+}
+
+/// How much of a lock a request wants.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Share {
+    Whole,
+    Reader,
+    Permits(u32),
 }
 
 /// How a wait for a lock has ended, unless with an error.
@@ -71,7 +74,7 @@ pub(crate) fn lock_names(args: &RunArgs) -> Vec<String> {
 }
 
 /// Refuses combinations that clap cannot express, given the numbers of locks and stores. Call it
-/// before [`AcquireRequest::new`], which would silently ignore the options that do not apply.
+/// before [`AcquireRequest::new`], which would have to choose between two primitives.
 pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), CliError> {
     let usage = |message: String| CliError::new(exit::USAGE, message);
 
@@ -94,10 +97,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         return Err(usage(message).hint(hint));
     }
 
-    // Several locks, and a lock on several stores, exist only as plain exclusive locks. With one of
-    // each, every option is available. Otherwise `single` names what the user would have to reduce,
-    // and the loop refuses the options that would be ignored, such as a `--once` that records
-    // nothing.
+    // Several locks, and a lock on several stores, exist only as plain locks. `single` names what
+    // the user would have to reduce in order to have any other primitive.
     let single = match (locks, stores) {
         (..=1, ..=1) => return Ok(()),
         (..=1, _) => "one --store",
@@ -108,13 +109,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         (args.shared, "--shared"),
         (args.exclusive, "--exclusive"),
         (args.limit.is_some(), "--limit"),
-        (args.fair, "--fair"),
         (args.shards.is_some(), "--shards"),
         (args.once, "--once"),
-        (args.min_hold.is_some(), "--min-hold"),
-        (args.identity.is_some(), "--identity"),
-        // Several locks on one store support this option. Only a quorum does not.
-        (args.owner.dead_if.is_some() && stores > 1, "--dead-if"),
     ] {
         if given {
             return Err(usage(format!("{option} works with {single} only")));
@@ -123,9 +119,38 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
     Ok(())
 }
 
+/// The options that describe the holder, and that check the description of another.
+pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
+    let mut options = LockOptions::new().owner(args.label());
+    options.note = args.note.clone();
+    #[cfg(unix)]
+    if let Some(command) = &args.dead_if {
+        options = options.dead_if(dead_if::callback(command));
+    }
+    options
+}
+
+/// The options of the command, as the library takes them for every primitive.
+fn lock_options(args: &RunArgs) -> LockOptions {
+    let mut options = owner_options(&args.owner).ttl(args.ttl);
+    // A note does not fit into a ticket, so it would cost each worker of a group a write.
+    if options.note.is_none() && args.shards.is_none() {
+        options.note = program_name(args);
+    }
+    options.max_hold = args.max_hold;
+    options.min_hold = args.min_hold;
+    options.identity = args.identity.clone();
+    options.fair = args.fair;
+    options
+}
+
 impl AcquireRequest {
     /// Chooses and configures the primitive. `locks` are the names from [`lock_names`], and the
     /// options must have passed [`check`].
+    ///
+    /// The request has the identity of `args`, so it may only be acquired while the caller has the
+    /// [`IdentityLock`](crate::acquire::identity::IdentityLock). Until then, use
+    /// [`without_identity`](Self::without_identity).
     ///
     /// # Errors
     /// The stores do not form a valid quorum.
@@ -134,66 +159,45 @@ impl AcquireRequest {
         locks: &[String],
         stores: &[Store],
     ) -> Result<Self, CliError> {
-        let owner = args.owner.label();
-        let note = args.owner.note.clone().or_else(|| program_name(args));
+        Self::with_options(args, lock_options(args), locks, stores)
+    }
 
-        // The builders have these methods in common, but no trait, so a function could not take
-        // them all. Each macro adds options that fewer of the builders have.
-        macro_rules! with_lease_options {
-            ($builder:expr) => {{
-                let mut builder = $builder.ttl(args.ttl).owner(owner);
-                if let Some(note) = &note {
-                    builder = builder.note(note);
-                }
-                if let Some(time) = args.max_hold {
-                    builder = builder.max_hold(time);
-                }
-                builder
-            }};
-        }
-        macro_rules! with_options {
-            ($builder:expr) => {{
-                let builder = with_lease_options!($builder);
-                #[cfg(unix)]
-                let builder = match &args.owner.dead_if {
-                    Some(command) => builder.dead_if(dead_if::callback(command)),
-                    None => builder,
-                };
-                builder
-            }};
-        }
-        macro_rules! with_min_hold {
-            ($builder:expr) => {{
-                let builder = with_options!($builder);
-                match args.min_hold {
-                    Some(time) => builder.min_hold(time),
-                    None => builder,
-                }
-            }};
-        }
+    /// As [`new`](Self::new), for a request that never replaces a holder with the same identity.
+    pub(crate) fn without_identity(
+        args: &RunArgs,
+        locks: &[String],
+        stores: &[Store],
+    ) -> Result<Self, CliError> {
+        let mut options = lock_options(args);
+        options.identity = None;
+        Self::with_options(args, options, locks, stores)
+    }
 
+    fn with_options(
+        args: &RunArgs,
+        options: LockOptions,
+        locks: &[String],
+        stores: &[Store],
+    ) -> Result<Self, CliError> {
         // Several locks or several stores decide the primitive by themselves. With several stores,
         // `check` has made sure that there is only one name. `concat` is therefore that name.
         let (store, name) = match (stores, locks) {
             ([store], [name]) => (store, name),
             ([store], names) => {
                 let each = names.iter().map(|name| store.lock(name)).collect();
-                return Ok(Self::Locks(with_options!(store.lock_all(names)), each));
+                return Ok(Self::Locks(store.lock_all(names).options(options), each));
             }
             (_, names) => {
                 let quorum = Quorum::new(stores.iter().cloned())?;
-                return Ok(Self::Quorum(with_lease_options!(quorum.lock(names.concat()))));
+                return Ok(Self::Quorum(quorum.lock(names.concat()).options(options)));
             }
         };
 
         // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`,
-        // so the order of these tests does not matter. It also refuses `--min-hold`, `--max-hold`
-        // and `--dead-if` for the kinds that are not given them below. Semaphores and read-write
-        // locks are always fair, so `--fair` adds nothing to them.
+        // so the order of these tests does not matter.
         if args.once {
-            let mut once = with_min_hold!(store.once(name))
-                .trust_key(args.trust_key)
-                .record_timeout(args.max_pause);
+            let once = store.once(name).options(options);
+            let mut once = once.trust_key(args.trust_key).record_timeout(args.max_pause);
             if let Some(time) = args.retention {
                 once = once.retention(time);
             }
@@ -203,46 +207,32 @@ impl AcquireRequest {
             return Ok(Self::Once(once));
         }
         if let Some(count) = args.shards {
-            let shards = store.shards(name, count).ttl(args.ttl).owner(owner);
-            // A group's record is a semaphore. We only read it through this one, so the limit does
-            // not matter.
-            let members = store.semaphore(name, 1);
-            return Ok(Self::Shards(Box::new(ShardGroup::new(shards, members))));
-        }
-        if let Some(limit) = args.limit {
-            let semaphore = with_options!(store.semaphore(name, limit));
-            return Ok(Self::Permits(semaphore, args.permits.unwrap_or(1)));
-        }
-        if args.shared {
-            return Ok(Self::Shared(with_options!(store.rwlock(name))));
-        }
-        if args.exclusive {
-            return Ok(Self::Exclusive(with_options!(store.rwlock(name))));
+            let shards = store.shards(name, count).options(options);
+            // A group's record has the key of a lock, which is all that reading it needs.
+            return Ok(Self::Shards(Box::new(ShardGroup::new(shards, store.lock(name)))));
         }
 
-        // A candidate takes no ticket, whose renewals would be most of the cost of standing by.
-        let lock = if args.is_election { store.election(name).to_lock() } else { store.lock(name) };
-        let lock = with_min_hold!(lock);
-        Ok(Self::Lock(if args.fair { lock.fair() } else { lock }))
-    }
-
-    /// Lets later acquisitions replace a holder with the same `identity` at once. The caller must
-    /// have the [`IdentityLock`](crate::acquire::identity::IdentityLock).
-    ///
-    /// The options allow an identity only for a plain lock, so other requests stay as they are.
-    pub(crate) fn set_identity(&mut self, identity: &str) {
-        if let Self::Lock(lock) = self {
-            *lock = lock.clone().identity(identity);
-        }
+        let (lock, share) = if let Some(limit) = args.limit {
+            let permits = args.permits.unwrap_or(1);
+            (store.semaphore(name, limit).permits(permits), Share::Permits(permits))
+        } else if args.shared {
+            (store.rwlock(name).reader(), Share::Reader)
+        } else if args.exclusive {
+            (store.rwlock(name).writer(), Share::Whole)
+        } else if args.is_election {
+            // A candidate takes no ticket, whose renewals would be most of the cost of standing by.
+            (store.election(name).to_lock(), Share::Whole)
+        } else {
+            (store.lock(name), Share::Whole)
+        };
+        Ok(Self::Lock(lock.options(options), share))
     }
 
     /// The names of what we acquire, for messages and to recognise the locks of an outer command.
     /// For `--once` that is the key. For a worker it is the group, and not its shards.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
-            Self::Lock(lock) => vec![lock.name()],
-            Self::Shared(lock) | Self::Exclusive(lock) => vec![lock.name()],
-            Self::Permits(semaphore, _) => vec![semaphore.name()],
+            Self::Lock(lock, _) => vec![lock.name()],
             Self::Once(once) => vec![once.key()],
             Self::Shards(group) => vec![group.name()],
             Self::Locks(locks, _) => locks.names().collect(),
@@ -254,9 +244,7 @@ impl AcquireRequest {
     /// whole call, except that a quorum leaves out single stores that do not answer.
     pub(crate) async fn records(&self) -> leaselock::Result<Records> {
         let record = match self {
-            Self::Lock(lock) => lock.inspect().await?,
-            Self::Shared(lock) | Self::Exclusive(lock) => lock.inspect().await?,
-            Self::Permits(semaphore, _) => semaphore.inspect().await?,
+            Self::Lock(lock, _) => lock.inspect().await?,
             Self::Once(once) => once.inspect().await?,
             Self::Shards(group) => group.inspect().await?,
             Self::Locks(_, each) => {
@@ -279,7 +267,7 @@ impl AcquireRequest {
     /// `LEASELOCK_PERMITS`. All other requests have no permits, and give `None`.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {
-            Self::Permits(_, permits) => Some(*permits),
+            Self::Lock(_, Share::Permits(permits)) => Some(*permits),
             _ => None,
         }
     }
@@ -288,9 +276,7 @@ impl AcquireRequest {
     /// ticket. During an outage that can take a TTL, so the caller must bound the wait.
     pub(crate) async fn leave_queue(&self) {
         match self {
-            Self::Lock(lock) => lock.flush().await,
-            Self::Shared(lock) | Self::Exclusive(lock) => lock.flush().await,
-            Self::Permits(semaphore, _) => semaphore.flush().await,
+            Self::Lock(lock, _) => lock.flush().await,
             Self::Locks(_, each) => {
                 join_all(each.iter().map(Lock::flush)).await;
             }
@@ -322,14 +308,7 @@ impl AcquireRequest {
         timeout: Option<Duration>,
     ) -> leaselock::Result<AcquireOutcome> {
         let guard = match self {
-            Self::Lock(lock) => AnyGuard::Lock(lock.acquire_timeout(timeout).await?),
-            Self::Shared(lock) => AnyGuard::Lock(lock.read_timeout(timeout).await?),
-            Self::Exclusive(lock) => {
-                AnyGuard::Lock(lock.write_timeout(timeout).await?.into_guard())
-            }
-            Self::Permits(semaphore, permits) => {
-                AnyGuard::Lock(semaphore.acquire_many_timeout(*permits, timeout).await?)
-            }
+            Self::Lock(lock, _) => AnyGuard::Lock(lock.acquire_timeout(timeout).await?),
             Self::Quorum(lock) => AnyGuard::Lock(lock.acquire_timeout(timeout).await?),
             Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(timeout).await?),
             Self::Once(once) => match once.start_timeout(timeout).await? {
@@ -363,12 +342,12 @@ impl AcquireRequest {
     /// Whether this request waits in a queue, and would fit beside the holders in `info`.
     fn has_room_in(&self, info: &LockInfo) -> bool {
         match self {
-            Self::Lock(_) | Self::Exclusive(_) | Self::Locks(..) => info.state == LockState::Free,
-            Self::Shared(_) => {
+            Self::Lock(_, Share::Whole) | Self::Locks(..) => info.state == LockState::Free,
+            Self::Lock(_, Share::Reader) => {
                 let is_reader = |holder: &HolderInfo| holder.mode == Mode::Shared;
                 info.kind.is_some() && info.holders.iter().all(is_reader)
             }
-            Self::Permits(_, wanted) => {
+            Self::Lock(_, Share::Permits(wanted)) => {
                 let held: u32 = info.holders.iter().map(|holder| holder.permits).sum();
                 info.limit.is_some_and(|limit| held.saturating_add(*wanted) <= limit)
             }

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use leaselock::inspect::{LockInfo, PastHolder};
 use leaselock::shards::{Shard, ShardWorker, Shards};
-use leaselock::{FencingToken, LeaseWatch, Semaphore};
+use leaselock::{FencingToken, LeaseWatch, Lock, LockGuard};
 use tokio::sync::{Mutex, watch};
 
 use crate::acquire::work_end::WorkEnd;
@@ -25,8 +25,8 @@ use crate::clock::{self, Timestamp};
 #[derive(Debug)]
 pub(crate) struct ShardGroup {
     shards: Shards,
-    /// The group's record seen as a semaphore, which is only used to inspect it.
-    members: Semaphore,
+    /// The group's record seen as a lock, which is only used to inspect it.
+    members: Lock,
     membership: Mutex<Option<Membership>>,
     /// How the last child has ended. A shard is marked with that only when it is given up, because
     /// a later child may still finish the work on it.
@@ -84,11 +84,10 @@ impl ShardSet {
         Box::pin(self.changed.clone())
     }
 
-    /// Confirms one of the shards, which also shows that the worker is in the group's record. One
-    /// is enough for that, because all shards are held under the worker's lease. It reads from the
-    /// store, and fails with `Lost` if the shard is no longer ours.
-    pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
-        self.first.guard().confirm().await
+    /// The guard of one of the shards. To confirm it is to confirm them all, because they are held
+    /// under the same lease.
+    pub(crate) fn first_guard(&self) -> &LockGuard {
+        self.first.guard()
     }
 }
 
@@ -99,7 +98,7 @@ impl std::fmt::Debug for ShardSet {
 }
 
 impl ShardGroup {
-    pub(crate) fn new(shards: Shards, members: Semaphore) -> Self {
+    pub(crate) fn new(shards: Shards, members: Lock) -> Self {
         Self { shards, members, membership: Mutex::default(), last_end: watch::Sender::default() }
     }
 

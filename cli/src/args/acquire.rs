@@ -144,7 +144,7 @@ pub(crate) struct RunArgs {
     /// CMD finds the numbers of the shards that it should work on in LEASELOCK_SHARDS. When another
     /// worker joins or leaves, the shards are spread anew. If that changes the shards of this
     /// worker, leaselock stops CMD and starts it again with the new numbers.
-    #[arg(long, value_name = "N", conflicts_with_all = ["fair", "yield_after", "min_hold", "max_hold", "dead_if"])]
+    #[arg(long, value_name = "N", conflicts_with = "yield_after")]
     pub(crate) shards: Option<u32>,
 
     /// With --limit: how many of the semaphore's permits CMD needs. leaselock waits until it can
@@ -154,7 +154,7 @@ pub(crate) struct RunArgs {
 
     /// Join the lock's queue as soon as the lock is busy, so that waiters get it in order of
     /// arrival. With --shared, --exclusive or --limit, waiters do so even without this option
-    #[arg(long, conflicts_with = "once")]
+    #[arg(long)]
     pub(crate) fair: bool,
 
     /// Run CMD only if this work has not yet succeeded on any host, and otherwise exit with 0. LOCK
@@ -196,7 +196,6 @@ pub(crate) struct RunArgs {
     /// inexact clocks. The extra time is at most 2 % of DUR, plus about 4 seconds. With --min-hold
     /// 5m, that is 6 + 4 seconds, so schedule the runs at least 5 minutes and 10 seconds apart.
     #[arg(long, value_name = "DUR", value_parser = duration)]
-    #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
     pub(crate) min_hold: Option<Duration>,
 
     #[command(flatten)]
@@ -208,7 +207,6 @@ pub(crate) struct RunArgs {
     /// If the lock's holder was started with the same ID, leaselock concludes that this holder
     /// has crashed. It takes the lock at once, without waiting for the lease to expire.
     #[arg(long, value_name = "ID")]
-    #[arg(conflicts_with_all = ["shared", "exclusive", "limit", "shards", "once", "fair"])]
     pub(crate) identity: Option<String>,
 
     /// If the lock is busy, exit with 0 at once and do not run CMD
@@ -285,7 +283,7 @@ pub(crate) struct HoldArgs {
 
     /// Join the lock's queue as soon as the lock is busy, so that waiters get it in order of
     /// arrival
-    #[arg(long, conflicts_with = "once")]
+    #[arg(long)]
     pub(crate) fair: bool,
 
     /// Treat LOCK as a key: a name for a piece of work that must succeed only once. The first event

@@ -22,7 +22,8 @@ pub(crate) mod store;
 mod values;
 
 pub(crate) use acquire::{
-    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, ReleaseArgs, RenewArgs, RunArgs,
+    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, OwnerArgs, ReleaseArgs,
+    RenewArgs, RunArgs,
 };
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,

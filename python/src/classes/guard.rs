@@ -1,15 +1,15 @@
 //! The class `Guard`: one acquisition of a lock of any kind.
 //!
-//! A guard has two parts that can end independently. Its [`GuardSlot`] holds the library's guard
-//! until the program *gives it up*, by releasing, detaching or abandoning it. Its [`LeaseView`]
-//! shows what has become of the lease. Together they tell what has happened:
+//! Its [`GuardSlot`] holds the library's guard, and its [`LeaseView`] shows what has become of the
+//! lease. The program *gives a guard up* by releasing, detaching or abandoning it, which is not the
+//! same as the end of the lease:
 //!
-//! | slot | lease | meaning |
+//! | given up | lease | meaning |
 //! | --- | --- | --- |
-//! | full | held | the program holds the lock |
-//! | full | lost | the program has yet to release the guard, which raises `Lost` |
-//! | full | released | *ended early*: a shutdown or the end of its session has released the lock |
-//! | empty | any | the program has given the guard up, or this process is a forked child |
+//! | no | held | the program holds the lock |
+//! | no | lost | the program has yet to release the guard, which raises `Lost` |
+//! | no | released | *ended early*: a shutdown or the end of its session has released the lock |
+//! | yes | any | the program is done with the guard, or this process is a forked child |
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use futures::future::{self, FutureExt};
+use futures::future::{self, BoxFuture, FutureExt, join_all, try_join_all};
 use leaselock::inspect::PastHolder;
 use leaselock::shards::Shard;
-use leaselock::{LeasePhase, ReleaseOutcome};
+use leaselock::{LeasePhase, LockGuard, ReleaseOutcome};
 use pyo3::exceptions::{
     PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
 };
@@ -35,9 +35,9 @@ use crate::convert::marks::Mark;
 use crate::convert::values::{self, Json};
 use crate::convert::{dicts, errors};
 use crate::interpreter::caller::{Caller, Place};
-use crate::interpreter::gil;
+use crate::interpreter::{gil, threads};
 use crate::state::any_guard::{AnyGuard, GuardRef};
-use crate::state::guard_slot::{GuardOp, GuardSlot, TakeError};
+use crate::state::guard_slot::{GuardSlot, TakeError};
 use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
 use crate::state::lock_spec::LockSpec;
@@ -71,8 +71,6 @@ pub(crate) struct Guard {
     slot: GuardSlot,
     /// Whether the guard has reached the program. A cancelled acquisition drops it before that.
     is_delivered: AtomicBool,
-    /// Whether a writer has become a reader. The type of the library's guard does not show that.
-    is_downgraded: AtomicBool,
     /// Where the program has released or detached the guard. A `with` block that ends anywhere else
     /// did not know of that.
     given_up_at: OnceLock<Place>,
@@ -91,10 +89,8 @@ enum Renewal {
 impl Guard {
     /// Wraps the guard from an acquisition of `spec`.
     pub(super) fn for_lock(py: Python<'_>, spec: &LockSpec, guard: AnyGuard) -> PyResult<Py<Self>> {
-        let renewal = match spec.options().auto_renew {
-            Some(false) => Renewal::Manual,
-            Some(true) | None => Renewal::Automatic,
-        };
+        let renewal =
+            if spec.options().lock.auto_renew { Renewal::Automatic } else { Renewal::Manual };
         let store = Arc::clone(spec.store());
         Py::new(py, Self::initializer(spec.name().to_owned(), store, renewal, guard))
     }
@@ -123,7 +119,6 @@ impl Guard {
             lease: Arc::clone(&lease),
             slot: GuardSlot::new(guard),
             is_delivered: AtomicBool::new(false),
-            is_downgraded: AtomicBool::new(false),
             given_up_at: OnceLock::new(),
             entered_at: OnceLock::new(),
         };
@@ -145,18 +140,21 @@ impl Guard {
         held_locks::register(caller, spec, is_in_block, &self.lease, self.slot.marker());
     }
 
-    /// Notes that a cancellation has kept the guard from the program.
-    pub(super) fn mark_unused(&self) {
-        self.slot.read(AnyGuard::mark_unused);
+    /// Releases in the background a guard that a cancellation has kept from the program.
+    pub(super) fn release_unused(&self) {
+        self.lease.give_up();
+        if let Some(guard) = self.slot.share() {
+            guard.release_unused();
+        }
     }
 
     /// Whether neither the program nor a shutdown has released the guard. This is also true for a
     /// lost lease, because its release is what tells the program of the loss.
     pub(super) fn needs_release(&self) -> bool {
-        !self.slot.is_empty() && !matches!(self.lease.phase(), Some(LeasePhase::Released) | None)
+        !self._is_given_up() && !matches!(self.lease.phase(), Some(LeasePhase::Released) | None)
     }
 
-    /// Applies `read` to the shard, if this is the guard of one and has not been given up.
+    /// Applies `read` to the shard, if this is the guard of one and has not been abandoned.
     pub(super) fn read_shard<T>(&self, read: impl FnOnce(&Shard) -> T) -> Option<T> {
         self.slot.read(|guard| guard.as_shard().map(read)).flatten()
     }
@@ -180,22 +178,30 @@ impl Guard {
             return Ok(Call::raising(errors::named("Lost", &message)));
         }
 
-        Ok(Call::map_output(self.begin_release()?, move |py, release| {
+        Ok(Call::map_output(self.begin_release(py)?, move |py, release| {
             report_release(release, work)?;
             Ok(py.None())
         }))
     }
 
-    /// Gives the guard up now, and returns the future that releases the lock.
+    /// Gives the guard up and begins its release. Returns the future with the outcome.
     ///
     /// # Errors
     /// `Forked` in a forked child.
     fn begin_release(
         &self,
-    ) -> PyResult<impl Future<Output = leaselock::Result<ReleaseOutcome>> + use<>> {
-        let phase = self.lease.phase().ok_or_else(|| self.lease.not_held_error())?;
+        py: Python<'_>,
+    ) -> PyResult<BoxFuture<'static, leaselock::Result<ReleaseOutcome>>> {
+        if self.lease.belongs_to_parent() {
+            return Err(self.lease.not_held_error());
+        }
         self.lease.give_up();
-        Ok(self.slot.release(phase))
+        Ok(match self.slot.share() {
+            // The request is prepared on this thread, which need not keep other threads waiting.
+            Some(guard) => py.detach(|| guard.release()),
+            // It was detached, or its release goes on in the background.
+            None => future::ok(ReleaseOutcome::Unconfirmed).boxed(),
+        })
     }
 
     /// Whether code other than the `with` block that is ending has released the guard.
@@ -211,7 +217,7 @@ impl Guard {
 
     /// Whether the lock was released under the program, so that part of its work was unprotected.
     fn has_ended_early(&self) -> bool {
-        self.lease.is_released() && !self.slot.is_empty()
+        self.lease.is_released() && !self._is_given_up()
     }
 
     /// The library's guard.
@@ -220,7 +226,7 @@ impl Guard {
     /// The lease is not held, the program has given the guard up, or this is a forked child.
     fn held_guard(&self) -> PyResult<Arc<AnyGuard>> {
         self.lease.check()?;
-        // The lease can still be held while a release is about to be sent.
+        // The lease can still be held while another thread detaches the guard.
         self.slot.share().ok_or_else(|| self.lease.not_held_error())
     }
 
@@ -234,21 +240,28 @@ impl Guard {
         Ok(guard)
     }
 
-    /// A call that runs `operation` and returns `None`.
-    fn operation_call(&self, guard: &Arc<AnyGuard>, operation: GuardOp) -> Call {
-        let lease = Arc::clone(&self.lease);
-        Call::map_output(self.slot.execute(guard, operation), move |py, result| {
-            check_operation(&lease, result)?;
-            Ok(py.None())
-        })
-    }
-}
+    /// A call that runs `operation` on the guard of each lock, and then returns `output`.
+    fn operation_call(
+        &self,
+        guard: &Arc<AnyGuard>,
+        operation: impl Fn(&LockGuard) -> BoxFuture<'_, leaselock::Result<()>> + Send + 'static,
+        output: Py<PyAny>,
+    ) -> Call {
+        // A program can make a coroutine and never await it. That must not keep the lock held.
+        let guard = Arc::downgrade(guard);
+        let work = async move {
+            let guard = guard.upgrade().filter(|guard| guard.watch().is_held())?;
+            let operations: Vec<_> = guard.guards().iter().map(operation).collect();
+            Some(try_join_all(operations).await)
+        };
 
-/// Raises the error of an operation. `None` means that the guard was given up before it began.
-fn check_operation(lease: &LeaseView, result: Option<leaselock::Result<()>>) -> PyResult<()> {
-    match result {
-        Some(result) => result.map_err(errors::from_library),
-        None => Err(lease.not_held_error()),
+        let lease = Arc::clone(&self.lease);
+        Call::map_output(work, move |_, result| match result {
+            Some(Ok(_)) => Ok(output),
+            // To the library, a release by another thread meanwhile looks like a shutdown.
+            Some(Err(error)) if !lease.is_given_up() => Err(errors::from_library(error)),
+            Some(Err(_)) | None => Err(lease.not_held_error()),
+        })
     }
 }
 
@@ -305,9 +318,9 @@ impl Guard {
     /// Renews the lease now, with one write to the store. You need this only
     /// with `auto_renew=False`, because leaselock otherwise renews in the
     /// background.
-    fn renew(&self) -> PyResult<Call> {
+    fn renew(&self, py: Python<'_>) -> PyResult<Call> {
         let guard = self.held_single_guard("renew")?;
-        Ok(self.operation_call(&guard, GuardOp::Renew))
+        Ok(self.operation_call(&guard, |guard| guard.renew().boxed(), py.None()))
     }
 
     /// Asks the store whether this guard still holds the lock, with one read.
@@ -318,9 +331,20 @@ impl Guard {
     ///
     /// Raises `Lost` if the guard no longer holds the lock. After any other
     /// exception, you do not know whether it does.
-    fn confirm(&self) -> PyResult<Call> {
+    fn confirm(&self, py: Python<'_>) -> PyResult<Call> {
         let guard = self.held_guard()?;
-        Ok(self.operation_call(&guard, GuardOp::Confirm))
+        Ok(self.operation_call(&guard, |guard| guard.confirm().boxed(), py.None()))
+    }
+
+    /// Has leaselock call `confirm` in the background after each renewal, where
+    /// that is needed to notice that somebody has deleted the lock from the
+    /// store. That is so for a lock of a `Session`, for a shard, and for one of
+    /// many readers or holders of permits. Other guards notice it anyway.
+    fn confirm_at_each_renewal(&self) -> PyResult<()> {
+        let guard = self.held_guard()?;
+        let confirmations = join_all(guard.guards().iter().map(LockGuard::confirm_at_each_renewal));
+        threads::spawn_on_result_thread(confirmations.map(drop));
+        Ok(())
     }
 
     /// Who held the lock before you and how that ended, as a dict like those in
@@ -364,7 +388,8 @@ impl Guard {
     /// renewal.
     #[getter]
     fn wanted_since(&self) -> Option<SystemTime> {
-        self.slot.read(|guard| guard.watch().status().wanted_since).flatten()
+        let status = self.slot.read(|guard| guard.watch().status())?;
+        if self._is_given_up() { None } else { status.wanted_since }
     }
 
     /// Waits until another process waits for the lock, and returns
@@ -378,9 +403,14 @@ impl Guard {
     /// Attaches a JSON value to the lock, such as your progress or your
     /// address, which others can read with `Lock.inspect`. It takes one write,
     /// which also renews the lease.
-    fn set_payload(&self, payload: Json) -> PyResult<Call> {
+    fn set_payload(&self, py: Python<'_>, payload: Json) -> PyResult<Call> {
         let guard = self.held_single_guard("set_payload")?;
-        Ok(self.operation_call(&guard, GuardOp::SetPayload(payload.into())))
+        let payload = leaselock::Payload::from(payload);
+        Ok(self.operation_call(
+            &guard,
+            move |guard| guard.set_payload(payload.clone()).boxed(),
+            py.None(),
+        ))
     }
 
     /// Releases the lock, with one write to the store. Returns True if the
@@ -400,10 +430,10 @@ impl Guard {
         if self.has_ended_early() {
             return Ok(Call::raising(self.lease.ended_early_error()));
         }
-        if !self.slot.is_empty() {
+        if !self._is_given_up() {
             let _ = self.given_up_at.set(place);
         }
-        Ok(Call::map_output(self.begin_release()?, |_, release| {
+        Ok(Call::map_output(self.begin_release(py)?, |_, release| {
             report_release(release, WorkOutcome::Returned)
         }))
     }
@@ -462,29 +492,19 @@ impl Guard {
     /// in between. It returns the same guard, whose `with` block still releases
     /// the lock.
     ///
-    /// Raises `Lost` if the lease has ended. If the call raises any other
+    /// Raises `InvalidOptions` if this guard was never a writer's, and `Lost`
+    /// if the lease has ended. If the call raises any other
     /// exception or is cancelled, you must stop writing too. The downgrade may
     /// have happened despite the error, so other readers may already hold the
     /// lock.
     fn downgrade(slf: &Bound<'_, Self>) -> PyResult<Call> {
         let this = slf.get();
         let guard = this.held_single_guard("downgrade")?;
-        let is_writer =
-            matches!(*guard, AnyGuard::Write(_)) && !this.is_downgraded.load(Ordering::Relaxed);
-        if !is_writer {
-            return Err(PyTypeError::new_err("only a writer can become a reader"));
-        }
-
-        // We change the guard in place. The `with` block and the `Lock` refer to this object, and
-        // would not release a new one.
-        let work = this.slot.execute(&guard, GuardOp::Downgrade);
-        let slf = slf.clone().unbind();
-        Ok(Call::map_output(work, move |_, result| {
-            let this = slf.get();
-            check_operation(&this.lease, result)?;
-            this.is_downgraded.store(true, Ordering::Relaxed);
-            Ok(slf)
-        }))
+        Ok(this.operation_call(
+            &guard,
+            |guard| guard.downgrade().boxed(),
+            slf.clone().into_any().unbind(),
+        ))
     }
 
     /// Gives up this guard without releasing the lock, so that another process
@@ -566,7 +586,7 @@ impl Guard {
     /// Whether the program has ended the guard itself. A shutdown or a session does not count.
     #[getter]
     fn _is_given_up(&self) -> bool {
-        self.slot.is_empty()
+        self.lease.is_given_up() || self.slot.is_empty()
     }
 
     /// Releases the lock in the background, without a warning. It neither waits nor raises.
@@ -588,7 +608,7 @@ impl Drop for Guard {
             gil::attach(|py| warn_of_drop(py, &self.name));
         }
         if !*self.is_delivered.get_mut() {
-            self.mark_unused();
+            self.release_unused();
         }
         self.lease.give_up();
     }

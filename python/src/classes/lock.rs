@@ -27,14 +27,12 @@ use crate::classes::declarations::{quorum_method, store_method};
 use crate::classes::guard::Guard;
 use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
 use crate::classes::leased::{WorkOutcome, exception_of};
-use crate::convert::options::Keywords;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, dicts, errors, values};
 use crate::interpreter::caller::{Acquirer, Caller, Place};
 use crate::interpreter::forks::ProcessIdentity;
-use crate::state::any_guard::AnyGuard;
-use crate::state::any_guard::Undelivered;
+use crate::state::any_guard::{AnyGuard, Undelivered};
 use crate::state::held_locks;
 use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
 
@@ -129,7 +127,7 @@ impl Lock {
     /// finds its own identity in the record takes the holder for its dead predecessor, and takes
     /// the lock over at once. So all processes with a copy would hold it together.
     fn why_copies_are_unsafe(&self) -> Option<String> {
-        let identity = self.spec.options().identity.as_ref()?;
+        let identity = self.spec.options().lock.identity.as_ref()?;
         Some(format!(
             "{:?} has the identity {identity:?}, and all processes with a copy of it could hold it \
              at once: leave out the identity, or pass the store and make the lock in each process, \
@@ -228,24 +226,18 @@ impl Lock {
         guard.get().release_after(py, WorkOutcome::from_raised(!exception.is_none()))
     }
 
-    /// A lock of the library that serves only to read or break the record, which works the same for
-    /// all kinds. It has none of our options.
+    /// The library's lock, for a `method` that concerns one record.
     ///
     /// # Errors
     /// This lock has several records, so `method` would cover only a part of it.
     fn single_record(&self, py: Python<'_>, method: &str) -> PyResult<leaselock::Lock> {
-        if let LockKind::Multi { .. } | LockKind::Quorum { .. } = self.spec.kind() {
-            let message = format!("{method}() needs one lock on one store: call it for each");
-            return Err(PyTypeError::new_err(message));
-        }
-        Ok(self.spec.store().get_or_reopen(py)?.lock(self.spec.name()))
-    }
-
-    /// The library's lock, for a `method` that only plain locks have.
-    fn plain_lock(&self, py: Python<'_>, method: &str) -> PyResult<leaselock::Lock> {
         match self.spec.build(py)? {
-            AnyLock::Plain(lock) => Ok(lock),
-            _ => Err(PyTypeError::new_err(format!("{method}() needs a plain lock of one store"))),
+            AnyLock::Single(lock) => Ok(lock),
+            AnyLock::Election(election) => Ok(election.to_lock()),
+            AnyLock::Multi(_) | AnyLock::Quorum(_) => {
+                let message = format!("{method}() needs one lock on one store: call it for each");
+                Err(PyTypeError::new_err(message))
+            }
         }
     }
 
@@ -378,9 +370,10 @@ impl Lock {
     /// After this call, all processes must pass the new limit to
     /// `Store.semaphore`.
     fn resize(&self, py: Python<'_>, limit: u32) -> PyResult<Call> {
-        let AnyLock::Semaphore { semaphore, .. } = self.spec.build(py)? else {
+        let &LockKind::Semaphore { limit: old_limit } = self.spec.kind() else {
             return Err(PyTypeError::new_err("resize() needs a semaphore"));
         };
+        let semaphore = self.spec.semaphore(py, old_limit)?;
         Ok(Call::returning_none(async move { semaphore.resize(limit).await }))
     }
 
@@ -389,7 +382,7 @@ impl Lock {
     /// returns a dict. Pass that dict's entry "holder" as the argument
     /// `holder`.
     fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
-        let lock = self.plain_lock(py, "resume")?;
+        let lock = self.single_record(py, "resume")?;
         let holder = parse_holder(holder)?;
         self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
@@ -403,7 +396,7 @@ impl Lock {
     /// returns a dict. Pass that dict's entry "holder" as `holder`. You need
     /// not call `resume` first, and it is safe to repeat the call.
     fn release_detached(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
-        let lock = self.plain_lock(py, "release_detached")?;
+        let lock = self.single_record(py, "release_detached")?;
         let holder = parse_holder(holder)?;
         Ok(Call::returning_none(async move { lock.release_detached(holder).await }))
     }
@@ -424,12 +417,17 @@ impl Lock {
     /// `owner` are the former holder's id and owner. `pending` tells you
     /// whether the former holder still blocks the lock. If so, `pending` is the
     /// time to live of that holder's lease, in seconds. Otherwise it is None.
-    #[pyo3(
-        signature = (**options),
-        text_signature = "($self, *, expect=None, force=False, now=False, reason=None, by=None)",
-    )]
-    fn break_lease(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
-        let request = breaks::parse_break(options)?;
+    #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
+    fn break_lease(
+        &self,
+        py: Python<'_>,
+        expect: Option<u64>,
+        force: bool,
+        now: bool,
+        reason: Option<String>,
+        by: Option<String>,
+    ) -> PyResult<Call> {
+        let request = breaks::to_break(expect, force, now, reason, by)?;
         let lock = self.single_record(py, "break_lease")?;
         Ok(Call::new(async move { lock.break_lease(request).await }, dicts::break_outcome))
     }
@@ -504,8 +502,7 @@ impl Lock {
     /// Releases in the background a guard that a cancellation has kept from the program.
     fn _abandon(&self, guard: &Bound<'_, Guard>) {
         self.guards.remove(guard);
-        guard.get().mark_unused();
-        guard.get()._abandon();
+        guard.get().release_unused();
     }
 
     /// Waits until cancelled acquisitions of this lock have undone their writes.

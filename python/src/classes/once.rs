@@ -16,24 +16,13 @@ use serde_json::value::RawValue;
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
 use crate::classes::run::Run;
-use crate::convert::options::{Keywords, Options, apply_options};
+use crate::convert::options::{Keywords, Options};
 use crate::convert::{breaks, dicts, errors, once_result, values};
 use crate::state::shared_store::SharedStore;
 
-const ONCE_OPTIONS: &[&str] = &[
-    "ttl",
-    "timeout",
-    "fingerprint",
-    "encode",
-    "decode",
-    "retention",
-    "trust_key",
-    "record_timeout",
-    "owner",
-    "note",
-    "max_hold",
-    "dead_if",
-];
+/// What `Store.once` takes beside the options of every lock.
+const ONCE_OPTIONS: &[&str] =
+    &["timeout", "fingerprint", "encode", "decode", "retention", "trust_key", "record_timeout"];
 
 /// The native part of `leaselock.Once`.
 #[pyclass(frozen, subclass, module = "leaselock")]
@@ -49,13 +38,15 @@ pub(crate) struct NativeOnce {
 impl NativeOnce {
     /// Builds the library's object anew for each call, so that this one works in a forked child.
     fn build(&self, py: Python<'_>) -> PyResult<leaselock::once::Once> {
-        let once = self.store.get_or_reopen(py)?.once(&self.key);
-        Ok(apply_options!(
-            once,
-            self.options,
-            [ttl, max_hold, retention, record_timeout, owner, note],
-            dead_if(py)
-        ))
+        let store = self.store.get_or_reopen(py)?;
+        let mut once = store.once(&self.key).options(self.options.for_library(py)?);
+        if let Some(time) = self.options.retention {
+            once = once.retention(time);
+        }
+        if let Some(time) = self.options.record_timeout {
+            once = once.record_timeout(time);
+        }
+        Ok(once)
     }
 }
 
@@ -137,13 +128,18 @@ impl NativeOnce {
     /// a lock on its key, and this method takes that lock away. The parameters
     /// are those of `Lock.break_lease`. This method never erases a success. If
     /// the run has already finished, the method raises `NotHeld`.
-    #[pyo3(
-        signature = (**options),
-        text_signature = "($self, *, expect=None, force=False, now=False, reason=None, by=None)",
-    )]
-    fn break_lease(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+    #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
+    fn break_lease(
+        &self,
+        py: Python<'_>,
+        expect: Option<u64>,
+        force: bool,
+        now: bool,
+        reason: Option<String>,
+        by: Option<String>,
+    ) -> PyResult<Call> {
         let once = self.build(py)?;
-        let request = breaks::parse_break(options)?;
+        let request = breaks::to_break(expect, force, now, reason, by)?;
         Ok(Call::new(async move { once.break_lease(request).await }, dicts::break_outcome))
     }
 
@@ -156,13 +152,17 @@ impl NativeOnce {
     /// Returns what was erased, in the form of `inspect()["done"]`. Raises
     /// `NotHeld` if no success is recorded, for example because the work is
     /// still running.
-    #[pyo3(
-        signature = (**options),
-        text_signature = "($self, *, expect=None, force=False, reason=None, by=None)",
-    )]
-    fn forget(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+    #[pyo3(signature = (*, expect = None, force = false, reason = None, by = None))]
+    fn forget(
+        &self,
+        py: Python<'_>,
+        expect: Option<u64>,
+        force: bool,
+        reason: Option<String>,
+        by: Option<String>,
+    ) -> PyResult<Call> {
         let once = self.build(py)?;
-        let request = breaks::parse_forget(options)?;
+        let request = breaks::to_forget(expect, force, reason, by)?;
         Ok(Call::new(async move { once.forget(request).await }, values::to_python))
     }
 

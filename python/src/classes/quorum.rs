@@ -13,9 +13,6 @@ use crate::convert::options::{Keywords, Options};
 use crate::convert::pickle::{self, Recipe};
 use crate::state::lock_spec::{LockKind, LockSpec};
 
-const QUORUM_OPTIONS: &[&str] =
-    &["ttl", "timeout", "renew_every", "owner", "note", "max_hold", "payload"];
-
 #[pymethods]
 impl Quorum {
     #[new]
@@ -24,13 +21,9 @@ impl Quorum {
     }
 
     /// The lock `name` on all stores. The options are those of `Store.lock`.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, \
-            note=None, max_hold=None, payload=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn lock(&self, py: Python<'_>, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        let options = Options::parse(options, QUORUM_OPTIONS)?;
+        let options = Options::parse(options, &["timeout"])?;
 
         // Every lock has one store of its own, which is where `guard.fence()` writes by default.
         let Some(first_store) = self.stores.first().cloned() else {

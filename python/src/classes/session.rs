@@ -1,7 +1,6 @@
 //! The class `Session`: one lease under which a process holds many locks.
 //!
-//! Its locks are ordinary `Lock` objects that refer to the session. They accept no options about
-//! the lease, such as `ttl`, because they have none of their own.
+//! Its locks are ordinary `Lock` objects that refer to the session.
 
 use std::sync::Arc;
 
@@ -17,10 +16,6 @@ use crate::state::held_locks;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
-
-/// The options of the locks of a session.
-const LOCK_OPTIONS: &[&str] = &["timeout", "owner", "note", "polling", "dead_if"];
-const SEMAPHORE_OPTIONS: &[&str] = &["permits", "timeout", "owner", "note", "polling", "dead_if"];
 
 /// One lease that keeps many locks of this process alive, so that a single
 /// renewal serves all of them. `Store.session` makes it. If the session's
@@ -87,43 +82,30 @@ impl Session {
     }
 
     /// Like `Store.lock`, but the lock is kept alive by this session's lease.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
-            dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, LOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, &["timeout"])?))
     }
 
     /// Like `Store.read_lock`, but the lock is kept alive by this session's
     /// lease.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
-            dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Read, Options::parse(options, LOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Read, Options::parse(options, &["timeout"])?))
     }
 
     /// Like `Store.write_lock`, but the lock is kept alive by this session's
     /// lease.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
-            dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Write, Options::parse(options, LOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Write, Options::parse(options, &["timeout"])?))
     }
 
     /// Like `Store.semaphore`, but the permits are kept alive by this session's
     /// lease.
     #[pyo3(
         signature = (name, limit, **options),
-        text_signature = "($self, name, limit, *, permits=1, timeout=None, owner=None, note=None, \
-            polling=None, dead_if=None)",
+        text_signature = "($self, name, limit, *, permits=1, **options)",
     )]
     fn semaphore(
         &self,
@@ -131,7 +113,7 @@ impl Session {
         limit: u32,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
-        let options = Options::parse(options, SEMAPHORE_OPTIONS)?;
+        let options = Options::parse(options, &["timeout", "permits"])?;
         Ok(self.new_lock(name, LockKind::Semaphore { limit }, options))
     }
 

@@ -14,7 +14,7 @@ use crate::calls::call::Call;
 use crate::classes::declarations::store_method;
 use crate::classes::guard::Guard;
 use crate::classes::leased::{Leased, WorkOutcome};
-use crate::convert::options::{Options, apply_options};
+use crate::convert::options::Options;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::Json;
 use crate::convert::{dicts, errors};
@@ -55,7 +55,7 @@ impl Shards {
     /// Builds the library's object anew for each call, so that this one works in a forked child.
     fn build(&self, py: Python<'_>) -> PyResult<leaselock::shards::Shards> {
         let shards = self.store.get_or_reopen(py)?.shards(&self.name, self.count);
-        Ok(apply_options!(shards, self.options, [ttl, owner]))
+        Ok(shards.options(self.options.for_library(py)?))
     }
 }
 

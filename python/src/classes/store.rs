@@ -2,8 +2,8 @@
 //! stores and shut them down.
 //!
 //! The struct is in `declarations.rs`, and has only the field `shared`. Most methods merely parse
-//! their options and send no request. They take `**options`, so each one names what it accepts
-//! twice: in a list for the parser, and in `text_signature` for `help()`. A test compares the two.
+//! their options and send no request. They take the same `**options`, which only the
+//! `text_signature` of `lock` spells out for `help()`. A test compares that with the parser.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::classes::prune::{self, PruneProgress};
 use crate::classes::session::Session;
 use crate::classes::shards::Shards;
 use crate::convert::marks::{self, Mark};
-use crate::convert::options::{Keywords, Options, apply_options};
+use crate::convert::options::{Keywords, Options};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::{self, Seconds};
 use crate::interpreter::caller::Caller;
@@ -40,34 +40,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much longer it waits for a success of `once`. Together that is as long as `Store.shutdown`
 /// waits.
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(25);
-
-const LOCK_OPTIONS: &[&str] = &[
-    "ttl",
-    "timeout",
-    "renew_every",
-    "owner",
-    "note",
-    "identity",
-    "max_hold",
-    "min_hold",
-    "heartbeat_every",
-    "payload",
-    "fair",
-    "auto_renew",
-    "store_clock",
-    "local_handoff",
-    "polling",
-    "dead_if",
-];
-const RWLOCK_OPTIONS: &[&str] =
-    &["ttl", "timeout", "owner", "note", "max_hold", "polling", "dead_if"];
-const SEMAPHORE_OPTIONS: &[&str] =
-    &["permits", "ttl", "timeout", "owner", "note", "max_hold", "polling", "dead_if"];
-const MULTI_LOCK_OPTIONS: &[&str] = &["ttl", "timeout", "owner", "note", "max_hold", "dead_if"];
-const ELECTION_OPTIONS: &[&str] =
-    &["ttl", "timeout", "renew_every", "owner", "note", "identity", "payload", "dead_if"];
-const SESSION_OPTIONS: &[&str] = &["ttl", "renew_every", "owner"];
-const SHARDS_OPTIONS: &[&str] = &["ttl", "owner"];
 
 /// Opens a store, after `leaselock.open` has normalised the options.
 ///
@@ -144,6 +116,10 @@ impl Store {
     /// A lock is held as a lease, which expires unless it is renewed, so that a
     /// crash cannot leave it busy forever. Times are seconds or timedeltas.
     ///
+    /// Every other kind of lock takes the same options. If one of them cannot
+    /// work there, such as `identity` for a reader, the acquisition raises
+    /// `InvalidOptions` and says why.
+    ///
     /// - ttl: the lease's time to live, which is how long it lasts without a
     ///   renewal: 1 to 86,400 s, and 30 s by default. If the holder crashes,
     ///   others must wait about this long.
@@ -192,31 +168,23 @@ impl Store {
             polling=None, dead_if=None)",
     )]
     fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, LOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, &["timeout"])?))
     }
 
     /// The read-write lock `name`, to be held as a reader. Many readers can
     /// hold it at the same time, but not while a writer (`write_lock`) holds
     /// it. `Store.lock` explains the options.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, \
-            max_hold=None, polling=None, dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Read, Options::parse(options, RWLOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Read, Options::parse(options, &["timeout"])?))
     }
 
     /// The read-write lock `name`, to be held as the writer. While you hold it,
     /// no other writer and no reader (`read_lock`) can get it. `Store.lock`
     /// explains the options.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, \
-            max_hold=None, polling=None, dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        Ok(self.new_lock(name, LockKind::Write, Options::parse(options, RWLOCK_OPTIONS)?))
+        Ok(self.new_lock(name, LockKind::Write, Options::parse(options, &["timeout"])?))
     }
 
     /// A lock that several processes can hold at a time. It has `limit` permits
@@ -226,8 +194,7 @@ impl Store {
     /// `Store.lock` explains the other options.
     #[pyo3(
         signature = (name, limit, **options),
-        text_signature = "($self, name, limit, *, permits=1, ttl=None, timeout=None, owner=None, \
-            note=None, max_hold=None, polling=None, dead_if=None)",
+        text_signature = "($self, name, limit, *, permits=1, **options)",
     )]
     fn semaphore(
         &self,
@@ -235,37 +202,29 @@ impl Store {
         limit: u32,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
-        let options = Options::parse(options, SEMAPHORE_OPTIONS)?;
+        let options = Options::parse(options, &["timeout", "permits"])?;
         Ok(self.new_lock(name, LockKind::Semaphore { limit }, options))
     }
 
     /// One `Lock` that stands for all of `names`: you get all of them or none.
     /// leaselock acquires them in a fixed order, so two callers cannot
     /// deadlock, even if they list the names in different orders.
-    #[pyo3(
-        signature = (names, **options),
-        text_signature = "($self, names, *, ttl=None, timeout=None, owner=None, note=None, \
-            max_hold=None, dead_if=None)",
-    )]
+    #[pyo3(signature = (names, **options))]
     fn lock_all(&self, names: Vec<String>, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        let options = Options::parse(options, MULTI_LOCK_OPTIONS)?;
+        let options = Options::parse(options, &["timeout"])?;
         Ok(self.new_lock(names.join(", "), LockKind::Multi { names }, options))
     }
 
     /// The `Election` called `name`, which chooses one leader among the
     /// processes that take part. `Store.lock` explains the options.
-    #[pyo3(
-        signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, \
-            note=None, identity=None, payload=None, dead_if=None)",
-    )]
+    #[pyo3(signature = (name, **options))]
     fn election(
         &self,
         py: Python<'_>,
         name: String,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<Election>> {
-        let options = Options::parse(options, ELECTION_OPTIONS)?;
+        let options = Options::parse(options, &["timeout"])?;
         let lock = self.new_lock(name, LockKind::Election, options);
         Py::new(py, PyClassInitializer::from(lock).add_subclass(Election))
     }
@@ -303,9 +262,8 @@ impl Store {
     /// - `Store.lock` explains the other options.
     #[pyo3(
         signature = (key, **options),
-        text_signature = "($self, key, *, ttl=None, timeout=None, fingerprint=None, encode=None, \
-            decode=None, trust_key=False, retention=None, record_timeout=None, owner=None, \
-            note=None, max_hold=None, dead_if=None)",
+        text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \
+            trust_key=False, retention=None, record_timeout=None, **options)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
@@ -320,14 +278,11 @@ impl Store {
     /// Opens a `Session`, which is one lease that many locks share. If you hold
     /// a hundred locks through a session, leaselock renews only that one lease
     /// instead of a hundred. Use the session in a `with` block, or `close` it.
-    #[pyo3(
-        signature = (**options),
-        text_signature = "($self, *, ttl=None, renew_every=None, owner=None)",
-    )]
+    /// `Store.lock` explains the options, such as `ttl` and `owner`.
+    #[pyo3(signature = (**options))]
     fn session(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
-        let options = Options::parse(options, SESSION_OPTIONS)?;
-        let builder = self.shared.get_or_reopen(py)?.session();
-        let builder = apply_options!(builder, options, [ttl, renew_every, owner]);
+        let options = Options::parse(options, &[])?;
+        let builder = self.shared.get_or_reopen(py)?.session().options(options.for_library(py)?);
 
         let store = Arc::clone(&self.shared);
         Ok(Call::new(builder.open(), |py, session| Session::new(py, store, session)))
@@ -340,13 +295,11 @@ impl Store {
     /// All workers must pass the same count, from 1 to 4,096. If a worker
     /// crashes, the others get its shards once they notice that its lease has
     /// expired. With the default `ttl` of 30 s, that is usually 35 to 45 s
-    /// after the crashed worker's last renewal.
-    #[pyo3(
-        signature = (name, count, **options),
-        text_signature = "($self, name, count, *, ttl=None, owner=None)",
-    )]
+    /// after the crashed worker's last renewal. `Store.lock` explains the
+    /// options, such as `ttl` and `owner`.
+    #[pyo3(signature = (name, count, **options))]
     fn shards(&self, name: String, count: u32, options: Option<&Keywords<'_>>) -> PyResult<Shards> {
-        let options = Options::parse(options, SHARDS_OPTIONS)?;
+        let options = Options::parse(options, &[])?;
         Ok(Shards::new(Arc::clone(&self.shared), name, count, options))
     }
 

@@ -11,51 +11,59 @@ use leaselock::{Break, FencingToken};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::convert::options::{Keywords, Options, apply_options};
-
-/// What an operator's request applies to.
-enum Target {
-    Token(FencingToken),
-    Any,
-}
-
-/// Returns `None` if the options select nothing.
-fn target(options: &Options) -> Option<Target> {
-    match options.expect {
+/// The token to which an operator's request applies, or `None` if it applies to any.
+///
+/// # Errors
+/// The arguments select nothing. `what` is what the token would belong to.
+fn expected_token(expect: Option<u64>, force: bool, what: &str) -> PyResult<Option<FencingToken>> {
+    match expect.map(FencingToken::new) {
+        Some(Some(token)) => Ok(Some(token)),
+        None if force => Ok(None),
         // A number that is no valid token selects nothing, even with `force`.
-        Some(token) => FencingToken::new(token).map(Target::Token),
-        None if options.force == Some(true) => Some(Target::Any),
-        None => None,
+        Some(None) | None => {
+            Err(PyValueError::new_err(format!("pass expect=TOKEN of the {what}, or force=True")))
+        }
     }
 }
 
 /// # Errors
-/// An option is invalid, or neither a token nor `force` selects the holder.
-pub(crate) fn parse_break(keywords: Option<&Keywords<'_>>) -> PyResult<Break> {
-    let options = Options::parse(keywords, &["expect", "force", "now", "reason", "by"])?;
-    let mut request = match target(&options) {
-        Some(Target::Token(token)) => Break::expecting(token),
-        Some(Target::Any) => Break::force(),
-        None => {
-            return Err(PyValueError::new_err("pass expect=TOKEN of the holder, or force=True"));
-        }
-    };
-    if options.now == Some(true) {
+/// Neither a token nor `force` selects the holder.
+pub(crate) fn to_break(
+    expect: Option<u64>,
+    force: bool,
+    now: bool,
+    reason: Option<String>,
+    by: Option<String>,
+) -> PyResult<Break> {
+    let token = expected_token(expect, force, "holder")?;
+    let mut request = token.map_or_else(Break::force, Break::expecting);
+    if now {
         request = request.now();
     }
-    Ok(apply_options!(request, options, [reason, by]))
+    if let Some(reason) = reason {
+        request = request.reason(reason);
+    }
+    if let Some(by) = by {
+        request = request.by(by);
+    }
+    Ok(request)
 }
 
 /// # Errors
-/// An option is invalid, or neither a token nor `force` selects the result.
-pub(crate) fn parse_forget(keywords: Option<&Keywords<'_>>) -> PyResult<Forget> {
-    let options = Options::parse(keywords, &["expect", "force", "reason", "by"])?;
-    let request = match target(&options) {
-        Some(Target::Token(token)) => Forget::expecting(token),
-        Some(Target::Any) => Forget::force(),
-        None => {
-            return Err(PyValueError::new_err("pass expect=TOKEN of the result, or force=True"));
-        }
-    };
-    Ok(apply_options!(request, options, [reason, by]))
+/// Neither a token nor `force` selects the result.
+pub(crate) fn to_forget(
+    expect: Option<u64>,
+    force: bool,
+    reason: Option<String>,
+    by: Option<String>,
+) -> PyResult<Forget> {
+    let token = expected_token(expect, force, "result")?;
+    let mut request = token.map_or_else(Forget::force, Forget::expecting);
+    if let Some(reason) = reason {
+        request = request.reason(reason);
+    }
+    if let Some(by) = by {
+        request = request.by(by);
+    }
+    Ok(request)
 }

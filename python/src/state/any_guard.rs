@@ -1,22 +1,20 @@
 //! One type for all of the library's guards, because Python has one class `Guard` for them.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock::election::Leadership;
 use leaselock::inspect::PastHolder;
 use leaselock::shards::Shard;
-use leaselock::{LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome, RwLockWriteGuard};
-
-use crate::convert::marks::Mark;
+use leaselock::{LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
 /// A guard of the library. Dropping it releases its locks in the background.
 #[derive(Debug)]
 pub(crate) enum AnyGuard {
-    /// A plain lock, a read lock, permits of a semaphore, or a lock on a quorum.
+    /// A plain lock, a reader or a writer, permits of a semaphore, or a lock on a quorum.
     Lock(LockGuard),
-    Write(RwLockWriteGuard),
     Multi(MultiLockGuard),
     Leadership(Leadership),
     Shard(Shard),
@@ -39,7 +37,7 @@ impl Undelivered {
 impl Drop for Undelivered {
     fn drop(&mut self) {
         if let Some(guard) = &self.0 {
-            guard.mark_unused();
+            guard.release_unused();
         }
     }
 }
@@ -54,7 +52,6 @@ impl AnyGuard {
     pub(crate) fn as_guard_ref(&self) -> GuardRef<'_> {
         match self {
             Self::Lock(guard) => GuardRef::Single(guard),
-            Self::Write(guard) => GuardRef::Single(guard),
             Self::Leadership(leadership) => GuardRef::Single(leadership.guard()),
             Self::Shard(shard) => GuardRef::Single(shard.guard()),
             Self::Multi(guard) => GuardRef::Multi(guard),
@@ -107,43 +104,31 @@ impl AnyGuard {
         }
     }
 
+    /// The guard of each lock.
+    pub(crate) fn guards(&self) -> &[LockGuard] {
+        match self.as_guard_ref() {
+            GuardRef::Single(guard) => slice::from_ref(guard),
+            GuardRef::Multi(guard) => guard.guards(),
+        }
+    }
+
     /// The fencing token of each lock, by its name.
     pub(crate) fn tokens(&self) -> BTreeMap<String, u64> {
+        self.guards().iter().map(|guard| (guard.name().to_owned(), guard.token().get())).collect()
+    }
+
+    /// Releases, in the background, a guard that the program has never seen.
+    pub(crate) fn release_unused(&self) {
+        for guard in self.guards() {
+            drop(guard.abandon());
+        }
+    }
+
+    /// Begins the release, unless that has been done, and returns its outcome.
+    pub(crate) fn release(&self) -> BoxFuture<'static, leaselock::Result<ReleaseOutcome>> {
         match self.as_guard_ref() {
-            GuardRef::Single(guard) => {
-                BTreeMap::from([(guard.name().to_owned(), guard.token().get())])
-            }
-            GuardRef::Multi(guard) => {
-                let tokens = guard.tokens().into_iter();
-                tokens.map(|(name, token)| (name.to_owned(), token.get())).collect()
-            }
-        }
-    }
-
-    pub(super) fn mark(&self, mark: &Mark) {
-        match (self.as_guard_ref(), mark) {
-            (GuardRef::Single(guard), mark) => mark.apply_to(guard),
-            (GuardRef::Multi(guard), Mark::Failed(reason)) => guard.mark_failed(reason),
-            (GuardRef::Multi(guard), Mark::Interrupted(reason)) => guard.mark_interrupted(reason),
-        }
-    }
-
-    /// Prepares the release of a guard that the program has never seen, so that the next holder
-    /// still learns that the work before this hold may be half done.
-    pub(crate) fn mark_unused(&self) {
-        if self.previous().is_some_and(|previous| previous.ended.may_be_half_done()) {
-            let reason = "no work was begun, and the work before may be half done";
-            self.mark(&Mark::Interrupted(reason.to_owned()));
-        }
-    }
-
-    pub(super) async fn release(self) -> leaselock::Result<ReleaseOutcome> {
-        match self {
-            Self::Lock(guard) => guard.release().await,
-            Self::Write(guard) => guard.release().await,
-            Self::Multi(guard) => guard.release().await,
-            Self::Leadership(leadership) => leadership.resign().await,
-            Self::Shard(shard) => shard.release().await,
+            GuardRef::Single(guard) => guard.release_shared().boxed(),
+            GuardRef::Multi(guard) => guard.release_shared().boxed(),
         }
     }
 }

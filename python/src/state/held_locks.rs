@@ -98,8 +98,11 @@ pub(crate) fn is_held_by(is_match: impl Fn(Caller) -> bool, wanted: &LockSpec) -
 pub(crate) fn mark_at_exit(main: Caller, uncaught: Option<&Mark>) {
     let exited = Mark::Interrupted("the process exited while it held the lock".to_owned());
     for acquisition in lock_acquisitions().iter() {
-        let own_mark = uncaught.filter(|_| acquisition.caller.is_on_thread_of(main));
-        acquisition.marker.mark_by_default(own_mark.unwrap_or(&exited));
+        let mark = match uncaught {
+            Some(exception) if acquisition.caller.is_on_thread_of(main) => exception,
+            _ => &exited,
+        };
+        acquisition.marker.mark_by_default(mark);
     }
 }
 

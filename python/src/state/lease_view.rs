@@ -53,6 +53,11 @@ impl LeaseView {
         }
     }
 
+    /// Whether the program has ended the lease itself.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_given_up.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn description(&self) -> &str {
         &self.description
     }
@@ -68,7 +73,7 @@ impl LeaseView {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        self.phase().is_some_and(|phase| is_held(&phase))
+        self.watch.get().is_some_and(LeaseWatch::is_held)
     }
 
     /// Whether the lease has ended without being lost, at the program's request or not.
@@ -119,9 +124,9 @@ impl LeaseView {
     /// # Errors
     /// `Forked` in a forked child.
     pub(crate) fn ended(&self) -> PyResult<impl Future<Output = Option<String>> + Send + use<>> {
-        let watch = self.watch()?;
+        let ended = self.watch()?.ended();
         let is_given_up = Arc::clone(&self.is_given_up);
-        Ok(async move { unwanted_end(wait_while(watch, is_held).await, &is_given_up) })
+        Ok(async move { unwanted_end(ended.await, &is_given_up) })
     }
 
     /// Completes with `true` when the lease is at risk, or with `false` when it has ended.
@@ -129,9 +134,14 @@ impl LeaseView {
     /// # Errors
     /// `Forked` in a forked child.
     pub(crate) fn at_risk(&self) -> PyResult<impl Future<Output = bool> + Send + use<>> {
-        let watch = self.watch()?;
-        let is_healthy = |phase: &LeasePhase| *phase == LeasePhase::Held;
-        Ok(async move { wait_while(watch, is_healthy).await == LeasePhase::AtRisk })
+        let watch = self.watch()?.clone();
+        Ok(async move {
+            tokio::select! {
+                biased;
+                _ = watch.ended() => false,
+                () = watch.at_risk() => watch.is_held(),
+            }
+        })
     }
 
     /// Completes with the output of `work`, or with `None` as soon as the lease ends.
@@ -153,14 +163,9 @@ impl LeaseView {
         })
     }
 
-    fn watch(&self) -> PyResult<LeaseWatch> {
-        self.watch.get().cloned().ok_or_else(|| self.not_held_error())
+    fn watch(&self) -> PyResult<&LeaseWatch> {
+        self.watch.get().ok_or_else(|| self.not_held_error())
     }
-}
-
-/// A lease that is at risk has missed renewals, but is still valid.
-pub(super) fn is_held(phase: &LeasePhase) -> bool {
-    matches!(phase, LeasePhase::Held | LeasePhase::AtRisk)
 }
 
 fn unwanted_end(phase: LeasePhase, is_given_up: &AtomicBool) -> Option<String> {
@@ -176,13 +181,4 @@ fn loss(phase: LeasePhase) -> Option<String> {
         LeasePhase::Lost(reason) => Some(reason.to_string()),
         _ => None,
     }
-}
-
-/// Returns the first phase, beginning with the current one, that does not meet `condition`.
-async fn wait_while(mut watch: LeaseWatch, condition: fn(&LeasePhase) -> bool) -> LeasePhase {
-    let mut phase = watch.status().phase;
-    while condition(&phase) {
-        phase = watch.changed().await.phase;
-    }
-    phase
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::election::Election;
-use leaselock::quorum::QuorumLock;
-use leaselock::{MultiLock, RwLock, Semaphore};
+use leaselock::quorum::{Quorum, QuorumLock};
+use leaselock::{MultiLock, Semaphore};
 use pyo3::prelude::*;
 
 use crate::convert::errors;
-use crate::convert::options::{Options, apply_options};
+use crate::convert::options::Options;
 use crate::state::any_guard::AnyGuard;
 use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
@@ -111,9 +111,6 @@ impl LockSpec {
 
     /// Builds the library's lock for this process.
     ///
-    /// Each list of options here has to cover those that the Python method for that kind accepts,
-    /// or one would be accepted and then ignored. `timeout` is passed to the acquisition instead.
-    ///
     /// # Errors
     /// The session is closed or belongs to the parent process, a forked child cannot open the
     /// store, or the stores do not form a quorum.
@@ -121,101 +118,54 @@ impl LockSpec {
         let session = self.session.as_ref().map(|session| session.get()).transpose()?;
         let store = self.store.get_or_reopen(py)?;
         let name = &self.name;
-        let options = &self.options;
+        let options = self.options.for_library(py)?;
 
-        match &self.kind {
-            LockKind::Plain => {
-                let lock = match session {
-                    Some(session) => session.lock(name),
-                    None => store.lock(name),
-                };
-                Ok(AnyLock::Plain(self.configure_plain(py, lock)?))
-            }
-            LockKind::Read => Ok(AnyLock::Read(self.build_rwlock(py, &store, session)?)),
-            LockKind::Write => Ok(AnyLock::Write(self.build_rwlock(py, &store, session)?)),
+        let rwlock = || match &session {
+            Some(session) => session.rwlock(name),
+            None => store.rwlock(name),
+        };
+        let lock = match &self.kind {
+            LockKind::Plain => match &session {
+                Some(session) => session.lock(name),
+                None => store.lock(name),
+            },
+            LockKind::Read => rwlock().reader(),
+            LockKind::Write => rwlock().writer(),
             LockKind::Semaphore { limit } => {
-                let semaphore = match session {
-                    Some(session) => session.semaphore(name, *limit),
-                    None => store.semaphore(name, *limit),
-                };
-                let semaphore = apply_options!(
-                    semaphore,
-                    options,
-                    [ttl, max_hold, polling, owner, note],
-                    dead_if(py)
-                );
-                Ok(AnyLock::Semaphore { semaphore, permits: options.permits.unwrap_or(1) })
+                self.semaphore(py, *limit)?.permits(self.options.permits.unwrap_or(1))
             }
-            LockKind::Multi { names } => Ok(AnyLock::Multi(apply_options!(
-                store.lock_all(names),
-                options,
-                [ttl, max_hold, owner, note],
-                dead_if(py)
-            ))),
+            LockKind::Multi { names } => {
+                return Ok(AnyLock::Multi(store.lock_all(names).options(options)));
+            }
             LockKind::Quorum { stores } => {
                 let stores: PyResult<Vec<_>> =
                     stores.iter().map(|store| store.get_or_reopen(py)).collect();
-                let quorum =
-                    leaselock::quorum::Quorum::new(stores?).map_err(errors::from_library)?;
-                Ok(AnyLock::Quorum(apply_options!(
-                    quorum.lock(name),
-                    options,
-                    [ttl, renew_every, max_hold, payload, owner, note]
-                )))
+                let quorum = Quorum::new(stores?).map_err(errors::from_library)?;
+                return Ok(AnyLock::Quorum(quorum.lock(name).options(options)));
             }
-            LockKind::Election => Ok(AnyLock::Election(apply_options!(
-                store.election(name),
-                options,
-                [ttl, renew_every, payload, owner, note, identity],
-                dead_if(py)
-            ))),
-        }
-    }
-
-    fn configure_plain(&self, py: Python<'_>, lock: leaselock::Lock) -> PyResult<leaselock::Lock> {
-        let lock = apply_options!(
-            lock,
-            self.options,
-            [
-                ttl,
-                renew_every,
-                max_hold,
-                min_hold,
-                heartbeat_every,
-                polling,
-                payload,
-                owner,
-                note,
-                identity,
-                auto_renew,
-                store_clock,
-                local_handoff,
-            ],
-            dead_if(py)
-        );
-        Ok(if self.options.fair == Some(true) { lock.fair() } else { lock })
-    }
-
-    fn build_rwlock(
-        &self,
-        py: Python<'_>,
-        store: &leaselock::Store,
-        session: Option<leaselock::Session>,
-    ) -> PyResult<RwLock> {
-        let lock = match session {
-            Some(session) => session.rwlock(&self.name),
-            None => store.rwlock(&self.name),
+            LockKind::Election => {
+                return Ok(AnyLock::Election(store.election(name).options(options)));
+            }
         };
-        Ok(apply_options!(lock, self.options, [ttl, max_hold, polling, owner, note], dead_if(py)))
+        Ok(AnyLock::Single(lock.options(options)))
+    }
+
+    /// The library's semaphore with our name, and without our options.
+    ///
+    /// # Errors
+    /// As [`build`](Self::build).
+    pub(crate) fn semaphore(&self, py: Python<'_>, limit: u32) -> PyResult<Semaphore> {
+        Ok(match &self.session {
+            Some(session) => session.get()?.semaphore(&self.name, limit),
+            None => self.store.get_or_reopen(py)?.semaphore(&self.name, limit),
+        })
     }
 }
 
-/// A lock of the library, with what is needed to acquire it.
+/// A lock of the library.
 pub(crate) enum AnyLock {
-    Plain(leaselock::Lock),
-    Read(RwLock),
-    Write(RwLock),
-    Semaphore { semaphore: Semaphore, permits: u32 },
+    /// A plain lock, one side of a read-write lock, or permits of a semaphore.
+    Single(leaselock::Lock),
     Multi(MultiLock),
     Quorum(QuorumLock),
     Election(Election),
@@ -228,12 +178,7 @@ impl AnyLock {
     /// `Busy` after the timeout, or any other error of the library.
     pub(crate) async fn acquire(self, timeout: Option<Duration>) -> leaselock::Result<AnyGuard> {
         match self {
-            Self::Plain(lock) => lock.acquire_timeout(timeout).await.map(AnyGuard::Lock),
-            Self::Read(lock) => lock.read_timeout(timeout).await.map(AnyGuard::Lock),
-            Self::Write(lock) => lock.write_timeout(timeout).await.map(AnyGuard::Write),
-            Self::Semaphore { semaphore, permits } => {
-                semaphore.acquire_many_timeout(permits, timeout).await.map(AnyGuard::Lock)
-            }
+            Self::Single(lock) => lock.acquire_timeout(timeout).await.map(AnyGuard::Lock),
             Self::Multi(locks) => locks.acquire_timeout(timeout).await.map(AnyGuard::Multi),
             Self::Quorum(lock) => lock.acquire_timeout(timeout).await.map(AnyGuard::Lock),
             Self::Election(election) => {

@@ -18,8 +18,6 @@ use leaselock::{LeaseWatch, Payload};
 use tokio::sync::{Mutex, watch};
 
 use crate::interpreter::threads;
-use crate::state::any_guard::AnyGuard;
-use crate::state::lease_view;
 
 /// How long a leaving worker waits for the program to release its shards before it warns.
 const RELEASE_GRACE: Duration = Duration::from_secs(2);
@@ -80,7 +78,7 @@ impl SharedWorker {
                 handed_out.insert(shard.number(), shard.guard().watch());
                 return Some(shard);
             }
-            AnyGuard::Shard(shard).mark_unused();
+            drop(shard.guard().abandon());
         }
     }
 
@@ -127,7 +125,7 @@ async fn warn_of_unreleased_shards(handed_out: BTreeMap<u32, LeaseWatch>) {
 
     let held: Vec<_> = handed_out
         .iter()
-        .filter(|(_, watch)| lease_view::is_held(&watch.status().phase))
+        .filter(|(_, watch)| watch.is_held())
         .map(|(number, _)| number.to_string())
         .collect();
     if !held.is_empty() {

@@ -115,18 +115,40 @@ impl LeaseWatch {
         ids
     }
 
-    /// Waits until the lease is lost. After a release we go on waiting, since callers take
-    /// completion for a failure.
-    pub(crate) async fn lost(self) -> LossReason {
-        self.wait_for_phase(|phase| phase.loss().cloned()).await
+    /// Whether all leases are held right now, by the clocks and without a request. The work needs
+    /// all of them, so one that has ended or is overdue makes this false.
+    pub fn is_held(&self) -> bool {
+        self.states().all(LeaseState::is_held)
     }
 
-    /// Waits until the lease is at risk, overdue or lost. The latter two can come without a warning,
-    /// for example by a sleep or a break, and whoever waits for the warning must not miss that. A
-    /// release is no cause for a warning, so this never completes after one.
-    pub(crate) async fn at_risk(self) {
-        let is_calm = |phase| matches!(phase, LeasePhase::Held | LeasePhase::Released);
-        self.wait_for_phase(|phase| if is_calm(phase) { None } else { Some(()) }).await;
+    /// Completes when the lease is lost, with the reason. After a release it never completes,
+    /// because callers take that for a failure. To wait for either, use [`ended`](Self::ended).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
+        self.wait_for_phase(|phase| phase.loss().cloned())
+    }
+
+    /// Completes when the lease is at risk, overdue or lost. The latter two can come without a
+    /// warning, for example by a sleep or a break, and whoever waits for the warning must not miss
+    /// that. A release is no cause for a warning, so this never completes after one.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.wait_for_phase(|phase| match phase {
+            LeasePhase::Held | LeasePhase::Released => None,
+            LeasePhase::AtRisk | LeasePhase::Overdue | LeasePhase::Lost(_) => Some(()),
+        })
+    }
+
+    /// Completes when the lease has ended for good, with its last phase: `Lost` or `Released`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub fn ended(&self) -> impl Future<Output = LeasePhase> + Send + use<> {
+        self.wait_for_phase(|phase| if phase.is_live() { None } else { Some(phase) })
     }
 
     /// Runs `work` while the lease is held, and drops it as soon as it is not.
@@ -154,32 +176,32 @@ impl LeaseWatch {
     /// This reads the clocks whenever it is polled, and not only after a change. After a suspend,
     /// the caller's work may wake up to a second before the library's timer. A `select!` that asks
     /// us first would otherwise let that work run beside the next holder (hazard H11).
-    async fn wait_for_phase<T>(&self, answer: impl Fn(LeasePhase) -> Option<T>) -> T {
-        let mut watch = self.clone();
-        let mut changes = pin!(async move {
-            loop {
-                watch.changed().await;
-            }
-        });
+    fn wait_for_phase<T>(
+        &self,
+        answer: fn(LeasePhase) -> Option<T>,
+    ) -> impl Future<Output = T> + Send + use<T> {
+        let this = self.clone();
+        async move {
+            let mut changes = pin!(async {
+                let mut watch = this.clone();
+                loop {
+                    watch.changed().await;
+                }
+            });
 
-        poll_fn(move |context| {
-            // This never completes. It only has us woken at the next change.
-            let _: Poll<()> = changes.as_mut().poll(context);
-            answer(self.phase()).map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
+            poll_fn(|context| {
+                // This never completes. It only has us woken at the next change.
+                let _: Poll<()> = changes.as_mut().poll(context);
+                answer(this.phase()).map_or(Poll::Pending, Poll::Ready)
+            })
+            .await
+        }
     }
 
     /// The worst phase among the leases right now. This checks the clocks.
     fn phase(&self) -> LeasePhase {
         let phases = self.states().map(LeaseState::phase);
         phases.min_by_key(LeasePhase::health).expect("a watch has at least one lease")
-    }
-
-    /// Whether all leases are held right now, by the clocks and without a request. The work needs
-    /// all of them, so one that has ended or is overdue makes this false.
-    pub(crate) fn is_held(&self) -> bool {
-        self.states().all(LeaseState::is_held)
     }
 
     /// Since when another process has waited for any of the leases, which is the time of the one

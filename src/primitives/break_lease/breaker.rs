@@ -17,7 +17,7 @@ use crate::driver::sessions::{delete_ended, unreadable_session};
 use crate::driver::update::RecordAccess;
 use crate::driver::{fetch_store_time, initial_token};
 use crate::inspect::HolderInfo;
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions};
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
 use crate::primitives::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
@@ -35,6 +35,12 @@ use crate::types::token::FencingToken;
 pub(crate) enum StoreClock {
     Trusted,
     Ignored,
+}
+
+impl StoreClock {
+    pub(crate) fn of(options: &LockOptions) -> Self {
+        if options.store_clock { Self::Trusted } else { Self::Ignored }
+    }
 }
 
 /// One break in progress. `R` sends the requests: the driver, or a `LeaseStore`.

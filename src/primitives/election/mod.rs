@@ -12,9 +12,11 @@ use futures::Stream;
 use crate::driver::{LockTarget, waiting_methods};
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
+use crate::lease::primitive::Primitive;
+use crate::lease::setters::{option_methods, setters};
 use crate::machine::Wait;
 use crate::primitives::lock::Lock;
-use crate::primitives::methods::{common_setters, record_methods, setters};
+use crate::primitives::methods::record_methods;
 use crate::record::Payload;
 use crate::types::error::{ErrorKind, Result};
 use crate::types::token::FencingToken;
@@ -70,30 +72,26 @@ impl fmt::Debug for Election {
 
 impl Election {
     pub(crate) fn new(target: LockTarget) -> Self {
-        // An acquisition without a payload keeps the one in the record. Observers would then see
-        // the former leader's address under the new leader's name, so we always write one.
-        let payload = Payload::from_json_str("null").expect("null is a small JSON value");
-        // A standby may wait for months, and the order of candidates does not matter. So it only
-        // polls, and saves the renewals of a ticket.
-        let options =
-            LockOptions { payload: Some(payload), no_queue: true, ..LockOptions::default() };
-        Self { target, options, terms: Arc::default() }
+        let target = LockTarget { primitive: Primitive::Election, ..target };
+        Self { target, options: LockOptions::default(), terms: Arc::default() }
     }
 
-    common_setters!(ttl renew_every owner note identity dead_if);
+    option_methods!(r#"let election = store.election("controllers/orders")"#);
 
     setters! {
+        r#"let election = store.election("controllers/orders")"#;
+
         /// Data of this candidate for others to read while it leads, such as its address: up to 16
         /// KiB. A new leader replaces it. To change it while leading, call
         /// [`set_payload`](LockGuard::set_payload).
-        payload(payload: Payload) { payload: Some(payload) }
+        payload(payload: Payload) = Some(payload), as in r#"Payload::from_json_str("8080")?"#;
     }
 
     /// The lock of this election, with the options of this candidate, for code that works with any
     /// [`Lock`]. Its holder leads, and its waiters only poll, as all candidates do.
     /// [`health`](Self::health) does not know of its terms.
     pub fn to_lock(&self) -> Lock {
-        Lock::with_options(self.target.clone(), self.options.clone())
+        Lock::new(self.target.clone()).options(self.options.clone())
     }
 
     waiting_methods! {
@@ -192,7 +190,11 @@ impl Election {
         self.terms.health()
     }
 
-    record_methods!();
+    record_methods!(
+        r#"let election = store.election("controllers/orders");"#,
+        "election.campaign()",
+        "election"
+    );
 
     async fn contend(&self, wait: Wait) -> Result<Leadership> {
         let guard = match wait {

@@ -21,12 +21,13 @@ use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LockOptions, check_retention};
+use crate::lease::setters::option_methods;
 use crate::machine::Wait;
 use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
 use crate::primitives::expire::expire;
 use crate::primitives::forget;
 pub use crate::primitives::forget::Forget;
-use crate::primitives::methods::{common_setters, flush_method, setters};
+use crate::primitives::methods::flush_method;
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
 pub use crate::primitives::once::run::Run;
@@ -141,12 +142,7 @@ impl Once {
         &self.target.name
     }
 
-    common_setters!(ttl owner note max_hold dead_if);
-
-    setters! {
-        /// The shortest time from the start of a failed run to the next run, up to 24 h.
-        min_hold(time: Duration) { min_hold: Some(time) }
-    }
+    option_methods!(r#"let once = store.once("payments/42")"#);
 
     /// How long a result that this handle records stays valid, before the work may run again: 1 s
     /// to 100 years, rounded to milliseconds. Default: forever. All callers use the retention in
@@ -339,7 +335,7 @@ impl Once {
         self.target.client.inspect(Kind::Once, self.key()).await
     }
 
-    flush_method!();
+    flush_method!(r#"let once = store.once("payments/42");"#, "once.start()", "once");
 
     /// Stops a run that hangs, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
     /// Once the run has stopped, the next caller runs the work.
@@ -360,7 +356,7 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        break_lease::run(&self.target, order, StoreClock::Trusted).await
+        break_lease::run(&self.target, order, StoreClock::of(&self.options)).await
     }
 
     /// Erases the result, so that **the next caller runs the work again**, and returns what was
@@ -405,6 +401,11 @@ impl Once {
     async fn contend(&self, wait: Wait) -> Result<Start> {
         // An invalid retention must fail now, and not after the work has run.
         let retention = self.retention.map(check_retention).transpose()?;
+        if retention.is_some() && !self.options.store_clock {
+            let message = "a retention needs the store's clock, or the work would never run again";
+            return Err(Error::new(ErrorKind::InvalidOptions, message)
+                .with_hint("leave out the retention, or leave `store_clock` on"));
+        }
         // Only a run checks this, so that operators can still inspect or forget such a key.
         if !self.is_key_trusted {
             check_key(self.key(), &[])?;
@@ -444,6 +445,10 @@ impl Once {
     /// The settings for a run, with a `retention` that has been checked.
     fn run_settings(&self, retention: Option<Duration>) -> RunSettings {
         let Self { target, fingerprint, record_timeout, options, unrecorded, .. } = self.clone();
+        // If the success has to acquire the key again, the caller's `dead_if` could remove a run
+        // that came first. That risk is only worth taking for work that is still to be done. And no
+        // work would send a heartbeat.
+        let options = LockOptions { dead_if: None, heartbeat_every: None, ..options };
         RunSettings { target, options, retention, fingerprint, record_timeout, unrecorded }
     }
 

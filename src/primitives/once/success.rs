@@ -184,12 +184,9 @@ impl Success {
     /// is used up.
     async fn record(
         self: Arc<Self>,
-        mut target: LockTarget,
+        target: LockTarget,
         unrecorded: Arc<UnrecordedSuccesses>,
     ) -> Recording {
-        // If we have to acquire the key again, the caller's `dead_if` could remove a run that came
-        // first. That risk is only worth taking for work that is still to be done.
-        target.dead_if = None;
         let store = Arc::clone(&target.client.store);
         let give_up_at = store.clock.now().boot.plus(self.patience);
         let mut backoff = store.backoff();

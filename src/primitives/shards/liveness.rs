@@ -128,8 +128,13 @@ impl MemberWatcher {
     }
 
     /// Reads the sessions that are due, ends those that have expired, and plans the next reads.
-    /// `interval` is this worker's time between two renewals.
-    pub(super) async fn check_due(&mut self, group: &RecordHandle, interval: Duration) -> Findings {
+    /// `interval` is this worker's time between two renewals, and `store_clock` its option.
+    pub(super) async fn check_due(
+        &mut self,
+        group: &RecordHandle,
+        interval: Duration,
+        store_clock: bool,
+    ) -> Findings {
         let store = group.store();
         let began = store.clock.now().boot;
         let mut checks = Vec::new();
@@ -137,7 +142,7 @@ impl MemberWatcher {
             if member.due.is_some_and(|due| due <= began) {
                 let member = member.clone();
                 checks.push(async move {
-                    let result = check_session(group, &member).await;
+                    let result = check_session(group, &member, store_clock).await;
                     (id, member, result)
                 });
             }
@@ -236,14 +241,14 @@ impl MemberWatcher {
 ///
 /// # Errors
 /// The store does not answer.
-async fn check_session(group: &RecordHandle, member: &OtherMember) -> Result<Checked> {
+async fn check_session(
+    group: &RecordHandle,
+    member: &OtherMember,
+    store_clock: bool,
+) -> Result<Checked> {
     let record = group.session(&member.session);
-    let probe = SessionProbe {
-        lock: group.name(),
-        ttl: member.ttl,
-        store_clock: true,
-        timeout: USUAL_REQUEST,
-    };
+    let probe =
+        SessionProbe { lock: group.name(), ttl: member.ttl, store_clock, timeout: USUAL_REQUEST };
     let liveness = probe.run(&record, Freshness::AlwaysRead).await?;
 
     let snapshot = record.snapshot();

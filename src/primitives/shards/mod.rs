@@ -35,7 +35,7 @@ use futures::future::try_join_all;
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::lease::options::LockOptions;
-use crate::primitives::methods::common_setters;
+use crate::lease::setters::option_methods;
 pub use crate::primitives::shards::handles::{Shard, ShardWorker};
 use crate::primitives::shards::worker::WorkerTask;
 use crate::protocol::shards::{Assignment, MAX_SHARDS};
@@ -117,7 +117,7 @@ impl Shards {
         &self.name
     }
 
-    common_setters!(ttl owner);
+    option_methods!(r#"let group = store.shards("ingest", 64)"#);
 
     /// Joins the group as another worker. If the group has 256 workers, this waits until one has gone.
     ///

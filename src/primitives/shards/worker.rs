@@ -29,6 +29,7 @@ use crate::driver::sessions::SessionHandle;
 use crate::driver::{RecordHandle, tickets};
 use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, LockOptions, until_renewal};
+use crate::lease::primitive::Primitive;
 use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::machine::{Update, Wait};
 use crate::primitives::shards::commands::{ConfirmRequest, GuardId, ShardBackend, WorkerCommand};
@@ -110,6 +111,7 @@ impl WorkerTask {
         // Moving the entry from its ticket to another session would cost each worker of a crowd a
         // write of the one record. So the ticket is the worker's session.
         let mut target = client.target(Kind::Semaphore, name);
+        target.primitive = Primitive::ShardWorker;
         target.access = Access {
             mode: Mode::Shared,
             permits: 1,
@@ -374,7 +376,7 @@ impl WorkerTask {
     async fn update(&mut self) -> Result<()> {
         let interval = self.jittered_interval();
         let Findings { dead, departed, silent } =
-            self.watcher.check_due(&self.record, interval).await;
+            self.watcher.check_due(&self.record, interval, self.config.store_clock).await;
         let dead = dead.into_iter().map(|member| (member, EndReason::Expired));
         let holders = self.group.record().into_iter().flat_map(|record| &record.holders);
         let departed = holders

@@ -236,8 +236,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "pause::work_gets_no_step_after_a_suspend_that_no_timer_has_noticed",
         &[edit(
             "src/lease/state/watch.rs",
-            "answer(self.phase()).map_or(",
-            "answer(self.last_status().phase).map_or(",
+            "answer(this.phase()).map_or(",
+            "answer(this.last_status().phase).map_or(",
         )],
     ),
     library(

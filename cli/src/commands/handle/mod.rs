@@ -13,10 +13,8 @@ use leaselock::inspect::PastHolder;
 use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
-#[cfg(unix)]
-use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
-use crate::acquire::request::{AcquireOutcome, AcquireRequest};
+use crate::acquire::request::{AcquireOutcome, AcquireRequest, Share, owner_options};
 use crate::acquire::wait;
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::handle::file::{Handle, TempHandleFile};
@@ -44,21 +42,12 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     };
 
     // Without automatic renewal, the library keeps the lease independent of this process, under no
-    // session and shared with no other task. `detach` refuses any other lease. The label is that of
-    // `--owner`, the environment or the configuration, or else the user's name.
-    let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
-    if let Some(note) = &args.owner.note {
-        lock = lock.note(note);
-    }
-    // `--dead-if` is a shell command that can declare the current holder dead. We then take over
-    // without waiting for its lease to expire.
-    #[cfg(unix)]
-    if let Some(command) = &args.owner.dead_if {
-        lock = lock.dead_if(dead_if::callback(command));
-    }
+    // session and shared with no other task. `detach` refuses any other lease.
+    let options = owner_options(&args.owner).ttl(args.ttl).auto_renew(false);
+    let lock = store.lock(&args.lock).options(options);
 
     let stores = [store.clone()];
-    let request = AcquireRequest::Lock(lock);
+    let request = AcquireRequest::Lock(lock, Share::Whole);
     let timeout = args.busy.timeout();
     let ended = match wait::acquire(&stores, &request, timeout, &mut signals, global.quiet).await {
         Ok(AcquireOutcome::Acquired(AnyGuard::Lock(guard))) => {

@@ -120,7 +120,7 @@ pub(super) async fn run(
     };
     summary.report.add_wait(started.elapsed());
 
-    let request = AcquireRequest::new(job.args, &job.locks, &stores)?;
+    let request = AcquireRequest::without_identity(job.args, &job.locks, &stores)?;
     Campaign { job, stores, request, signals, watchdog, identity_lock, summary }.run().await
 }
 
@@ -280,7 +280,7 @@ impl Campaign<'_> {
                     // wait at the store starts over with the identity, and gets only the rest of
                     // the timeout.
                     self.identity_lock = None;
-                    self.request.set_identity(args.identity.as_deref().unwrap_or_default());
+                    self.request = AcquireRequest::new(args, &self.job.locks, &self.stores)?;
                     timeout = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
                     continue;
                 }

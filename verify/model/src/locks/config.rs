@@ -10,10 +10,10 @@ use std::time::Duration;
 use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::inspect::Owner;
 use leaselock::internals::id_from_random;
-use leaselock::internals::machine::{LeaseConfig, LeaseOp, LockOptions, Wait};
+use leaselock::internals::machine::{LeaseConfig, LeaseOp, Wait, lease_config};
 use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
 use leaselock::internals::record::{Identity, Kind, Mode};
-use leaselock::{ErrorKind, FencingToken, PollPolicy};
+use leaselock::{ErrorKind, FencingToken, LockOptions, PollPolicy};
 
 use crate::locks::terms::action::Action;
 use crate::locks::terms::mutant::Mutant;
@@ -155,19 +155,22 @@ impl Config {
     /// The lease config of all acquisitions of a process after this number of restarts.
     pub(super) fn lease_config(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
         let never = PollPolicy::new().shortest(HOUR).longest(HOUR).reads_in_first_minute(None);
-        let options = LockOptions {
-            ttl: Some(self.ttl),
-            identity: self.has_identity.then(|| process.to_string()),
-            no_store_clock: self.store_clock.is_none(),
-            no_local_handoff: !self.program(process).local_handoff,
-            no_queue: !self.may_queue,
-            polling: if self.is_timed { PollPolicy::new() } else { never },
-            ..LockOptions::default()
-        };
-        let lease_config = options.check().expect("the options are valid");
+        let mut options = LockOptions::new()
+            .ttl(self.ttl)
+            .store_clock(self.store_clock.is_some())
+            .local_handoff(self.program(process).local_handoff)
+            .polling(if self.is_timed { PollPolicy::new() } else { never });
+        options.identity = self.has_identity.then(|| process.to_string());
+        let config = lease_config(&options).expect("the options are valid");
+
         let process = id_from_random(life.into());
         let identity = options.identity.map(|name| Identity { name, process });
-        Arc::new(LeaseConfig { owner: Owner::default(), identity, ..lease_config })
+        Arc::new(LeaseConfig {
+            owner: Owner::default(),
+            identity,
+            may_queue: self.may_queue,
+            ..config
+        })
     }
 }
 

@@ -3,7 +3,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use leaselock::{LeasePhase, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result};
+use leaselock::{
+    LeasePhase, LockOptions, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result,
+};
 
 use super::User;
 use crate::checker::{Mode, Observer, Outcome};
@@ -74,8 +76,9 @@ impl User {
             let (now, how) = (world.now, (mode, longest.is_some()));
             world.checker.calls_begin(now, process, incarnation, user, how)
         });
-        let all = self.both().owner(format!("c{call}"));
-        let all = longest.map(|longest| all.clone().max_hold(longest)).unwrap_or(all);
+        let mut options = LockOptions::new().ttl(self.ttl()).owner(format!("c{call}"));
+        options.max_hold = longest;
+        let all = self.both().options(options);
         let (limit, clock) = (self.draw_timeout(), self.clock.clone());
         let attempt: Option<Result<MultiLockGuard>> = match mode {
             Mode::Forever => Some(all.acquire().await),

@@ -1,7 +1,7 @@
 //! Users of a lock over three stores. A majority of two decides.
 
 use leaselock::quorum::{Quorum, QuorumLock};
-use leaselock::{LossReason, ReleaseOutcome};
+use leaselock::{LockOptions, LossReason, ReleaseOutcome};
 
 use super::User;
 use super::session_locks::{LockRequest, WatchedGuard};
@@ -15,13 +15,13 @@ impl User {
         let Some(quorum) = self.quorum.clone() else { return };
         let mode = self.draw_mode();
         let (habits, ttl) = (*self.habits(), self.ttl());
-        let lock = self.quorum_lock(&quorum).store_clock(self.rng.chance(habits.store_clock));
+        let options = LockOptions::new().ttl(ttl).store_clock(self.rng.chance(habits.store_clock));
         let limited = self.rng.chance(habits.max_hold);
         let limit = self.rng.between(ttl / 10, ttl * 2);
-        let lock = if limited { lock.max_hold(limit) } else { lock };
+        let options = if limited { options.max_hold(limit) } else { options };
         let time = self.rng.up_to(habits.hold);
         let which = self.plan.quorum_lock();
-        let request = LockRequest::Quorum(lock);
+        let request = LockRequest::Quorum(self.quorum_lock(&quorum).options(options));
         if let Ok(Some(held)) = self.acquire_watched(&request, which, (mode, limited), &[]).await {
             self.hold_all(vec![held], None, time).await;
         }

@@ -9,7 +9,7 @@ use leaselock::internals::record::Mode as LockMode;
 use leaselock::quorum::QuorumLock;
 use leaselock::{
     Error, ErrorKind, LeasePhase, LeaseWatch, Lock, LockGuard, LossReason, ReleaseOutcome, Result,
-    RwLock, RwLockWriteGuard, Semaphore, Session,
+    Semaphore, Session,
 };
 
 use super::User;
@@ -24,22 +24,19 @@ pub(super) enum LockRequest {
     Lock(Lock),
     /// A lock over several stores.
     Quorum(QuorumLock),
-    Read(RwLock),
-    Write(RwLock),
-    Permits(Semaphore, u32),
+    Read(Lock),
+    Write(Lock),
+    Permits(Lock, u32),
 }
 
 /// A guard that the checker polls.
 pub(super) struct WatchedGuard {
-    pub(super) guard: SessionGuard,
+    pub(super) guard: LockGuard,
+    /// Whether it is a writer's that has not been downgraded.
+    is_writer: bool,
     pub(super) number: usize,
     /// The checker polls the guard through it. It outlives the guard.
     pub(super) watch: Arc<LeaseWatch>,
-}
-
-pub(super) enum SessionGuard {
-    Shared(LockGuard),
-    Writer(RwLockWriteGuard),
 }
 
 /// Index of a lost guard, and the reason.
@@ -92,9 +89,11 @@ impl User {
                     LockRequest::Lock(self.store.lock(lock.name()).ttl(self.ttl()))
                 }
                 SessionLock::RwLock => {
-                    LockRequest::Write(self.store.rwlock(lock.name()).ttl(self.ttl()))
+                    LockRequest::Write(self.store.rwlock(lock.name()).writer().ttl(self.ttl()))
                 }
-                SessionLock::Semaphore => LockRequest::Permits(self.semaphore(None), permits),
+                SessionLock::Semaphore => {
+                    LockRequest::Permits(self.semaphore(None).permits(permits), permits)
+                }
             };
             let which = self.plan.number_of(lock);
             match self.acquire_watched(&request, which, (Mode::Forever, false), &[]).await {
@@ -169,6 +168,7 @@ impl User {
             _ => false,
         };
         let lingers = self.rng.chance(habits.min_hold).then(|| self.rng.up_to(ttl));
+        let limit_hold = |lock: Lock| if limited { lock.max_hold(limit) } else { lock };
         match lock {
             SessionLock::Fair | SessionLock::Plain => {
                 let lock = match session {
@@ -189,22 +189,20 @@ impl User {
                     Some(session) => session.rwlock(name),
                     None => self.store.rwlock(name).ttl(ttl),
                 };
-                let lock = if limited { lock.max_hold(limit) } else { lock };
                 let writers = if self.plan.has_crowd() { 8 } else { 40 };
                 let request = if self.rng.chance(writers) {
-                    LockRequest::Write(lock)
+                    LockRequest::Write(limit_hold(lock.writer()))
                 } else {
-                    LockRequest::Read(lock)
+                    LockRequest::Read(limit_hold(lock.reader()))
                 };
                 (request, limited)
             }
             SessionLock::Semaphore => {
                 let semaphore = self.semaphore(session);
-                let semaphore = if limited { semaphore.max_hold(limit) } else { semaphore };
                 let takes_one = self.plan.has_crowd() && self.rng.chance(90);
                 let most = if takes_one { 1 } else { self.permits };
                 let permits = 1 + self.rng.below(most as usize) as u32;
-                (LockRequest::Permits(semaphore, permits), limited)
+                (LockRequest::Permits(limit_hold(semaphore.permits(permits)), permits), limited)
             }
         }
     }
@@ -258,7 +256,7 @@ impl User {
         };
         let outcome = match result {
             Some(Ok(guard)) => {
-                return Ok(Some(self.register_watched(call, guard, request.claim())));
+                return Ok(Some(self.register_watched(call, guard, request)));
             }
             Some(Err(error)) => {
                 if let ErrorKind::LimitMismatch { stored } = error.kind() {
@@ -272,19 +270,24 @@ impl User {
         loss.map_or(Ok(None), Err)
     }
 
-    fn register_watched(&self, call: usize, guard: SessionGuard, claim: Claim) -> WatchedGuard {
-        let watch = Arc::new(guard.get().watch());
+    fn register_watched(
+        &self,
+        call: usize,
+        guard: LockGuard,
+        request: &LockRequest,
+    ) -> WatchedGuard {
+        let watch = Arc::new(guard.watch());
         let status = watch.status();
-        let (id, token) = (guard.get().id(), guard.get().token().get());
+        let (id, token) = (guard.id(), guard.token().get());
         let (process, user, ttl) = (self.process, self.number, self.ttl());
         let observer = Observer::Polled(Arc::clone(&watch));
         let number = self.with_world(|world| {
             world.note(Some(process), Kind::Holding, || format!("u{user} holds, token {token}"));
             let number = world.guard_begins(call, id, token, ttl, observer, status);
-            world.checker.guard_claims(number, claim);
+            world.checker.guard_claims(number, request.claim());
             number
         });
-        WatchedGuard { guard, number, watch }
+        WatchedGuard { guard, is_writer: matches!(request, LockRequest::Write(_)), number, watch }
     }
 
     /// Holds the guards for some time, and checks them now and then.
@@ -298,7 +301,7 @@ impl User {
         loop {
             // Several guards share one session, so they are overdue together.
             if let Some(first) = guards.first().filter(|held| held.is_overdue()) {
-                let pause = self.sit_out_pause(first.guard.get().watch());
+                let pause = self.sit_out_pause(first.guard.watch());
                 tokio::select! {
                     biased;
                     (which, reason) = any_lost(&guards) => {
@@ -335,29 +338,29 @@ impl User {
 
     /// Downgrades a writer to a reader, if the user holds one.
     async fn downgrade_one(&mut self, guards: &mut Vec<WatchedGuard>) {
-        let is_writer = |held: &WatchedGuard| matches!(held.guard, SessionGuard::Writer(_));
-        let Some(place) = guards.iter().position(is_writer) else { return };
-        let WatchedGuard { guard, number, watch } = guards.remove(place);
-        let SessionGuard::Writer(writer) = guard else { return };
+        let Some(place) = guards.iter().position(|held| held.is_writer) else { return };
+        let WatchedGuard { guard, number, watch, .. } = guards.remove(place);
         let claim = Claim { mode: LockMode::Shared, permits: 1 };
         // The user stops writing before the downgrade, whatever its result.
         self.with_world(|world| world.checker.guard_claims(number, claim));
         let mut loss = None;
         // The result of the downgrade also reports a loss.
         self.with_world(|world| world.checker.guard_is_busy(number, true));
+        // Unless the downgrade succeeds, the user drops the guard.
+        let downgrading = async move { guard.downgrade().await.map(|()| guard) };
         let downgraded = tokio::select! {
             biased;
             lost = any_lost(guards) => {
                 loss = Some(lost);
                 None
             }
-            downgraded = writer.downgrade() => Some(downgraded),
+            downgraded = downgrading => Some(downgraded),
         };
         self.with_world(|world| world.checker.guard_is_busy(number, false));
         match downgraded {
             Some(Ok(reader)) => {
                 self.with_world(|world| world.checker.downgraded(world.now, number));
-                guards.push(WatchedGuard { guard: SessionGuard::Shared(reader), number, watch });
+                guards.push(WatchedGuard { guard: reader, is_writer: false, number, watch });
             }
             Some(Err(error)) => {
                 self.report_error("a downgrade", error.kind());
@@ -416,8 +419,8 @@ impl User {
 
     async fn release_each(&mut self, guards: Vec<WatchedGuard>) {
         let (process, user) = (self.process, self.number);
-        for WatchedGuard { guard, number, watch } in guards {
-            self.sometimes_fail(guard.get(), number);
+        for WatchedGuard { guard, number, watch, .. } in guards {
+            self.sometimes_fail(&guard, number);
             self.with_world(|world| {
                 world.note(Some(process), Kind::Idle, || format!("u{user} releases it"));
             });
@@ -441,7 +444,7 @@ impl User {
 
     /// Checks the guard, and reports the result to the checker.
     pub(super) fn still_held(&self, held: &WatchedGuard) -> bool {
-        let is_held = held.guard.get().is_held();
+        let is_held = held.guard.is_held();
         let (number, status) = (held.number, held.watch.status());
         self.with_world(|world| {
             world.checker.update_guard_status(world.now, number, status);
@@ -459,7 +462,7 @@ impl User {
     ) {
         let held = guards.remove(which);
         let (process, user, number) = (self.process, self.number, held.number);
-        let still = held.guard.get().is_held();
+        let still = held.guard.is_held();
         let closed = closed || self.is_shut_down();
         self.with_world(|world| {
             world.note(Some(process), Kind::Idle, || format!("u{user} has lost it: {reason}"));
@@ -521,7 +524,7 @@ async fn any_lost(guards: &[WatchedGuard]) -> Loss {
         std::future::pending::<()>().await;
     }
     let (reason, which, _) =
-        select_all(guards.iter().map(|held| Box::pin(held.guard.get().lost()))).await;
+        select_all(guards.iter().map(|held| Box::pin(held.guard.lost()))).await;
     (which, reason)
 }
 
@@ -532,7 +535,7 @@ impl LockRequest {
             Self::Quorum(lock) => Self::Quorum(lock.owner(label)),
             Self::Read(lock) => Self::Read(lock.owner(label)),
             Self::Write(lock) => Self::Write(lock.owner(label)),
-            Self::Permits(semaphore, permits) => Self::Permits(semaphore.owner(label), permits),
+            Self::Permits(lock, permits) => Self::Permits(lock.owner(label), permits),
         }
     }
 
@@ -544,34 +547,26 @@ impl LockRequest {
         }
     }
 
-    fn acquire(self, mode: Mode, limit: Duration) -> BoxFuture<'static, Result<SessionGuard>> {
-        let plain = SessionGuard::Shared;
+    fn acquire(self, mode: Mode, limit: Duration) -> BoxFuture<'static, Result<LockGuard>> {
         Box::pin(async move {
-            Ok(match (self, mode) {
-                (Self::Lock(lock), Mode::Once) => plain(lock.try_acquire().await?),
-                (Self::Lock(lock), Mode::Until) => plain(lock.acquire_timeout(limit).await?),
-                (Self::Lock(lock), _) => plain(lock.acquire().await?),
-                (Self::Quorum(lock), Mode::Once) => plain(lock.try_acquire().await?),
-                (Self::Quorum(lock), Mode::Until) => plain(lock.acquire_timeout(limit).await?),
-                (Self::Quorum(lock), _) => plain(lock.acquire().await?),
-                (Self::Read(lock), Mode::Once) => plain(lock.try_read().await?),
-                (Self::Read(lock), Mode::Until) => plain(lock.read_timeout(limit).await?),
-                (Self::Read(lock), _) => plain(lock.read().await?),
-                (Self::Write(lock), Mode::Once) => SessionGuard::Writer(lock.try_write().await?),
-                (Self::Write(lock), Mode::Until) => {
-                    SessionGuard::Writer(lock.write_timeout(limit).await?)
+            let lock = match self {
+                Self::Lock(lock)
+                | Self::Read(lock)
+                | Self::Write(lock)
+                | Self::Permits(lock, _) => lock,
+                Self::Quorum(lock) => {
+                    return match mode {
+                        Mode::Once => lock.try_acquire().await,
+                        Mode::Until => lock.acquire_timeout(limit).await,
+                        _ => lock.acquire().await,
+                    };
                 }
-                (Self::Write(lock), _) => SessionGuard::Writer(lock.write().await?),
-                (Self::Permits(semaphore, permits), Mode::Once) => {
-                    plain(semaphore.try_acquire_many(permits).await?)
-                }
-                (Self::Permits(semaphore, permits), Mode::Until) => {
-                    plain(semaphore.acquire_many_timeout(permits, limit).await?)
-                }
-                (Self::Permits(semaphore, permits), _) => {
-                    plain(semaphore.acquire_many(permits).await?)
-                }
-            })
+            };
+            match mode {
+                Mode::Once => lock.try_acquire().await,
+                Mode::Until => lock.acquire_timeout(limit).await,
+                _ => lock.acquire().await,
+            }
         })
     }
 }
@@ -579,21 +574,5 @@ impl LockRequest {
 impl WatchedGuard {
     fn is_overdue(&self) -> bool {
         self.watch.status().phase == LeasePhase::Overdue
-    }
-}
-
-impl SessionGuard {
-    fn get(&self) -> &LockGuard {
-        match self {
-            Self::Shared(guard) => guard,
-            Self::Writer(writer) => writer,
-        }
-    }
-
-    pub(super) async fn release(self) -> Result<ReleaseOutcome> {
-        match self {
-            Self::Shared(guard) => guard.release().await,
-            Self::Writer(writer) => writer.release().await,
-        }
     }
 }

@@ -88,19 +88,22 @@ pub(crate) fn each_dead_waiter_costs_at_most_two_leases() -> Verdict {
     [seconds(30), seconds(3)].into_iter().try_for_each(|ttl| {
         run(async |world| {
             let holder = world.process().await;
-            let _held = holder.rwlock("x").ttl(ttl).write().await.expect("acquires");
+            let _held = holder.rwlock("x").ttl(ttl).writer().acquire().await.expect("acquires");
             for user in 0..10 {
                 let store = world.process().await;
                 let waiter = world.clone();
                 tokio::spawn(async move {
-                    if let Ok(guard) = store.rwlock("x").ttl(ttl).write().await {
-                        waiter.hold(user, guard.into_guard(), ms(20)).await;
+                    if let Ok(guard) = store.rwlock("x").ttl(ttl).writer().acquire().await {
+                        waiter.hold(user, guard, ms(20)).await;
                     }
                 });
                 world.pass(ms(400)).await;
             }
             world.pass(seconds(1)).await;
-            assert_eq!(holder.rwlock("x").inspect().await.expect("reads").waiters.len(), 10);
+            assert_eq!(
+                holder.rwlock("x").writer().inspect().await.expect("reads").waiters.len(),
+                10
+            );
             for process in [0, 1, 3, 5, 7, 9] {
                 world.kill(process);
             }

@@ -1,0 +1,141 @@
+//! Which options each primitive can honour.
+//!
+//! All primitives take the same [`LockOptions`], and this is the only place that knows their
+//! differences. An option is refused if its promise would not be kept. One whose promise is kept
+//! anyway is accepted, such as `fair` for a semaphore, so that users can share their options.
+
+use crate::lease::bounds::invalid_options;
+use crate::lease::options::{LockOptions, PollPolicy};
+use crate::types::error::Result;
+
+/// What a lease is acquired for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Primitive {
+    /// A plain lock.
+    Lock,
+    Reader,
+    Writer,
+    Permits,
+    /// One of the locks of `lock_all`.
+    MultiLock,
+    Quorum,
+    Election,
+    Once,
+    Session,
+    ShardWorker,
+}
+
+/// An option that a primitive cannot have, and the reason, both as parts of a sentence.
+type Refusal = (&'static str, &'static str);
+
+impl Primitive {
+    /// Refuses the options that this primitive would have to ignore. The documentation of
+    /// [`LockOptions`] has the same rules as a table.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the option and the reason.
+    pub(crate) fn ensure_supports(self, options: &LockOptions) -> Result<()> {
+        match self.refusal(options) {
+            None => Ok(()),
+            Some((option, reason)) => {
+                Err(invalid_options(format!("{} cannot have {option}: {reason}", self.name())))
+            }
+        }
+    }
+
+    fn refusal(self, options: &LockOptions) -> Option<Refusal> {
+        use Primitive::*;
+
+        // Each field is named, so that the compiler asks for a decision about a new option.
+        let LockOptions {
+            ttl: _,
+            owner: _,
+            note: _,
+            store_clock: _,
+            local_handoff: _,
+            renew_every,
+            auto_renew,
+            max_hold,
+            min_hold,
+            heartbeat_every,
+            identity,
+            payload,
+            fair,
+            polling,
+            dead_if,
+        } = options;
+
+        let is_about_waiting = *fair || *polling != PollPolicy::new() || dead_if.is_some();
+        let is_about_work = max_hold.is_some() || heartbeat_every.is_some();
+
+        Some(match self {
+            Session if is_about_waiting => {
+                ("options for waiting", "it never waits, so give them to its locks")
+            }
+            Session | ShardWorker if is_about_work => {
+                ("a maximum hold or a heartbeat", "its lease does not belong to one piece of work")
+            }
+            MultiLock if heartbeat_every.is_some() => {
+                ("a heartbeat", "it holds its first locks while it waits, before any work begins")
+            }
+            ShardWorker if dead_if.is_some() => {
+                ("a check for dead holders", "the workers of a group watch each other")
+            }
+            Quorum if is_about_waiting => (
+                "options for waiting, such as fairness or a check for dead holders",
+                "it waits for all of its stores together, in rounds of its own",
+            ),
+            Election | Once if *fair => ("fairness", "its waiters have no queue"),
+            // In a crowd, such an entry has no renewals of its own.
+            Reader | Permits | ShardWorker if renew_every.is_some() => {
+                ("an interval of renewals", "it may be renewed with its place in the queue")
+            }
+            _ if payload.is_some() && !matches!(self, Lock | Writer | Election | Quorum) => (
+                "a payload",
+                "only a plain lock, a writer, an election and a quorum set one when they acquire",
+            ),
+            _ if identity.is_some() && !matches!(self, Lock | Election) => (
+                "an identity",
+                "only a plain lock and an election let a restarted process take over at once",
+            ),
+            _ if min_hold.is_some() && !matches!(self, Lock | Once) => {
+                ("a minimum hold", "only a plain lock and `once` stay taken after their release")
+            }
+            _ if !auto_renew && self != Lock => {
+                ("manual renewal", "only a plain lock can be renewed by hand or detached")
+            }
+            _ => return None,
+        })
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Lock => "a lock",
+            Self::Reader => "a reader",
+            Self::Writer => "a writer",
+            Self::Permits => "a semaphore",
+            Self::MultiLock => "a set of locks",
+            Self::Quorum => "a quorum",
+            Self::Election => "an election",
+            Self::Once => "work that runs once",
+            Self::Session => "a session",
+            Self::ShardWorker => "a shard worker",
+        }
+    }
+}
+
+/// Refuses the options that a lock under the caller's session would have to ignore.
+///
+/// # Errors
+/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the reason.
+pub(crate) fn ensure_supported_under_session(options: &LockOptions) -> Result<()> {
+    if !options.auto_renew || options.renew_every.is_some() {
+        return Err(invalid_options("a lock under a session is renewed with the session only"));
+    }
+    // Contenders judge an entry under a session by that session alone, and do not compare its
+    // identity. The restarted process would wait for the old session to expire.
+    if options.identity.is_some() {
+        return Err(invalid_options("a lock under a session cannot have an identity"));
+    }
+    Ok(())
+}

@@ -1,0 +1,487 @@
+//! Every primitive takes the same options, and either honours each of them or refuses it.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use leaselock::clock::Clock;
+use leaselock::election::Leadership;
+use leaselock::inspect::LockInfo;
+use leaselock::once::{Run, Start};
+use leaselock::quorum::Quorum;
+use leaselock::shards::ShardWorker;
+use leaselock::{
+    Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard, Payload,
+    PollPolicy, ReleaseOutcome, Result, Session, Store,
+};
+use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::counting::CountingStore as Bucket;
+
+use self::Primitive::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR_IN_MICROS: i64 = 3_600_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Primitive {
+    Plain,
+    Reader,
+    Writer,
+    Permits,
+    LockAll,
+    QuorumOfOne,
+    Election,
+    Once,
+    UnderSession,
+    OwnSession,
+    Worker,
+}
+
+/// The primitives that give a guard.
+const LOCKS: [Primitive; 9] =
+    [Plain, Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once, UnderSession];
+
+enum Held {
+    One(LockGuard),
+    All(MultiLockGuard),
+    Leader(Leadership),
+    Run(Run),
+    Session(#[expect(dead_code, reason = "it keeps the lease")] Session),
+    Worker(#[expect(dead_code, reason = "it keeps the lease")] ShardWorker),
+}
+
+impl Held {
+    fn guard(&self) -> &LockGuard {
+        match self {
+            Self::One(guard) => guard,
+            Self::All(all) => &all.guards()[0],
+            Self::Leader(leadership) => leadership.guard(),
+            Self::Run(run) => run.guard(),
+            Self::Session(_) | Self::Worker(_) => panic!("this is not one of the locks"),
+        }
+    }
+}
+
+impl Primitive {
+    /// Acquires the name `x`, and waits for at most `limit`.
+    async fn acquire(self, store: Store, options: LockOptions, limit: Duration) -> Result<Held> {
+        let lock = match self {
+            Plain => store.lock("x").options(options),
+            Reader => store.rwlock("x").options(options).reader(),
+            Writer => store.rwlock("x").options(options).writer(),
+            Permits => store.semaphore("x", 1).options(options).permits(1),
+            UnderSession => store.session().open().await?.lock("x").options(options),
+            LockAll => {
+                let all = store.lock_all(["x"]).options(options);
+                return all.acquire_timeout(limit).await.map(Held::All);
+            }
+            QuorumOfOne => {
+                let lock = Quorum::new([store])?.lock("x").options(options);
+                return lock.acquire_timeout(limit).await.map(Held::One);
+            }
+            Election => {
+                let election = store.election("x").options(options);
+                return election.campaign_timeout(limit).await.map(Held::Leader);
+            }
+            Once => match store.once("x").options(options).start_timeout(limit).await? {
+                Start::Run(run) => return Ok(Held::Run(run)),
+                Start::Done(_) => panic!("no test finishes the work"),
+            },
+            OwnSession => return store.session().options(options).open().await.map(Held::Session),
+            Worker => return store.shards("x", 2).options(options).join().await.map(Held::Worker),
+        };
+        lock.acquire_timeout(limit).await.map(Held::One)
+    }
+
+    /// What has to be held to keep this primitive waiting.
+    fn rival(self) -> Self {
+        if self == Reader { Writer } else { self }
+    }
+}
+
+/// A bucket, and the clock that it shares with its processes.
+struct World {
+    clock: ManualClock,
+    bucket: Bucket,
+}
+
+impl World {
+    fn new() -> Self {
+        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
+        bucket.stamp_by(&clock);
+        Self { clock, bucket }
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.bucket.as_store()).open().await.expect("opens")
+    }
+
+    /// A process whose clock stands still, so that its leases stay valid whatever ours does.
+    async fn process_with_own_clock(&self) -> Store {
+        ManualClock::new().process(self.bucket.as_store()).open().await.expect("opens")
+    }
+
+    async fn try_acquire(&self, primitive: Primitive, options: LockOptions) -> Result<Held> {
+        let store = self.process().await;
+        self.clock.passing(primitive.acquire(store, options, Duration::ZERO)).await
+    }
+
+    async fn acquire(&self, primitive: Primitive, options: LockOptions) -> Held {
+        let acquired = self.try_acquire(primitive, options).await;
+        acquired.unwrap_or_else(|error| panic!("{primitive:?} was not acquired: {error}"))
+    }
+
+    async fn inspect(&self, primitive: Primitive) -> LockInfo {
+        let store = self.process().await;
+        match primitive {
+            Once => store.once("x").inspect().await,
+            _ => store.lock("x").inspect().await,
+        }
+        .expect("reads")
+    }
+}
+
+/// The table in the documentation of `LockOptions`.
+#[tokio::test]
+async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
+    let new = LockOptions::new;
+    let payload = Payload::from_json_str("1").expect("is JSON");
+    let table: [(LockOptions, &[Primitive]); 11] = [
+        (new().ttl(30 * SECOND).owner("o").note("n").store_clock(false).local_handoff(false), &[]),
+        (new().max_hold(60 * SECOND), &[OwnSession, Worker]),
+        (new().heartbeat_every(60 * SECOND), &[OwnSession, Worker, LockAll]),
+        (new().dead_if(async |_| false), &[OwnSession, Worker, QuorumOfOne]),
+        (new().polling(PollPolicy::fast()), &[OwnSession, QuorumOfOne]),
+        (new().fair(), &[OwnSession, QuorumOfOne, Election, Once]),
+        (new().renew_every(SECOND), &[Reader, Permits, Worker, UnderSession]),
+        (new().payload(payload), &[Reader, Permits, LockAll, Once, OwnSession, Worker]),
+        (
+            new().identity("pod"),
+            &[
+                Reader,
+                Writer,
+                Permits,
+                LockAll,
+                QuorumOfOne,
+                Once,
+                UnderSession,
+                OwnSession,
+                Worker,
+            ],
+        ),
+        (
+            new().min_hold(SECOND),
+            &[Reader, Writer, Permits, LockAll, QuorumOfOne, Election, OwnSession, Worker],
+        ),
+        (
+            new().auto_renew(false),
+            &[
+                Reader,
+                Writer,
+                Permits,
+                LockAll,
+                QuorumOfOne,
+                Election,
+                Once,
+                UnderSession,
+                OwnSession,
+                Worker,
+            ],
+        ),
+    ];
+
+    for (options, refusing) in table {
+        for primitive in LOCKS.into_iter().chain([OwnSession, Worker]) {
+            let world = World::new();
+            let store = world.process().await;
+            world.bucket.reset();
+            let acquiring = primitive.acquire(store, options.clone(), Duration::ZERO);
+            let error = world.clock.passing(acquiring).await.err();
+
+            let expected = refusing.contains(&primitive).then_some(ErrorKind::InvalidOptions);
+            assert_eq!(error.map(|error| error.kind()), expected, "{primitive:?}: {options:?}");
+            // The test has opened a session for that lock.
+            if expected.is_some() && primitive != UnderSession {
+                assert_eq!(world.bucket.counts().total(), 0, "{primitive:?}: {options:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn without_the_stores_clock_two_wrong_clocks_end_no_lease() {
+    for primitive in LOCKS {
+        let world = World::new();
+        let holder = world.process_with_own_clock().await;
+        let held = primitive.rival().acquire(holder, LockOptions::new(), Duration::ZERO).await;
+        let _held = held.expect("is free");
+        world.clock.move_wall(HOUR_IN_MICROS);
+
+        let careful = world.try_acquire(primitive, LockOptions::new().store_clock(false)).await;
+        assert_eq!(careful.err().map(|error| error.kind()), Some(ErrorKind::Busy), "{primitive:?}");
+        // By default, these clocks do mislead a waiter.
+        world.acquire(primitive, LockOptions::new()).await;
+    }
+}
+
+#[tokio::test]
+async fn locks_of_a_session_inherit_its_distrust_of_the_stores_clock() {
+    let world = World::new();
+    let _held = world.process_with_own_clock().await.lock("x").acquire().await.expect("is free");
+    world.clock.move_wall(HOUR_IN_MICROS);
+
+    let session = world.process().await.session().store_clock(false).open().await.expect("opens");
+    assert!(session.lock("x").try_acquire().await.is_busy());
+}
+
+#[tokio::test]
+async fn without_the_stores_clock_two_wrong_clocks_end_no_worker() {
+    for (store_clock, members) in [(false, 2), (true, 1)] {
+        let world = World::new();
+        let group = world.process_with_own_clock().await.shards("x", 2);
+        let _first = group.join().await.expect("joins");
+        world.clock.move_wall(HOUR_IN_MICROS);
+
+        let _second = world.acquire(Worker, LockOptions::new().store_clock(store_clock)).await;
+        world.clock.pass(20 * SECOND).await;
+
+        assert_eq!(world.inspect(Worker).await.holders.len(), members, "{store_clock}");
+    }
+}
+
+/// The waiter may be admitted at any moment, and then holds the lock under its ticket.
+#[tokio::test]
+async fn without_the_stores_clock_two_wrong_clocks_end_no_ticket() {
+    for (store_clock, stays) in [(false, true), (true, false)] {
+        let world = World::new();
+        let holder = world.process_with_own_clock().await.lock("x");
+        let held = holder.acquire().await.expect("is free");
+        let waiter = world.process_with_own_clock().await.lock("x").fair().owner("patient");
+        let _waiting = tokio::spawn(async move { waiter.acquire().await });
+        run_ready_tasks().await;
+        holder.expire(&held.watch().holders()).await.expect("frees the lock");
+        world.clock.move_wall(HOUR_IN_MICROS);
+
+        let lock = world.process().await.lock("x").fair().store_clock(store_clock);
+        let _guard = world.clock.passing(lock.acquire()).await.expect("passes the waiter");
+        run_ready_tasks().await;
+
+        let objects: Vec<_> =
+            world.bucket.as_store().list(None).try_collect().await.expect("lists");
+        let has_ticket = objects.iter().any(|object| object.location.as_ref().contains("patient"));
+        assert_eq!(has_ticket, stays, "with store_clock({store_clock})");
+    }
+}
+
+#[tokio::test]
+async fn retention_is_refused_without_the_stores_clock() {
+    let once = World::new().process().await.once("x").retention(SECOND).store_clock(false);
+    assert_eq!(once.start().await.unwrap_err().kind(), ErrorKind::InvalidOptions);
+}
+
+#[tokio::test]
+async fn maximum_hold_ends_every_lock() {
+    for primitive in LOCKS {
+        let world = World::new();
+        let held = world.acquire(primitive, LockOptions::new().max_hold(40 * SECOND)).await;
+
+        world.clock.pass(39 * SECOND).await;
+        assert!(held.guard().is_held(), "{primitive:?}");
+        world.clock.pass(2 * SECOND).await;
+        assert!(!held.guard().is_held(), "{primitive:?}");
+    }
+}
+
+#[tokio::test]
+async fn lock_lasts_for_as_long_as_its_heartbeats() {
+    for primitive in LOCKS.into_iter().filter(|primitive| *primitive != LockAll) {
+        let world = World::new();
+        let held = world.acquire(primitive, LockOptions::new().heartbeat_every(5 * SECOND)).await;
+        for _ in 0..10 {
+            world.clock.pass(4 * SECOND).await;
+            held.guard().heartbeat();
+        }
+        assert!(held.guard().is_held(), "{primitive:?}");
+
+        let began = world.clock.now().boot;
+        world.clock.passing(held.guard().lost()).await;
+        assert!(world.clock.now().boot.since(began) < 7 * SECOND, "{primitive:?}");
+
+        // The lost lease must not be renewed any more.
+        world.clock.pass(70 * SECOND).await;
+        world.acquire(primitive.rival(), LockOptions::new()).await;
+    }
+}
+
+#[tokio::test]
+async fn lock_with_its_own_lease_renews_at_the_given_interval() {
+    for primitive in [Plain, Writer, LockAll, QuorumOfOne, Election, Once] {
+        let world = World::new();
+        let _held = world.acquire(primitive, LockOptions::new().renew_every(SECOND)).await;
+        world.clock.pass(8 * SECOND).await;
+
+        let renewals = world.inspect(primitive).await.holders[0].renewals;
+        assert!((6..=9).contains(&renewals), "{primitive:?} renewed {renewals} times");
+    }
+}
+
+#[tokio::test]
+async fn waiter_polls_as_it_is_told() {
+    let rarely = PollPolicy::new().shortest(60 * SECOND).longest(60 * SECOND);
+    for primitive in [LockAll, Election, Once] {
+        let mut reads = Vec::new();
+        for polling in [rarely, PollPolicy::fast()] {
+            let world = World::new();
+            let _held = world.acquire(primitive, LockOptions::new()).await;
+            let (waiter, options) = (world.process().await, LockOptions::new().polling(polling));
+            world.bucket.reset();
+
+            let waited = world.clock.passing(primitive.acquire(waiter, options, 5 * SECOND)).await;
+            assert!(waited.is_err());
+            reads.push(world.bucket.counts().reads());
+        }
+        assert!(reads[0] < 8 && reads[1] > 30, "{primitive:?} read {reads:?} times");
+    }
+}
+
+#[tokio::test]
+async fn fair_waiter_for_several_locks_queues_at_once() {
+    for (options, waiters) in [(LockOptions::new(), 0), (LockOptions::new().fair(), 1)] {
+        let world = World::new();
+        let _held = world.acquire(Plain, LockOptions::new()).await;
+        let waiter = world.process().await.lock_all(["x", "y"]).options(options);
+        let _waiting = tokio::spawn(async move { waiter.acquire().await });
+        world.clock.pass(SECOND).await;
+
+        assert_eq!(world.inspect(Plain).await.waiters.len(), waiters);
+    }
+}
+
+#[tokio::test]
+async fn writer_sets_a_payload_and_a_worker_a_note() {
+    let world = World::new();
+    let payload = Payload::from_json_str("7").expect("is JSON");
+    let _writer = world.acquire(Writer, LockOptions::new().payload(payload.clone())).await;
+    assert_eq!(world.inspect(Writer).await.payload, Some(payload));
+
+    let world = World::new();
+    let _worker = world.acquire(Worker, LockOptions::new().note("zone b")).await;
+    assert_eq!(world.inspect(Worker).await.holders[0].owner.note.as_deref(), Some("zone b"));
+}
+
+/// Whole options replace those of the handle, which must not make a candidate an ordinary waiter.
+#[tokio::test]
+async fn candidate_with_any_options_hides_the_payload_of_the_former_leader() {
+    let world = World::new();
+    let election = world.process().await.election("x");
+    let address = Payload::from_json_str("8080").expect("is JSON");
+    let first = election.clone().payload(address).campaign().await.expect("leads");
+    first.resign().await.expect("resigns");
+
+    let lock = election.to_lock().options(LockOptions::new());
+    let _second = lock.acquire().await.expect("leads");
+    assert_eq!(lock.inspect().await.expect("reads").payload, None);
+}
+
+#[tokio::test]
+async fn only_a_writer_can_be_downgraded() {
+    for primitive in LOCKS {
+        let world = World::new();
+        let held = world.acquire(primitive, LockOptions::new()).await;
+
+        for _ in 0..2 {
+            let refusal = held.guard().downgrade().await.err().map(|error| error.kind());
+            let expected = (primitive != Writer).then_some(ErrorKind::InvalidOptions);
+            assert_eq!(refusal, expected, "{primitive:?}");
+        }
+        assert!(held.guard().is_held());
+    }
+}
+
+/// The id of a reader or a permit is public, and its guard would go on working.
+#[tokio::test]
+async fn only_a_plain_lock_can_be_detached_or_resumed() {
+    let store = World::new().process().await;
+    let table = store.rwlock("table");
+    for lock in [table.reader(), table.writer(), store.semaphore("licences", 2).permits(1)] {
+        let lock = lock.local_handoff(false);
+        let guard = lock.acquire().await.expect("is free");
+
+        let refusals = [
+            lock.resume(guard.id()).await.unwrap_err(),
+            lock.release_detached(guard.id()).await.unwrap_err(),
+            guard.detach().await.unwrap_err(),
+        ];
+        assert_eq!(refusals.map(|error| error.kind()), [ErrorKind::InvalidOptions; 3]);
+    }
+}
+
+#[tokio::test]
+async fn reader_and_permits_run_work_and_can_be_broken() {
+    let world = World::new();
+    let store = world.process().await;
+    for lock in [store.rwlock("table").reader(), store.semaphore("licences", 3).permits(2)] {
+        let broken = lock.with(async |guard| {
+            lock.break_lease(Break::expecting(guard.token())).await.expect("breaks");
+            std::future::pending::<()>().await;
+        });
+        let error = world.clock.passing(broken).await.unwrap_err();
+        assert!(matches!(error.loss_reason(), Some(LossReason::Broken { .. })), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
+    for primitive in LOCKS {
+        let world = World::new();
+        let held = world.acquire(primitive, LockOptions::new()).await;
+        let watch = held.guard().watch();
+
+        for _ in 0..2 {
+            let outcome = held.guard().release_shared().await.expect("releases");
+            assert_eq!(outcome, ReleaseOutcome::Released, "{primitive:?}");
+        }
+        assert_eq!(watch.ended().await, LeasePhase::Released);
+
+        // The old guard cannot touch the next holder, neither by an operation nor by its drop.
+        let next = world.acquire(primitive.rival(), LockOptions::new()).await;
+        assert!(held.guard().renew().await.is_err(), "{primitive:?}");
+        drop(held);
+        run_ready_tasks().await;
+        next.guard().confirm().await.expect("is still held");
+    }
+}
+
+/// A lost quorum keeps its members until the work has stopped, which the release has to say.
+#[tokio::test]
+async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
+    let world = World::new();
+    let held = world.acquire(QuorumOfOne, LockOptions::new().max_hold(SECOND)).await;
+    world.clock.pass(2 * SECOND).await;
+    assert_eq!(world.inspect(Plain).await.holders.len(), 1);
+
+    assert_eq!(held.guard().release_shared().await.unwrap_err().kind(), ErrorKind::Lost);
+    run_ready_tasks().await;
+
+    assert_eq!(world.inspect(Plain).await.holders.len(), 0);
+}
+
+#[tokio::test]
+async fn confirmations_show_a_lock_under_a_session_that_its_record_is_gone() {
+    use object_store::ObjectStoreExt;
+
+    for (confirms, is_held) in [(false, true), (true, false)] {
+        let world = World::new();
+        let held = world.acquire(UnderSession, LockOptions::new()).await;
+        let confirming = confirms.then(|| tokio::spawn(held.guard().confirm_at_each_renewal()));
+
+        let objects = world.bucket.as_store();
+        let listed: Vec<_> = objects.list(None).try_collect().await.expect("lists");
+        let record = listed.iter().find(|object| object.location.as_ref().starts_with('x'));
+        objects.delete(&record.expect("has a record").location).await.expect("deletes");
+        world.clock.pass(12 * SECOND).await;
+
+        assert_eq!(held.guard().is_held(), is_held);
+        assert!(confirming.is_none_or(|task| task.is_finished()));
+    }
+}
