@@ -16,7 +16,7 @@ cd "$(dirname "$0")/.."
 
 # Cargo builds again only what is newer than its last build, so the files get the present time and not the commit's.
 git archive "$1" -- . ':!benches' | tar -xm -C "$folder"
-tar -c --exclude target benches | tar -xm -C "$folder"
+tar -c --exclude target benches tests/support/src/bucket | tar -xm -C "$folder"
 
 # Older libraries have these types at their root, and their `Shard` dereferences to its guard.
 if grep -q '^pub use primitives::shards::' "$folder/src/lib.rs"; then

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leaselock::Store;
 use leaselock::clock::{Clock, SystemClock};
 use leaselock::quorum::Quorum;
-use leaselock_test_support::remote::RemoteStore;
+use leaselock_benches::bucket::Bucket;
 
 /// The latencies of the stores, in milliseconds.
 const LATENCIES: [u64; 3] = [5, 20, 100];
@@ -14,7 +14,11 @@ const ROUNDS: usize = 30;
 
 #[tokio::main]
 async fn main() -> leaselock::Result<()> {
-    let stores = LATENCIES.map(|ms| RemoteStore::in_memory().latency(Duration::from_millis(ms)));
+    let stores = LATENCIES.map(|ms| {
+        let store = Bucket::in_memory();
+        store.answer_after(&SystemClock, Duration::from_millis(ms));
+        store
+    });
     let second = LATENCIES[1];
     // This creates the records. From now on an acquisition is one read and one write.
     on_one(&stores[1]).await?;
@@ -34,11 +38,11 @@ async fn main() -> leaselock::Result<()> {
 }
 
 /// Opens a store without cached records, as a new process does.
-async fn open(store: &RemoteStore) -> leaselock::Result<Store> {
+async fn open(store: &Bucket) -> leaselock::Result<Store> {
     Store::from_object_store(store.as_store()).check_preconditions(false).open().await
 }
 
-async fn on_one(store: &RemoteStore) -> leaselock::Result<Duration> {
+async fn on_one(store: &Bucket) -> leaselock::Result<Duration> {
     let lock = open(store).await?.lock("one");
     let began = SystemClock.now();
     let guard = lock.acquire().await?;
@@ -47,7 +51,7 @@ async fn on_one(store: &RemoteStore) -> leaselock::Result<Duration> {
     Ok(took)
 }
 
-async fn on_all(remotes: &[RemoteStore]) -> leaselock::Result<Duration> {
+async fn on_all(remotes: &[Bucket]) -> leaselock::Result<Duration> {
     let mut stores = Vec::new();
     for remote in remotes {
         stores.push(open(remote).await?);

@@ -16,8 +16,8 @@ use std::time::Duration;
 use leaselock::directory::DirectoryStore;
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{FencingToken, ReleaseOutcome, Store};
+use leaselock_test_support::bucket::{Bucket, Line};
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::remote::{Line, RemoteStore};
 use tokio::process::Command;
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
@@ -163,7 +163,7 @@ async fn all_take_part(stores: &Stores) -> Result<bool> {
 
 /// Three stores, one of which can fail.
 enum Stores {
-    Directories([RemoteStore; 3]),
+    Directories([Bucket; 3]),
     Emulators { scripts: PathBuf, files: PathBuf, urls: Vec<String>, prefix: String },
 }
 
@@ -173,7 +173,7 @@ const EMULATORS: [&str; 3] = ["ministack", "minio", "azurite"];
 impl Stores {
     fn in_directories(root: &std::path::Path) -> Result<Self> {
         let open = |name: &str| DirectoryStore::create(root.join(name));
-        let remote = |store: DirectoryStore| RemoteStore::new(Arc::new(store));
+        let remote = |store: DirectoryStore| Bucket::new(Arc::new(store));
         Ok(Self::Directories([remote(open("a")?), remote(open("b")?), remote(open("c")?)]))
     }
 
@@ -230,10 +230,10 @@ impl Stores {
         Ok(match self {
             Self::Directories(directories) => {
                 let directory = directories[0].clone();
-                directory.set(Line::Down);
+                directory.set_line(Line::Down);
                 tokio::spawn(async move {
                     pause(time).await;
-                    directory.set(Line::Up);
+                    directory.set_line(Line::Up);
                     Ok(())
                 })
             }

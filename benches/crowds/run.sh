@@ -10,7 +10,7 @@ output=target/benches/crowds
 # name has a checksum of the simulation and of this script, so that we never use outdated ones.
 build_baseline() { # commit
   local sum sources=$output/$1
-  sum=$(cat benches/crowds/run.sh benches/crowds/simulation/*.rs | cksum | cut -d' ' -f1)
+  sum=$(cat benches/crowds/run.sh benches/crowds/simulation/*.rs tests/support/src/bucket/*.rs | cksum | cut -d' ' -f1)
   baseline_program=$output/baseline-${1:0:8}-$sum
   [[ ! -x $baseline_program ]] || return 0
 

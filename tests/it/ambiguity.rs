@@ -424,7 +424,7 @@ async fn store_that_ignores_conditions_is_refused_before_any_write() {
 #[tokio::test]
 async fn store_without_atomic_conditions_is_refused() {
     let objects = CountingStore::in_memory();
-    objects.break_atomicity();
+    objects.configure(|profile| profile.has_racy_writes = true);
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("unfit");
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");

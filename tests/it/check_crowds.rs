@@ -9,6 +9,7 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
+use leaselock_test_support::bucket::Limits;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use object_store::ObjectStoreExt;
@@ -148,8 +149,8 @@ async fn crowd_of_2000_on_a_new_prefix_shares_one_check() {
     // One object takes 15 writes a second, or only one.
     for interval in [SECOND / 15, SECOND] {
         let world = World::new();
-        world.bucket.limit_writes(&world.clock, interval);
-        world.bucket.limit_total(&world.clock, 3500, 5500);
+        let limits = Limits { write_interval: interval, ..Limits::S3 };
+        world.bucket.configure(|profile| profile.limits = limits);
 
         let crowd = world.crowd(SIZE).await;
 
@@ -203,7 +204,7 @@ async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
     let (first, others) = tokio::join!(world.job(), async {
         // The others come when the claim is taken, and the store is unfit by the time of the races.
         world.pass(5 * ROUND_TRIP).await;
-        world.bucket.break_atomicity();
+        world.bucket.configure(|profile| profile.has_racy_writes = true);
         world.crowd(50).await
     });
 
@@ -221,7 +222,7 @@ async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
 async fn failure_does_not_count_against_a_repaired_store() {
     let world = World::new();
     let broken = CountingStore::new(world.bucket.as_store());
-    broken.break_atomicity();
+    broken.configure(|profile| profile.has_racy_writes = true);
     let store = world.process_on(&broken).await;
     let refused = world.timed(store.lock("x").acquire()).await.result;
     assert_eq!(refused.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
@@ -283,7 +284,7 @@ async fn abandoned_refresh_is_taken_up_after_ten_minutes() {
 #[tokio::test]
 async fn failed_refresh_stops_new_holders_but_not_the_present_one() {
     let world = World::checked(31 * DAY).await;
-    world.bucket.break_atomicity();
+    world.bucket.configure(|profile| profile.has_racy_writes = true);
     let store = world.process().await;
     let guard = world.timed(store.lock("x").acquire()).await.result.expect("trusts the old pass");
     world.pass(40 * SECOND).await;

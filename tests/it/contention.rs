@@ -8,6 +8,7 @@ use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
 use leaselock::internals::record::Ticket;
 use leaselock::{LockGuard, Store};
+use leaselock_test_support::bucket::Counted;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, Counts};
@@ -207,7 +208,7 @@ async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
         let process = contention.clock.process(contention.objects.as_store());
         *store = process.seed(seed).open().await.expect("opens");
     }
-    contention.objects.count_refused_writes();
+    contention.objects.configure(|profile| profile.limits.counted = Counted::Served);
     let stop = contention.start(None);
     contention.pass(Duration::from_secs(5)).await;
     let (turns, requests) = contention.measure(time).await;

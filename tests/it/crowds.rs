@@ -15,6 +15,7 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, Store,
     StoreBuilder, TaskRuntime,
 };
+use leaselock_test_support::bucket::Counted;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -252,7 +253,7 @@ async fn throttled_record_is_no_outage() {
     let throttled_world = || {
         let world = World::new();
         world.objects.limit_writes(&world.clock, SECOND);
-        world.objects.count_refused_writes();
+        world.objects.configure(|profile| profile.limits.counted = Counted::Served);
         world
     };
 

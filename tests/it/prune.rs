@@ -1,20 +1,23 @@
 //! `Store::prune`: what it deletes, what it keeps, and that it takes no lock from a holder.
 
-mod bucket;
 mod servers;
+mod world;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Session, Store};
+use leaselock_test_support::bucket::{Fate, Verb};
 use leaselock_test_support::clock::run_ready_tasks;
 use object_store::memory::InMemory;
+use object_store::{ObjectStore, PutMode};
 
-use crate::prune::bucket::Bucket;
+use crate::prune::world::World;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -42,8 +45,8 @@ async fn run_once(store: &Store, key: &str, retention: Option<Duration>) {
     let _ = once.run(async |_| Ok::<_, Infallible>(1)).await.expect("runs");
 }
 
-async fn prune(bucket: &Bucket, options: PruneOptions) -> PruneReport {
-    bucket.process().await.prune("", &options).await.expect("prunes")
+async fn prune(world: &World, options: PruneOptions) -> PruneReport {
+    world.process().await.prune("", &options).await.expect("prunes")
 }
 
 /// Lets other tasks run until `condition` holds. The clock stands still meanwhile.
@@ -58,9 +61,9 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 /// A bucket with one of everything, two hours after all its processes have crashed.
-async fn bucket_with_everything() -> Bucket {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+async fn world_with_everything() -> World {
+    let world = World::new();
+    let store = world.process().await;
 
     use_lock(&store, "free").await;
     let _crashed = store.lock("crashed").acquire().await.expect("acquires");
@@ -74,18 +77,18 @@ async fn bucket_with_everything() -> Bucket {
     run_once(&store, "forever", None).await;
 
     for key in ["Cargo.lock", "table.csv", ".leaselock/checked-1", ".leaselock/check-1"] {
-        bucket.create(key, "no record").await;
+        world.create(key, "no record").await;
     }
     run_ready_tasks().await;
-    bucket.after(HOUR * 2)
+    world.after(HOUR * 2)
 }
 
 #[tokio::test]
 async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
-    let bucket = bucket_with_everything().await;
-    use_lock(&bucket.process().await, "recent").await;
+    let world = world_with_everything().await;
+    use_lock(&world.process().await, "recent").await;
 
-    let report = prune(&bucket, options()).await;
+    let report = prune(&world, options()).await;
 
     let deleted = [(PrunedKind::Lock, 1), (PrunedKind::Once, 1), (PrunedKind::Scratch, 1)];
     assert_eq!(report.deleted, counts(deleted));
@@ -104,7 +107,7 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
         assert!(report.to_json().contains(&format!("\"{}\": 1", reason.as_str())));
     }
 
-    let report = prune(&bucket, everything()).await;
+    let report = prune(&world, everything()).await;
 
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 2), (PrunedKind::Latch, 1)]));
     let left = [
@@ -116,19 +119,19 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
         "retained.once",
         "table.csv",
     ];
-    assert_eq!(bucket.keys(), left);
+    assert_eq!(world.keys(), left);
 }
 
 #[tokio::test]
 async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
-    let (with_sessions, _holds) = bucket_with_sessions().await;
-    for bucket in [bucket_with_everything().await, with_sessions.after(HOUR * 2)] {
-        let before = bucket.objects();
+    let (with_sessions, _holds) = world_with_sessions().await;
+    for world in [world_with_everything().await, with_sessions.after(HOUR * 2)] {
+        let before = world.objects();
 
-        let dry = prune(&bucket, everything().dry_run(true)).await;
+        let dry = prune(&world, everything().dry_run(true)).await;
 
-        assert_eq!(bucket.objects(), before);
-        let real = prune(&bucket, everything()).await;
+        assert_eq!(world.objects(), before);
+        let real = prune(&world, everything()).await;
         assert!(dry.is_dry_run && !real.is_dry_run && real.total_deleted() > 0);
         assert_eq!((dry.deleted, dry.kept), (real.deleted, real.kept));
     }
@@ -136,50 +139,50 @@ async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
 
 #[tokio::test]
 async fn prefix_limits_the_run_to_its_names() {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+    let world = World::new();
+    let store = world.process().await;
     for name in ["pay/19", "pay/1999", "pay/19/x", "pay/2", "payday"] {
         use_lock(&store, name).await;
     }
     run_once(&store, "pay/190", Some(HOUR)).await;
-    bucket.create(".leaselock/time-1", "").await;
-    let bucket = bucket.after(DAY);
+    world.create(".leaselock/time-1", "").await;
+    let world = world.after(DAY);
 
-    bucket.process().await.prune("pay/19", &options()).await.expect("prunes");
+    world.process().await.prune("pay/19", &options()).await.expect("prunes");
 
-    assert_eq!(bucket.keys(), [".leaselock/time-1", "pay/2.lock", "payday.lock"]);
+    assert_eq!(world.keys(), [".leaselock/time-1", "pay/2.lock", "payday.lock"]);
 }
 
 #[tokio::test]
 async fn age_below_an_hour_is_refused() {
-    let store = Bucket::new().process().await;
+    let store = World::new().process().await;
     let too_short = options().older_than(HOUR - Duration::from_secs(1));
     let error = store.prune("", &too_short).await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
 }
 
 /// A bucket with `count` free locks, a day after their use.
-async fn bucket_with_old_locks(count: usize) -> Bucket {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+async fn world_with_old_locks(count: usize) -> World {
+    let world = World::new();
+    let store = world.process().await;
     for number in 0..count {
         use_lock(&store, &format!("pay/{number}")).await;
     }
-    bucket.after(DAY)
+    world.after(DAY)
 }
 
 #[tokio::test]
 async fn h59_lock_that_is_acquired_between_the_read_and_the_delete_stays() {
-    let bucket = bucket_with_old_locks(1).await;
-    bucket.state().holds_deletes = true;
+    let world = world_with_old_locks(1).await;
+    world.bucket.hold_deletes(true);
 
     let acquire = async {
-        until(|| bucket.state().record_deletes == 1).await;
-        let guard = bucket.process().await.lock("pay/0").acquire().await.expect("acquires");
-        bucket.state().holds_deletes = false;
+        until(|| world.bucket.counts().deletes == 1).await;
+        let guard = world.process().await.lock("pay/0").acquire().await.expect("acquires");
+        world.bucket.hold_deletes(false);
         guard
     };
-    let (report, guard) = tokio::join!(prune(&bucket, options()), acquire);
+    let (report, guard) = tokio::join!(prune(&world, options()), acquire);
 
     assert_eq!(report.kept, counts([(KeptReason::Recent, 1)]));
     guard.renew().await.expect("is still held");
@@ -187,60 +190,83 @@ async fn h59_lock_that_is_acquired_between_the_read_and_the_delete_stays() {
 
 #[tokio::test]
 async fn process_that_remembers_a_pruned_record_gets_a_larger_token() {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+    let world = World::new();
+    let store = world.process().await;
     let before = use_lock(&store, "x").await;
-    bucket.clock.advance(DAY);
+    world.clock.advance(DAY);
 
-    assert_eq!(prune(&bucket, options()).await.total_deleted(), 1);
+    assert_eq!(prune(&world, options()).await.total_deleted(), 1);
 
     assert!(use_lock(&store, "x").await > before);
 }
 
 #[tokio::test]
 async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
-    let bucket = bucket_with_old_locks(40).await;
-    let store = bucket.process().await;
-    bucket.state().holds_deletes = true;
+    let world = world_with_old_locks(40).await;
+    let store = world.process().await;
+    world.bucket.hold_deletes(true);
     let progress = PruneProgress::new();
     let options = options().progress(&progress);
 
     tokio::select! {
         _ = store.prune("", &options) => panic!("its deletes are held"),
-        () = until(|| bucket.state().record_deletes >= 16) => {}
+        () = until(|| world.bucket.counts().deletes >= 16) => {}
     }
     run_ready_tasks().await;
-    bucket.state().holds_deletes = false;
+    world.bucket.hold_deletes(false);
     run_ready_tasks().await;
 
-    assert_eq!(bucket.state().record_deletes, 16, "no more are in flight together");
-    assert_eq!(bucket.keys().len(), 40);
+    assert_eq!(world.bucket.counts().deletes, 16, "no more are in flight together");
+    assert_eq!(world.keys().len(), 40);
     store.prune("", &options).await.expect("prunes");
     assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 40)]));
-    assert_eq!(bucket.keys(), [""; 0]);
+    assert_eq!(world.keys(), [""; 0]);
 }
 
 #[tokio::test]
 async fn h63_store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record() {
-    let bucket = bucket_with_everything().await;
-    bucket.state().has_racy_deletes = true;
+    let world = world_with_everything().await;
+    world.bucket.configure(|profile| profile.has_racy_deletes = true);
 
-    let report = prune(&bucket, everything()).await;
+    let report = prune(&world, everything()).await;
 
     let unfit = report.unfit.expect("fails the race");
     assert!(format!("{unfit:#}").contains("both succeeded"), "{unfit:#}");
-    assert_eq!(bucket.state().record_deletes, 0);
+    assert_eq!(world.bucket.counts().deletes, 0);
     assert_eq!(report.deleted, counts([(PrunedKind::Scratch, 1)]));
 }
 
 #[tokio::test]
 async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
-    let bucket = Bucket::new();
-    bucket.state().repeats_creations = true;
+    let mut world = World::new();
+    // The copy then brings back the first version of its object.
+    world.bucket.configure(|profile| profile.versions_are_digests = true);
+    world.bucket = world.bucket.connect();
+    // This lets the delete of a race arrive before its update.
+    world.bucket.on_request(|request| match request.verb {
+        Verb::Put => Fate::Late(Duration::ZERO),
+        _ => Fate::Plain,
+    });
+    // A copy of each creation arrives right after the conditional delete of its object.
+    let (copies, creations) = (world.bucket.connect(), Mutex::new(BTreeMap::new()));
+    let network = copies.clone();
+    world.bucket.on_applied(move |request| {
+        let mut creations = creations.lock().expect("no panic");
+        if request.verb == Verb::Put && request.options.mode == PutMode::Create {
+            creations.insert(request.key.clone(), request.body.clone());
+        } else if request.verb == Verb::Delete
+            && request.is_conditional
+            && let Some(body) = creations.remove(&request.key)
+        {
+            let copy = network.put_opts(&request.key, body.into(), PutMode::Create.into());
+            copy.now_or_never().expect("never waits").expect("is applied");
+        }
+    });
 
-    let report = prune(&bucket, everything()).await;
+    let report = prune(&world, everything()).await;
 
     assert!(report.unfit.is_none(), "{report:?}");
+    assert!(copies.counts().creates > 0, "no copy has arrived");
 }
 
 #[tokio::test]
@@ -250,14 +276,14 @@ async fn store_of_the_callers_own_keeps_its_records() {
     assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("no conditional delete"));
 }
 
-/// What keeps the processes of [`bucket_with_sessions`] from releasing anything.
+/// What keeps the processes of [`world_with_sessions`] from releasing anything.
 type Holds = (Vec<Session>, Vec<LockGuard>, tokio::task::JoinHandle<()>);
 
 /// A bucket with two sessions and their locks, and with a waiter for the second. The session of the
 /// lock `short` has the usual TTL, and that of `long` lasts for a day.
-async fn bucket_with_sessions() -> (Bucket, Holds) {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+async fn world_with_sessions() -> (World, Holds) {
+    let world = World::new();
+    let store = world.process().await;
     let short = store.session().open().await.expect("opens");
     let long = store.session().ttl(DAY).open().await.expect("opens");
     let guards = vec![
@@ -265,44 +291,44 @@ async fn bucket_with_sessions() -> (Bucket, Holds) {
         long.lock("long").acquire().await.expect("acquires"),
     ];
 
-    let lock = bucket.process().await.lock("long").fair();
+    let lock = world.process().await.lock("long").fair();
     let waiter = tokio::spawn(async move { drop(lock.acquire().await) });
-    until(|| bucket.keys().iter().any(|key| key.starts_with(".leaselock/queue/"))).await;
-    (bucket, (vec![short, long], guards, waiter))
+    until(|| world.keys().iter().any(|key| key.starts_with(".leaselock/queue/"))).await;
+    (world, (vec![short, long], guards, waiter))
 }
 
 #[tokio::test]
 async fn h61_old_record_stays_while_its_session_lives() {
-    let (bucket, _holds) = bucket_with_sessions().await;
-    let bucket = bucket.after(HOUR * 2);
+    let (world, _holds) = world_with_sessions().await;
+    let world = world.after(HOUR * 2);
 
-    let report = prune(&bucket, options()).await;
+    let report = prune(&world, options()).await;
 
     assert_eq!(report.deleted, counts([(PrunedKind::Session, 1), (PrunedKind::Ticket, 1)]));
     assert_eq!(report.kept, counts([(KeptReason::Held, 2), (KeptReason::Crashed, 1)]));
 
-    let report = prune(&bucket, everything()).await;
+    let report = prune(&world, everything()).await;
 
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
-    let busy = bucket.process().await.lock("long").try_acquire().await.expect_err("is held");
+    let busy = world.process().await.lock("long").try_acquire().await.expect_err("is held");
     assert_eq!(busy.kind(), ErrorKind::Busy);
 }
 
 #[tokio::test]
 async fn live_sessions_and_tickets_stay() {
-    let (bucket, _holds) = bucket_with_sessions().await;
-    let report = prune(&bucket, everything()).await;
+    let (world, _holds) = world_with_sessions().await;
+    let report = prune(&world, everything()).await;
     assert_eq!(report.deleted, counts([]));
     assert_eq!(report.kept, counts([(KeptReason::Recent, 5)]));
 }
 
 #[tokio::test]
 async fn h64_sessions_stay_where_a_late_renewal_would_create_them_again() {
-    let (bucket, _holds) = bucket_with_sessions().await;
-    let bucket = bucket.after(DAY * 2);
-    bucket.state().updates_create = true;
+    let (world, _holds) = world_with_sessions().await;
+    let world = world.after(DAY * 2);
+    world.bucket.configure(|profile| profile.updates_create = true);
 
-    let report = prune(&bucket, everything()).await;
+    let report = prune(&world, everything()).await;
 
     assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("creates it again"));
     assert_eq!(report.deleted, counts([(PrunedKind::Ticket, 1)]), "that of an exclusive waiter");
@@ -312,46 +338,46 @@ async fn h64_sessions_stay_where_a_late_renewal_would_create_them_again() {
 /// Without its ticket, the entry of the worker would look released.
 #[tokio::test]
 async fn ticket_that_shows_a_crash_stays_with_its_record() {
-    let bucket = Bucket::new();
-    let group = bucket.process().await.shards("ingest", 2);
-    let _worker = bucket.clock.passing(group.join()).await.expect("joins");
-    let bucket = bucket.after(DAY);
+    let world = World::new();
+    let group = world.process().await.shards("ingest", 2);
+    let _worker = world.clock.passing(group.join()).await.expect("joins");
+    let world = world.after(DAY);
 
     for _ in 0..2 {
-        let report = prune(&bucket, options().payloads(true)).await;
+        let report = prune(&world, options().payloads(true)).await;
         assert_eq!(report.kept, counts([(KeptReason::Crashed, 2)]));
     }
     // Crashes may go now, but the record stays for its payload.
-    let before = bucket.keys();
-    let report = prune(&bucket, options().crashes(true)).await;
+    let before = world.keys();
+    let report = prune(&world, options().crashes(true)).await;
     assert_eq!(report.kept, counts([(KeptReason::Payload, 1)]));
-    assert_eq!(bucket.keys(), before);
+    assert_eq!(world.keys(), before);
 
     for options in [everything().dry_run(true), everything()] {
-        let report = prune(&bucket, options).await;
+        let report = prune(&world, options).await;
         assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
     }
-    assert_eq!(bucket.keys(), [""; 0]);
+    assert_eq!(world.keys(), [""; 0]);
 }
 
 #[tokio::test]
 async fn closed_latch_goes_with_its_arrivals_unless_one_is_recent() {
-    let bucket = Bucket::new();
-    let store = bucket.process().await;
+    let world = World::new();
+    let store = world.process().await;
     for name in ["abandoned", "slow", "half-pruned"] {
         store.latch(name, 3).arrive("first").await.expect("arrives");
     }
-    let bucket = bucket.after(DAY);
-    let store = bucket.process().await;
+    let world = world.after(DAY);
+    let store = world.process().await;
     store.latch("slow", 3).arrive("second").await.expect("arrives");
     // A run was interrupted after it had deleted this record.
-    bucket.remove("half-pruned.lock");
-    assert_eq!(prune(&bucket, options()).await.deleted, counts([]));
+    world.remove("half-pruned.lock").await;
+    assert_eq!(prune(&world, options()).await.deleted, counts([]));
 
-    let report = prune(&bucket, options().latches(true)).await;
+    let report = prune(&world, options().latches(true)).await;
 
     assert_eq!(report.deleted, counts([(PrunedKind::Latch, 1), (PrunedKind::Arrival, 2)]));
-    assert_eq!(bucket.keys().len(), 3, "{:?}", bucket.keys());
+    assert_eq!(world.keys().len(), 3, "{:?}", world.keys());
     assert!(store.latch("slow", 3).arrive("third").await.expect("arrives").is_open);
 }
 

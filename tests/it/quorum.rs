@@ -17,6 +17,7 @@ use leaselock::{
     Break, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome,
     Store,
 };
+use leaselock_test_support::bucket::{Bucket, Line};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -24,7 +25,6 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::{is_held_after_pause, loss_of};
 use leaselock_test_support::record::record_in;
-use leaselock_test_support::remote::{Line, RemoteStore};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
@@ -38,14 +38,14 @@ const LONG: Duration = Duration::from_secs(60);
 struct Member {
     /// The same objects, without counts and failures.
     raw: Arc<InMemory>,
-    line: RemoteStore,
+    line: Bucket,
     objects: CountingStore,
 }
 
 impl Member {
     fn new() -> Self {
         let raw = Arc::new(InMemory::new());
-        let line = RemoteStore::new(Arc::clone(&raw) as _);
+        let line = Bucket::new(Arc::clone(&raw) as _);
         let objects = CountingStore::new(line.as_store()).ignoring(".leaselock");
         Self { raw, line, objects }
     }
@@ -105,7 +105,7 @@ impl World {
 
     fn set(&self, lines: &[(usize, Line)]) {
         for (member, line) in lines {
-            self.members[*member].line.set(*line);
+            self.members[*member].line.set_line(*line);
         }
     }
 
@@ -754,7 +754,7 @@ async fn concurrent_holders_are_excluded_in_directories() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_holders_are_excluded_while_members_fail() {
-    let lines: Vec<_> = (0..3).map(|_| RemoteStore::in_memory()).collect();
+    let lines: Vec<_> = (0..3).map(|_| Bucket::in_memory()).collect();
     let open = || async {
         let stores = lines.iter().map(|line| {
             Store::from_object_store(line.as_store()).check_preconditions(false).open()
@@ -767,9 +767,9 @@ async fn concurrent_holders_are_excluded_while_members_fail() {
     let faults = async {
         for turn in 0.. {
             let line = &lines[turn % 3];
-            line.set(if turn % 2 == 0 { Line::Down } else { Line::Hanging });
+            line.set_line(if turn % 2 == 0 { Line::Down } else { Line::Hanging });
             tokio::time::sleep(Duration::from_millis(60)).await;
-            line.set(Line::Up);
+            line.set_line(Line::Up);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

@@ -59,7 +59,7 @@ async fn store_is_checked_once_before_its_first_write() {
 #[tokio::test]
 async fn unfit_store_gets_no_record() {
     let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
-    objects.break_atomicity();
+    objects.configure(|profile| profile.has_racy_writes = true);
     let store = on(&objects, &clock).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is not atomic");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);

@@ -8,7 +8,7 @@ use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use tokio::time::Instant;
 
 /// The wall clock at the start, in seconds since 1970.
-pub(super) const EPOCH: i64 = 1_798_000_000;
+const EPOCH: i64 = 1_798_000_000;
 /// How long each host has been running at the start.
 const UPTIME: Duration = Duration::from_secs(3600);
 /// The library sleeps "for ever" until a time that would overflow an `Instant`.
@@ -24,12 +24,14 @@ pub(super) async fn sleep(seconds: f64) {
 }
 
 /// The clocks of one host.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct HostClock {
     wall_offset_micros: i64,
 }
 
 impl HostClock {
+    pub(super) const EXACT: Self = Self { wall_offset_micros: 0 };
+
     /// A host whose wall clock is wrong by up to 10 ms.
     pub(super) fn random() -> Self {
         Self { wall_offset_micros: fastrand::i64(-10_000..10_000) }

@@ -3,9 +3,8 @@
 //! Only this folder uses the library, and only through its public API, so that it also builds with
 //! the library of an older commit. `run.sh` keeps a baseline's results until this folder changes.
 
-mod bucket;
 mod clock;
-mod limits;
+mod cloud;
 mod observer;
 mod process;
 
@@ -13,13 +12,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use leaselock_benches::bucket::{Bucket, Counts, Line};
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, LocalSet};
 
-use self::bucket::{Bucket, Connection, Requests};
-pub(crate) use self::bucket::{LIST, READ, WRITE};
 use self::clock::{now, sleep};
-pub(crate) use self::limits::StoreModel;
+pub(crate) use self::cloud::{LIST, READ, StoreModel, WRITE};
 use self::observer::Observer;
 use self::process::Process;
 
@@ -123,7 +121,12 @@ pub(crate) fn run(trial: Trial) -> Outcome {
         .build()
         .expect("needs no threads and no files");
 
-    let world = World { trial, bucket: Bucket::new(trial.store), observer: Rc::default() };
+    let world = World {
+        trial,
+        bucket: trial.store.new_bucket(),
+        connections: RefCell::default(),
+        observer: Rc::default(),
+    };
     let tasks = LocalSet::new();
     let outcome = tasks.block_on(&runtime, async {
         match trial.workload.primitive {
@@ -147,12 +150,14 @@ pub(crate) fn run(trial: Trial) -> Outcome {
 struct World {
     trial: Trial,
     bucket: Bucket,
+    /// Those of all processes so far, by their numbers.
+    connections: RefCell<Vec<Bucket>>,
     observer: Rc<RefCell<Observer>>,
 }
 
 /// Processes that were started together.
 struct Crowd {
-    connections: Vec<Connection>,
+    connections: Vec<Bucket>,
     tasks: Vec<JoinHandle<()>>,
     last_start: f64,
     /// When the last call so far has returned. The shutdown of the store follows.
@@ -165,9 +170,15 @@ impl Crowd {
     }
 
     fn kill(&self) {
-        self.connections.iter().for_each(Connection::disconnect);
+        self.connections.iter().for_each(disconnect);
         self.tasks.iter().for_each(JoinHandle::abort);
     }
+}
+
+/// From now on, the process sends nothing. The library's tasks outlive a simulated process, and could
+/// otherwise still release its locks.
+fn disconnect(connection: &Bucket) {
+    connection.set_line(Line::Hanging);
 }
 
 impl World {
@@ -210,10 +221,10 @@ impl World {
         const MINUTES: usize = 4;
         self.start(self.trial.size);
         sleep(60.0).await;
-        self.bucket.take_requests();
+        self.connections.borrow().iter().for_each(Bucket::reset);
         sleep(60.0 * MINUTES as f64).await;
 
-        let mut requests = self.bucket.take_requests();
+        let mut requests = self.requests();
         let Some(leader) = self.observer.borrow().leader() else {
             return Outcome { time: now(), is_given_up: true, ..self.outcome(&requests, MINUTES) };
         };
@@ -229,13 +240,15 @@ impl World {
             last_return: Rc::default(),
         };
         for _ in 0..size {
-            let connection = self.bucket.connect();
+            let connection = cloud::connect(&self.bucket);
+            let number = self.connections.borrow().len();
+            self.connections.borrow_mut().push(connection.clone());
             crowd.connections.push(connection.clone());
             let delay = self.trial.spread * fastrand::f64();
             crowd.last_start = crowd.last_start.max(now() + delay);
 
             let observer = self.observer.clone();
-            let process = Process { trial: self.trial, connection, observer };
+            let process = Process { trial: self.trial, number, connection, observer };
             let last_return = crowd.last_return.clone();
             crowd.tasks.push(tokio::task::spawn_local(async move {
                 sleep(delay).await;
@@ -243,7 +256,7 @@ impl World {
                 process.run(&store).await;
                 last_return.set(now());
                 store.shutdown().await;
-                process.connection.disconnect();
+                disconnect(&process.connection);
             }));
         }
         crowd
@@ -253,21 +266,22 @@ impl World {
     async fn finish(&self, crowd: &Crowd, time_origin: f64) -> Outcome {
         let is_done = self.wait_until(|| crowd.running() == 0).await;
         let end = if is_done { crowd.last_return.get() } else { now() };
-        let outcome = self.outcome(&self.bucket.take_requests(), self.trial.workload.turns);
+        let outcome = self.outcome(&self.requests(), self.trial.workload.turns);
         Outcome { time: end - time_origin, is_given_up: !is_done, ..outcome }
     }
 
     /// Ends the trial while the crowd still runs.
     async fn measure_until(&self, crowd: &Crowd, is_done: impl Fn() -> bool) -> Outcome {
         let is_done = self.wait_until(is_done).await;
-        let outcome = self.outcome(&self.bucket.take_requests(), 1);
+        let outcome = self.outcome(&self.requests(), 1);
         Outcome { time: now() - crowd.last_start, is_given_up: !is_done, ..outcome }
     }
 
     /// Returns false if the trial reaches one of its limits first.
     async fn wait_until(&self, is_done: impl Fn() -> bool) -> bool {
         while !is_done() {
-            if now() >= self.trial.time_limit || self.bucket.total_requests() >= MAX_REQUESTS {
+            let requests: u64 = self.requests().iter().map(Counts::total).sum();
+            if now() >= self.trial.time_limit || requests >= MAX_REQUESTS {
                 return false;
             }
             sleep(0.05).await;
@@ -275,16 +289,21 @@ impl World {
         true
     }
 
+    /// The requests of each process.
+    fn requests(&self) -> Vec<Counts> {
+        self.connections.borrow().iter().map(Bucket::counts).collect()
+    }
+
     /// What the observer has seen, with the mean requests of a process in one of its `periods`.
-    fn outcome(&self, processes: &[Requests], periods: usize) -> Outcome {
-        let mean = |count: fn(&Requests) -> u64| {
+    fn outcome(&self, processes: &[Counts], periods: usize) -> Outcome {
+        let mean = |count: fn(&Counts) -> u64| {
             let total: u64 = processes.iter().map(count).sum();
             total as f64 / (processes.len() * periods).max(1) as f64
         };
         Outcome {
-            writes: mean(|requests| requests.writes + requests.listings),
-            reads: mean(|requests| requests.reads),
-            deletions: mean(|requests| requests.deletions),
+            writes: mean(|requests| requests.writes() + requests.lists),
+            reads: mean(Counts::reads),
+            deletions: mean(|requests| requests.deletes),
             ..self.observer.borrow().outcome()
         }
     }

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 use leaselock::shards::Shard;
 use leaselock::{Error, Lock, LockGuard, ReleaseOutcome, Result, Store, TaskRuntime};
+use leaselock_benches::bucket::Bucket;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
-use super::bucket::{Connection, WRITE};
 use super::clock::{HostClock, now, sleep};
+use super::cloud::WRITE;
 use super::observer::{Holder, Observer};
 use super::{Primitive, SHARDS, Trial};
 
@@ -28,13 +29,15 @@ const NAME: &str = "x";
 #[derive(Clone)]
 pub(super) struct Process {
     pub(super) trial: Trial,
-    pub(super) connection: Connection,
+    /// Processes are numbered from 0.
+    pub(super) number: usize,
+    pub(super) connection: Bucket,
     pub(super) observer: Rc<RefCell<Observer>>,
 }
 
 impl Process {
     pub(super) async fn open_store(&self) -> Store {
-        Store::from_object_store(Arc::new(self.connection.clone()))
+        Store::from_object_store(self.connection.as_store())
             // On a bucket, a process reads the cached result of the check. A custom store has no
             // such cache, so every process would run the whole check.
             .check_preconditions(false)
@@ -83,7 +86,7 @@ impl Process {
 
     async fn hold_and_release(&self, guard: LockGuard, asked_at: f64) -> Result<()> {
         let guard = Rc::new(guard);
-        self.work(Holder { process: self.number(), guard: Some(guard.clone()) }, asked_at).await;
+        self.work(Holder { process: self.number, guard: Some(guard.clone()) }, asked_at).await;
         let guard = Rc::into_inner(guard).expect("the observer has dropped its reference");
         self.report_release(guard.release().await?);
         Ok(())
@@ -110,22 +113,22 @@ impl Process {
 
     async fn work_on_shards(&self, store: &Store) -> Result<()> {
         let mut worker = store.shards(NAME, SHARDS).owner(self.label()).join().await?;
-        self.observer.borrow_mut().on_worker_joined(self.number());
+        self.observer.borrow_mut().on_worker_joined(self.number);
         while let Some(shard) = worker.next().await {
             tokio::task::spawn_local(self.clone().hold_until_revoked(shard));
         }
         let mut observer = self.observer.borrow_mut();
-        observer.on_worker_ended(self.number());
+        observer.on_worker_ended(self.number);
         observer.on_failed_call("the worker ended");
         Ok(())
     }
 
     async fn hold_until_revoked(self, shard: Shard) {
         let shard = Rc::new(shard);
-        let owner = Holder { process: self.number(), guard: Some(shard.clone()) };
+        let owner = Holder { process: self.number, guard: Some(shard.clone()) };
         self.observer.borrow_mut().on_shard_assigned(shard.number(), owner);
         shard.revoked().await;
-        self.observer.borrow_mut().on_shard_revoked(shard.number(), self.number());
+        self.observer.borrow_mut().on_shard_revoked(shard.number(), self.number);
 
         let shard = Rc::into_inner(shard).expect("the observer has dropped its reference");
         match shard.release().await {
@@ -136,7 +139,7 @@ impl Process {
 
     async fn campaign(&self, store: &Store) -> Result<()> {
         let _leadership = store.election(NAME).owner(self.label()).campaign().await?;
-        self.observer.borrow_mut().on_elected(self.number());
+        self.observer.borrow_mut().on_elected(self.number);
         std::future::pending().await
     }
 
@@ -152,7 +155,7 @@ impl Process {
             backoff.pause().await;
         }
 
-        self.work(Holder { process: self.number(), guard: None }, asked_at).await;
+        self.work(Holder { process: self.number, guard: None }, asked_at).await;
 
         let mut backoff = Backoff { bound: WRITE, max_bound: 2.0 };
         while self.connection.delete(&path).await.is_err() {
@@ -172,12 +175,8 @@ impl Process {
         self.observer.borrow_mut().on_failed_call(&format!("{:?}", error.kind()));
     }
 
-    fn number(&self) -> usize {
-        self.connection.number()
-    }
-
     fn label(&self) -> String {
-        format!("p{}", self.number())
+        format!("p{}", self.number)
     }
 }
 

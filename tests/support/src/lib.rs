@@ -1,9 +1,14 @@
-//! Helpers that the tests of leaselock share: stores to test against, stores and a proxy that fail on
+//! Helpers that the tests of leaselock share: stores to test against, a bucket and a proxy that fail on
 //! command, a clock that tests move, and a checker of mutual exclusion.
 
+pub mod bucket;
 pub mod busy;
 pub mod clock;
-pub mod counting;
+mod conditional_delete;
+/// The former names of [`bucket`].
+pub mod counting {
+    pub use crate::bucket::{Bucket as CountingStore, Counts, FailKind};
+}
 #[cfg(unix)]
 pub mod directory_object;
 pub mod emulators;
@@ -14,6 +19,5 @@ pub mod proxy;
 pub mod record;
 pub mod recorder;
 pub mod relay;
-pub mod remote;
 pub mod test_store;
 pub mod timing;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use leaselock_test_support::busy::BusyResult;
 
-use crate::store::{Fate, Object, Verb};
+use crate::network::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
 
@@ -35,7 +35,7 @@ pub(crate) fn late_duplicate_of_a_ticket_costs_at_most_its_ttl() -> Verdict {
         assert!(world.turns_in(seconds(5)).await.len() > 20, "the ticket has had its turn");
         // Nobody can tell the copy from the ticket of a waiter that has just died.
         world.pass(seconds(38)).await;
-        assert_eq!(world.state().server.created_again, 1);
+        assert_eq!(world.state().network.created_again, 1);
         keeps_moving(world, 3).await
     })
 }
@@ -63,14 +63,14 @@ pub(crate) fn late_duplicate_of_the_first_deletion_ends_no_ticket() -> Verdict {
 /// listings then catch up, so no pause is much longer than their age.
 pub(crate) fn old_listings_stop_the_queue_only_for_their_age() -> Verdict {
     run(async |world| {
-        world.state().server.age_of_listings = seconds(10);
+        world.bucket().configure(|profile| profile.listing_age = seconds(10));
         busy_processes(world, 8).await;
         world.pass(seconds(10)).await;
         for _ in 0..4 {
             let turns = world.turns_in(seconds(15)).await.len();
             promise(turns >= 5, format!("{turns} turns in the 15 s before {:?}", world.now()))?;
         }
-        assert!(world.state().server.listed_after_deletion > 0);
+        assert!(world.bucket().listed_after_deletion() > 0);
         Ok(())
     })
 }
@@ -100,7 +100,7 @@ fn abandoned_tickets(count: u32) -> Verdict {
         }
         world.hold(1, held, seconds(1)).await;
         world.pass(seconds(60)).await;
-        assert_eq!(world.state().server.created_again, count as usize);
+        assert_eq!(world.state().network.created_again, count as usize);
         busy_processes(world, 3).await;
         world.pass(seconds(38) * count).await;
         keeps_moving(world, 2).await?;
@@ -136,7 +136,9 @@ type Hit = Arc<Mutex<BTreeSet<(Verb, Object, usize)>>>;
 async fn random_world(world: &World, seed: u64, hit: &Hit) -> Result<bool, String> {
     let mut rng = fastrand::Rng::with_seed(seed);
     world.state().seed = seed;
-    world.state().server.age_of_listings = seconds([0, 0, 2, 10][rng.usize(..4)]);
+    world
+        .bucket()
+        .configure(|profile| profile.listing_age = seconds([0, 0, 2, 10][rng.usize(..4)]));
     let (mut dice, percent, hit) = (rng.fork(), rng.u32(1..=10), Arc::clone(hit));
     world.network(move |_, verb, object| {
         // Requests for other objects are rarer.
@@ -145,7 +147,7 @@ async fn random_world(world: &World, seed: u64, hit: &Hit) -> Result<bool, Strin
         }
         let (fault, by) = (dice.usize(..8) % 5, ms(dice.u64(..12_000)));
         hit.lock().expect("no panic").insert((verb, object, fault));
-        [Fate::Late(by), Fate::Doubled(by), Fate::Lost, Fate::Unanswered, Fate::Throttled][fault]
+        [Fate::Late(by), Fate::Doubled(by), Fate::Lost, Fate::Unanswered, Fate::THROTTLED][fault]
     });
     let processes = rng.usize(3..=5);
     for process in 0..processes {
@@ -158,7 +160,7 @@ async fn random_world(world: &World, seed: u64, hit: &Hit) -> Result<bool, Strin
     }
     world.pass(seconds(rng.u64(10..30))).await;
     world.kill(0);
-    world.state().server.ahead = [0, 60, -60][rng.usize(..3)];
+    world.state().store_ahead = [0, 60, -60][rng.usize(..3)];
     world.until(seconds(40)).await;
     world.network(move |_, _, _| Fate::Late(ms(rng.u64(..20))));
     // The last duplicates arrive.

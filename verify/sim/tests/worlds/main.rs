@@ -6,10 +6,10 @@
 
 mod dates;
 mod duplicates;
+mod network;
 mod newcomers;
 mod queues;
 mod share;
-mod store;
 mod waiters;
 mod world;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leaselock::{Break, Lock, LockGuard};
 use leaselock_test_support::busy::BusyResult;
 
-use crate::store::{Fate, Object, Verb};
+use crate::network::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
 
@@ -46,11 +46,11 @@ pub(crate) fn store_clock_that_is_set_ends_no_lease() -> Verdict {
     for (before, after) in [(0, 60), (0, -60), (60, 0), (-60, 0), (-3600, 3600)] {
         for under_session in [false, true] {
             run(async |world| {
-                world.state().server.ahead = before;
+                world.state().store_ahead = before;
                 let lock = first_lock(world, under_session).await;
                 let _held = lock.acquire().await.expect("acquires");
                 world.pass(seconds(4)).await;
-                world.state().server.ahead = after;
+                world.state().store_ahead = after;
                 let second = world.process().await.lock("x").try_acquire().await;
                 assert!(
                     before >= 0 || world.writers(Object::Scratch, "").contains(&1),

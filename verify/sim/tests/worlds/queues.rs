@@ -1,11 +1,11 @@
 //! The rate of a lock that several hosts always want, and its requests.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
+use leaselock_test_support::bucket::Limits;
 use leaselock_test_support::busy::BusyResult;
 
-use crate::store::{Fate, Object, Verb, WriteLimit};
+use crate::network::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
 
@@ -28,7 +28,7 @@ async fn contend(world: &World, holds: &[Duration], has_settled: fn(&World) -> b
         world.pass(ms(50)).await;
     }
     let (begun, mut turns) = (world.now(), 0);
-    let before = world.state().server.requests;
+    let before = world.state().network.requests;
     while turns < TURNS {
         turns += world.turns_in(ms(50)).await.len() as u32;
     }
@@ -41,7 +41,7 @@ async fn contend(world: &World, holds: &[Duration], has_settled: fn(&World) -> b
     });
     Figures {
         turn: (state.now - begun) / turns,
-        requests_each: f64::from(state.server.requests - before) / f64::from(turns),
+        requests_each: f64::from(state.network.requests - before) / f64::from(turns),
         longest_wait: waits.max().expect("has hosts"),
     }
 }
@@ -58,7 +58,7 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
             let holds: Vec<_> = (0..hosts).map(hold).collect();
             let possible = ms((shortest + longest) / 2 + 2);
             let figures = run(async |world| {
-                world.state().server.round_trip = Some(ms(1));
+                world.state().network.round_trip = Some(ms(1));
                 contend(world, &holds, |world| world.state().turns.len() > 50).await
             });
             let is_fast = figures.turn * least <= possible * 100;
@@ -74,7 +74,7 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
 /// Requests of equal length could show a free lock at each read.
 pub(crate) fn waiter_does_not_lose_each_race() -> Verdict {
     let figures = run(async |world| {
-        world.state().server.round_trip = Some(ms(1));
+        world.state().network.round_trip = Some(ms(1));
         contend(world, &[Duration::ZERO; 2], |world| world.now() > ms(200)).await
     });
     promise(figures.longest_wait < ms(100), format!("{figures:?}"))
@@ -110,7 +110,7 @@ pub(crate) fn waiter_whose_ticket_failed_to_open_queues_later() -> Verdict {
         }
         world.pass(seconds(3)).await;
         world.network(|process, verb, object| match (process, verb, object) {
-            (3, Verb::Put, Object::Ticket) => Fate::Throttled,
+            (3, Verb::Put, Object::Ticket) => Fate::THROTTLED,
             _ => Fate::Plain,
         });
         world.busy(3, world.process().await.lock("x").fair(), ms(20), None);
@@ -126,8 +126,8 @@ pub(crate) fn hosts_keep_their_rate_under_a_write_limit() -> Verdict {
     for (seed, (hosts, requests)) in (0..6).zip([(8, 12.0), (4, 9.0)].into_iter().cycle()) {
         let figures = run(async |world| {
             world.state().seed = seed;
-            world.state().server.round_trip = Some(ms(58));
-            world.state().server.admits = Some(window(15, seconds(1)));
+            world.state().network.round_trip = Some(ms(58));
+            world.bucket().configure(|profile| profile.limits = Limits::STRICT_S3);
             let mut rng = fastrand::Rng::with_seed(seed);
             world.network(move |_, _, _| Fate::Late(Duration::from_micros(rng.u64(..4_000))));
             let holds = vec![Duration::ZERO; hosts];
@@ -163,15 +163,6 @@ pub(crate) fn call_stays_behind_a_release_that_awaits_its_listing() -> Verdict {
 }
 
 pub(crate) fn failed_listing_delays_no_release() -> Verdict {
-    let (failed, plain) = (lone_turns(Fate::Throttled)?, lone_turns(Fate::Plain)?);
+    let (failed, plain) = (lone_turns(Fate::THROTTLED)?, lone_turns(Fate::Plain)?);
     promise(failed <= plain, format!("{failed:?} instead of {plain:?}"))
-}
-
-fn window(most: usize, length: Duration) -> WriteLimit {
-    let mut recent = VecDeque::new();
-    Box::new(move |now| {
-        recent.retain(|at| now - *at < length);
-        recent.push_back(now);
-        recent.len() <= most
-    })
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use leaselock::{LockGuard, Store};
 use leaselock_test_support::busy::BusyResult;
 
-use crate::store::{Fate, Object, Verb};
+use crate::network::{Fate, Object, Verb};
 use crate::world::{ROUND_TRIP, World, ms, run, seconds};
 use crate::{Verdict, promise};
 
@@ -34,7 +34,7 @@ pub(crate) fn third_process_gets_turns_beside_two_busy_ones() -> Verdict {
 /// The waiter takes a ticket after half of its TTL, and has to go back to polling.
 pub(crate) fn plain_lock_works_where_nobody_may_list() -> Verdict {
     run(async |world| {
-        world.network(|_, verb, _| if verb == Verb::List { Fate::Denied } else { Fate::Plain });
+        world.network(|_, verb, _| if verb == Verb::List { Fate::DENIED } else { Fate::Plain });
         let held = world.process().await.lock("x").acquire().await.expect("acquires");
         world.busy(1, world.process().await.lock("x"), seconds(60), None);
         world.hold(0, held, seconds(25)).await;
@@ -121,7 +121,7 @@ pub(crate) fn rate_recovers_after_a_burst_of_503() -> Verdict {
     run(async |world| {
         world.busy(0, world.process().await.lock("x"), ms(1), None);
         let before = world.turns_in(seconds(5)).await.len();
-        world.network(|_, verb, _| if verb == Verb::Put { Fate::Throttled } else { Fate::Plain });
+        world.network(|_, verb, _| if verb == Verb::Put { Fate::THROTTLED } else { Fate::Plain });
         assert!(before > 30 && world.turns_in(ms(1500)).await.len() <= 1);
         world.network(|_, _, _| Fate::Plain);
         world.pass(seconds(5)).await;
@@ -140,7 +140,7 @@ fn writes_beside_503(
         let now = Arc::<AtomicU64>::default();
         let time = Arc::clone(&now);
         world.network(move |_, verb, _| match verb == Verb::Put && is_refused(time.load(SeqCst)) {
-            true => Fate::Throttled,
+            true => Fate::THROTTLED,
             false => Fate::Plain,
         });
         world.busy(0, world.process().await.lock("x"), ms(1), None);

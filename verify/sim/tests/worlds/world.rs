@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use leaselock::{Lock, LockGuard, Store, TaskRuntime};
+use leaselock_test_support::bucket::Bucket;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::store::{Connection, Server};
+use crate::network::Network;
 
 pub(crate) const ROUND_TRIP: Duration = ms(50);
 
@@ -23,18 +24,27 @@ pub(crate) const fn seconds(count: u64) -> Duration {
 }
 
 /// The reading at `now` of a wall clock that is `ahead` by a number of seconds.
-pub(crate) fn wall(now: Duration, ahead: i64) -> WallTime {
+fn wall(now: Duration, ahead: i64) -> WallTime {
     WallTime::from_micros((1_795_000_000 + ahead) * 1_000_000).plus(now)
 }
 
 /// Runs `story`. Time jumps to the next sleeper whenever all tasks wait.
 pub(crate) fn run<T>(story: impl AsyncFnOnce(&World) -> T) -> T {
     let world = World::default();
+    let bucket = Bucket::in_memory();
+    bucket.stamp_by(&Clocks { world: world.clone(), owner: Owner::Store });
+    bucket.configure(|profile| profile.dates_in_whole_seconds = true);
+    world.state().bucket = Some(bucket);
+
     let idle = world.clone();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.on_thread_park(move || idle.wake_next()).build().expect("starts");
     let result = runtime.block_on(story(&world));
     assert_eq!(world.state().violation, None);
+
+    // The bucket's clock refers to the world, so neither would ever be freed.
+    drop(runtime);
+    world.state().bucket = None;
     result
 }
 
@@ -45,10 +55,13 @@ pub(crate) struct World(Arc<Mutex<State>>);
 pub(crate) struct State {
     pub(crate) now: Duration,
     pub(crate) seed: u64,
-    pub(crate) server: Server,
+    pub(crate) network: Network,
+    /// The error of the store's clock, in seconds.
+    pub(crate) store_ahead: i64,
     /// No request of these processes arrives any more. Processes count from 0, in the order of their start.
     pub(crate) dead: BTreeSet<usize>,
     pub(crate) turns: Vec<Turn>,
+    bucket: Option<Bucket>,
     processes: usize,
     sleepers: BTreeMap<Duration, Vec<oneshot::Sender<()>>>,
     holder: std::sync::Weak<LockGuard>,
@@ -65,6 +78,10 @@ pub(crate) struct Turn {
 impl World {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn bucket(&self) -> Bucket {
+        self.state().bucket.clone().expect("the world runs")
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -107,12 +124,11 @@ impl World {
             state.processes += 1;
             (state.processes - 1, state.seed * 1000 + state.processes as u64)
         };
-        let builder =
-            Store::from_object_store(Arc::new(Connection { world: self.clone(), process }))
-                .clock(Arc::new(Clocks(self.clone(), ahead)))
-                .seed(seed)
-                .check_preconditions(false)
-                .runtime(TaskRuntime::Current);
+        let builder = Store::from_object_store(self.connect(process).as_store())
+            .clock(Arc::new(Clocks { world: self.clone(), owner: Owner::Host { ahead } }))
+            .seed(seed)
+            .check_preconditions(false)
+            .runtime(TaskRuntime::Current);
         builder.open().await.expect("opens")
     }
 
@@ -184,17 +200,38 @@ impl std::fmt::Debug for World {
     }
 }
 
-#[derive(Debug)]
-struct Clocks(World, i64);
+#[derive(Clone, Debug)]
+pub(crate) struct Clocks {
+    world: World,
+    owner: Owner,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Owner {
+    /// Its wall clock is `ahead` by a number of seconds.
+    Host { ahead: i64 },
+    /// A story can set its wall clock at any time.
+    Store,
+}
+
+impl Clocks {
+    pub(crate) fn exact(world: &World) -> Self {
+        Self { world: world.clone(), owner: Owner::Host { ahead: 0 } }
+    }
+}
 
 impl Clock for Clocks {
     fn now(&self) -> ClockReading {
-        let now = self.0.now();
-        ClockReading { boot: BootTime::new(now), wall: wall(now, self.1) }
+        let now = self.world.now();
+        let ahead = match self.owner {
+            Owner::Host { ahead } => ahead,
+            Owner::Store => self.world.state().store_ahead,
+        };
+        ClockReading { boot: BootTime::new(now), wall: wall(now, ahead) }
     }
 
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        let world = self.0.clone();
+        let world = self.world.clone();
         Box::pin(async move { world.until(until.since_origin()).await })
     }
 }

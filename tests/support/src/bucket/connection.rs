@@ -1,0 +1,211 @@
+//! The way of a request from one client to the server and back.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leaselock::clock::{Clock, SystemClock};
+use object_store::Result;
+use tokio::sync::watch;
+
+use super::request::{Counts, FailKind, Fate, Request, Verb};
+use super::server::Server;
+
+/// The state of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Line {
+    /// Every request is sent.
+    #[default]
+    Up,
+    /// Every request fails and changes nothing.
+    Down,
+    /// Every new request waits until the state changes.
+    Hanging,
+}
+
+/// The points at which requests wait for the test.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Gates {
+    pub(super) line: Line,
+    pub(super) holds_puts: bool,
+    pub(super) holds_put_answers: bool,
+    pub(super) holds_deletes: bool,
+}
+
+type Hook<T> = Option<Arc<dyn Fn(&Request) -> T + Send + Sync>>;
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) counts: Counts,
+    /// Measures delays. Without one they pass in real time.
+    pub(super) clock: Option<Arc<dyn Clock>>,
+    pub(super) one_way_delay: Hook<Duration>,
+    pub(super) on_request: Hook<Fate>,
+    pub(super) on_applied: Hook<()>,
+    /// The kinds of requests that fail: how many more of them, and how.
+    pub(super) failures: BTreeMap<Verb, (u64, FailKind)>,
+    /// The held writes whose callers were dropped.
+    pub(super) abandoned: Vec<Request>,
+}
+
+pub(super) struct Connection {
+    pub(super) server: Arc<Server>,
+    pub(super) gates: watch::Sender<Gates>,
+    /// The number of requests and answers that are held.
+    pub(super) held: watch::Sender<usize>,
+    state: Mutex<State>,
+}
+
+impl Connection {
+    pub(super) fn to(server: Arc<Server>) -> Self {
+        let (gates, held, state) = Default::default();
+        Self { server, gates, held, state }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits while the line hangs, and returns whether it is up.
+    pub(super) async fn is_up(&self) -> bool {
+        if self.gates.borrow().line == Line::Hanging {
+            self.wait_while(|gates| gates.line == Line::Hanging).await;
+        }
+        self.gates.borrow().line != Line::Down
+    }
+
+    /// Counts the request, and lets it meet its fate. `serve` is called for each copy that arrives.
+    pub(super) async fn send<T, F>(
+        self: &Arc<Self>,
+        request: Request,
+        serve: impl Fn(Arc<Server>) -> F + Send + Sync,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let deliver = |lateness| {
+            Arc::clone(self).deliver(request.clone(), lateness, serve(Arc::clone(&self.server)))
+        };
+        let answer = match self.decide(&request) {
+            Fate::Plain => deliver(Duration::ZERO).await,
+            Fate::Fails(kind) if kind.is_applied() => {
+                let _ = deliver(Duration::ZERO).await;
+                Err(kind.error(&request))
+            }
+            Fate::Fails(kind) => {
+                self.travel(&request, Duration::ZERO).await;
+                self.travel(&request, Duration::ZERO).await;
+                return Err(kind.error(&request));
+            }
+            Fate::Lost => std::future::pending().await,
+            Fate::Unanswered => {
+                tokio::spawn(deliver(Duration::ZERO));
+                std::future::pending().await
+            }
+            Fate::Late(by) => tokio::spawn(deliver(by)).await.expect("no hook panics"),
+            Fate::Doubled(apart) => {
+                tokio::spawn(deliver(apart));
+                tokio::spawn(deliver(Duration::ZERO)).await.expect("no hook panics")
+            }
+        };
+
+        self.travel(&request, Duration::ZERO).await;
+        self.hold_while(|gates| gates.holds_put_answers && request.verb == Verb::Put).await;
+        answer
+    }
+
+    /// A failure that the test has ordered goes before the hook's choice, but the hook sees every
+    /// request. It runs without our mutex, so that it can order failures of later requests.
+    fn decide(&self, request: &Request) -> Fate {
+        let mut state = self.state();
+        state.counts.add(request);
+        let mut ordered = None;
+        if let Some((left @ 1.., kind)) = state.failures.get_mut(&request.verb) {
+            *left -= 1;
+            ordered = Some(Fate::Fails(*kind));
+        }
+        let hook = state.on_request.clone();
+        drop(state);
+
+        let chosen = hook.map_or(Fate::Plain, |hook| hook(request));
+        ordered.unwrap_or(chosen)
+    }
+
+    /// Takes the request to the server, and returns the answer as it leaves the server.
+    async fn deliver<T>(
+        self: Arc<Self>,
+        request: Request,
+        lateness: Duration,
+        serve: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        self.travel(&request, lateness).await;
+        match request.verb {
+            Verb::Put => {
+                let unsent = UnsentWrite { connection: &self, request: &request };
+                self.hold_while(|gates| gates.holds_puts).await;
+                std::mem::forget(unsent);
+            }
+            Verb::Delete => self.hold_while(|gates| gates.holds_deletes).await,
+            Verb::Get | Verb::List => {}
+        }
+
+        let answer = self.server.within_limits(&request, serve).await?;
+        let hook = self.state().on_applied.clone();
+        if let Some(hook) = hook {
+            hook(&request);
+        }
+        Ok(answer)
+    }
+
+    /// Passes the time of one way, and `extra`.
+    async fn travel(&self, request: &Request, extra: Duration) {
+        let one_way_delay = self.state().one_way_delay.clone();
+        let delay = extra + one_way_delay.map_or(Duration::ZERO, |delay| delay(request));
+        if !delay.is_zero() {
+            let clock = self.state().clock.clone().unwrap_or_else(|| Arc::new(SystemClock));
+            clock.sleep_until(clock.now().boot.plus(delay)).await;
+        }
+    }
+
+    /// Counts the caller as held until the gate opens.
+    async fn hold_while(&self, is_closed: impl Fn(&Gates) -> bool) {
+        if is_closed(&self.gates.borrow()) {
+            let _held = Held::new(&self.held);
+            self.wait_while(is_closed).await;
+        }
+    }
+
+    async fn wait_while(&self, is_closed: impl Fn(&Gates) -> bool) {
+        // The sender lives as long as we do.
+        let _ = self.gates.subscribe().wait_for(|gates| !is_closed(gates)).await;
+    }
+}
+
+/// Counts a request as held while it lives.
+struct Held<'a>(&'a watch::Sender<usize>);
+
+impl<'a> Held<'a> {
+    fn new(count: &'a watch::Sender<usize>) -> Self {
+        count.send_modify(|held| *held += 1);
+        Self(count)
+    }
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|held| *held -= 1);
+    }
+}
+
+/// Keeps a held write as abandoned when its caller is dropped.
+struct UnsentWrite<'a> {
+    connection: &'a Connection,
+    request: &'a Request,
+}
+
+impl Drop for UnsentWrite<'_> {
+    fn drop(&mut self) {
+        self.connection.state().abandoned.push(self.request.clone());
+    }
+}
