@@ -90,7 +90,7 @@ fn compare(options: &Options) -> Result<()> {
     table::print_descriptions(&options.scenes);
 
     if let Some(path) = &options.chart
-        && let Some(svg) = chart::draw(&rows)
+        && let Some(svg) = chart::draw(&rows)?
     {
         std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))?;
         eprintln!("crowds: the chart is {}", path.display());

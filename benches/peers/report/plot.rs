@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
+use leaselock_benches::look::{FONT, GRID, INK, SERIES, WIDTH};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
@@ -10,23 +11,9 @@ use super::summary::label;
 use super::table::number;
 use crate::competitor::{Competitor, Kind};
 
-const FONT: &str = "sans-serif";
-const WIDTH: u32 = 760;
 const ROW: i32 = 22;
 const NOTE: i32 = 18;
 const LABELS: i32 = 230;
-const INK: RGBColor = RGBColor(60, 60, 60);
-const GRID: RGBColor = RGBColor(225, 225, 225);
-const SERIES: [RGBColor; 8] = [
-    RGBColor(31, 119, 180),
-    RGBColor(255, 127, 14),
-    RGBColor(44, 160, 44),
-    RGBColor(214, 39, 40),
-    RGBColor(148, 103, 189),
-    RGBColor(140, 86, 75),
-    RGBColor(227, 119, 194),
-    RGBColor(127, 127, 127),
-];
 
 /// What a reader must know about every dot chart, because it may be seen without its page.
 const COMMON_NOTES: [&str; 2] = [
