@@ -114,10 +114,12 @@ else
 fi
 eval "$(localstack/env.sh)"
 export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker PEERS_HOSTS=$work/hosts
-for delay in 0 10 50; do start_latency_proxy "$peers" $delay $delay; done
-start_latency_proxy "$peers" s3 60 15 503
-start_latency_proxy "$peers" strict 60 15 503 count-refused
-start_latency_proxy "$peers" gcs 500 1 429
+cargo build -q --profile verify -p leaselock-test-support --bin fault-proxy
+proxy=target/verify/fault-proxy
+for latency in 0 10 50; do start_proxy $proxy $latency --latency $latency; done
+start_proxy $proxy s3 --latency 60 --limits s3
+start_proxy $proxy strict --latency 60 --limits strict
+start_proxy $proxy gcs --latency 500 --limits gcs
 export PEERS_DATE PEERS_COMMIT
 PEERS_DATE=$(date -u +%F)
 PEERS_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)

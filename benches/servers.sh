@@ -148,14 +148,14 @@ start_servers() {
 }
 
 # Starts a proxy that makes ministack as distant as a cloud, as the store `delayed-NAME`.
-start_latency_proxy() { # program name delay-in-ms [writes-per-second status [count-refused]]
-  local name=$2 port upstream url
+start_proxy() { # program name [option…]
+  local name=$2 upstream address url
   upstream=$(sed -n 's|.*aws_endpoint=http://\([0-9.:]*\).*|\1|p' <<<"$LEASELOCK_TEST_MINISTACK")
-  port=$(localstack/stores.py free-ports 1)
-  launch "delayed-$name" "$1" latency-proxy "127.0.0.1:$port" "$upstream" "${@:3}"
-  await_ready "delayed-$name" python3 -c 'import socket, sys
-socket.create_connection(("127.0.0.1", int(sys.argv[1])), 2).close()' "$port"
-  url=${LEASELOCK_TEST_MINISTACK/"$upstream"/127.0.0.1:$port}
+  # The proxy ends when its standard input does.
+  launch "delayed-$name" bash -c 'sleep infinity | "$@"' - "$1" --upstream "$upstream" "${@:3}"
+  await_ready "delayed-$name" grep -q '^listening on ' "$work/delayed-$name.log"
+  address=$(sed -n 's/^listening on //p' "$work/delayed-$name.log")
+  url=${LEASELOCK_TEST_MINISTACK/"$upstream"/$address}
   # The path of a bulk deletion does not name the objects, whose writes are limited.
   export "PEERS_DELAYED_${name^^}=$url&aws_disable_bulk_delete=true"
 }

@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
 """Repeats scenes of `benches/run.sh crowds` with real processes of the Python package, in real time.
 
-The processes talk to an emulator of S3 through the proxy of `benches/peers`, which delays every request and limits
+The processes talk to an emulator of S3 through the program `fault-proxy`, which delays every request and limits
 the writes of each object. `python3` must be able to import the package, for example through PYTHONPATH.
 
     localstack/up.sh ministack && eval "$(localstack/env.sh)"
-    cargo build --release --features peers --manifest-path benches/Cargo.toml \\
-        --target-dir target/benches/cargo
+    cargo build --profile verify -p leaselock-test-support --bin fault-proxy
     benches/crowds/real.py --size 128 --store strict
 
 Expect longer times than in the simulation: the proxy delays a read as long as a write, and all processes and the
@@ -29,7 +28,6 @@ import multiprocessing
 import os
 import queue
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -40,13 +38,7 @@ from pathlib import Path
 import leaselock
 
 ROOT = Path(__file__).resolve().parents[2]
-# The proxy's arguments for each store: the delay in milliseconds, the writes a second that an object takes, and the
-# status of a throttled write.
-STORES = {
-    "s3": ["60", "15", "503"],
-    "gcs": ["60", "1", "429"],
-    "strict": ["60", "15", "503", "count-refused"],
-}
+STORES = ["s3", "gcs", "strict"]
 # How long a holder works in each scene, in seconds.
 HOLDS = {"readers": 5, "latch": 0, "lock": 0}
 # A forked process shares the memory of the imported package, which matters for a hundred of them.
@@ -77,10 +69,10 @@ def main():
         help="the URL of a bucket on an emulator of S3 (default: $LEASELOCK_TEST_MINISTACK)",
     )
     parser.add_argument(
-        "--peers",
+        "--proxy",
         type=Path,
-        default=ROOT / "target/benches/cargo/release/peers",
-        help="the program of benches/peers",
+        default=ROOT / "target/verify/fault-proxy",
+        help="the program fault-proxy",
     )
     parser.add_argument("--bucket", action="store_true", help="use $LEASELOCK_TEST_BUCKET, without a proxy")
     options = parser.parse_args()
@@ -90,11 +82,11 @@ def main():
     endpoint = re.search(r"aws_endpoint=http://([\d.]+:\d+)", options.emulator)
     if not endpoint:
         parser.error("--emulator needs a URL with an aws_endpoint")
-    if not options.peers.exists():
-        parser.error(f"{options.peers} is missing; --help says how to build it")
+    if not options.proxy.exists():
+        parser.error(f"{options.proxy} is missing; --help says how to build it")
 
     is_safe = True
-    with run_proxy(options.peers, endpoint[1], STORES[options.store]) as proxy:
+    with run_proxy(options.proxy, endpoint[1], ["--latency", "60", "--limits", options.store]) as proxy:
         bucket, query = options.emulator.replace(endpoint[1], proxy).split("?", 1)
         for scene in options.scene or HOLDS:
             # The path of a bulk deletion does not name the objects, whose writes the proxy must limit.
@@ -127,33 +119,24 @@ def run_on_bucket(url, options):
 
 
 @contextlib.contextmanager
-def run_proxy(peers, upstream, arguments):
-    """Runs the proxy on a free port, and yields its address. `STORES` has examples of its arguments."""
-    with socket.create_server(("127.0.0.1", 0)) as placeholder:
-        address = f"127.0.0.1:{placeholder.getsockname()[1]}"
-    with subprocess.Popen([peers, "latency-proxy", address, upstream, *arguments]) as proxy:
+def run_proxy(program, upstream, options):
+    """Runs `fault-proxy` with these options, and yields its address."""
+    command = [program, "--upstream", upstream, *options]
+    # It would end at once if it inherited an empty standard input.
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as proxy:
         try:
-            while not is_listening(address):
-                if proxy.poll() is not None:
-                    sys.exit("the proxy has not started")
-                time.sleep(0.05)
+            address = proxy.stdout.readline().removeprefix("listening on ").strip()
+            if not address:
+                sys.exit("the proxy has not started")
             yield address
         finally:
             proxy.kill()
 
 
-def is_listening(proxy):
-    try:
-        count_requests(proxy)
-    except ConnectionRefusedError:
-        return False
-    return True
-
-
 def count_requests(proxy):
     """Returns the requests until now, by method and status: for example, "PUT 503"."""
     with contextlib.closing(http.client.HTTPConnection(proxy, timeout=60)) as connection:
-        connection.request("GET", "/latency-proxy/requests")
+        connection.request("GET", "/fault-proxy/requests")
         return collections.Counter(json.load(connection.getresponse()))
 
 

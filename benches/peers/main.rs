@@ -8,7 +8,6 @@ mod competitors;
 mod contention;
 mod footprint;
 mod host;
-mod latency_proxy;
 mod lock_client;
 mod plan;
 mod record;
@@ -39,9 +38,7 @@ peers measure --to FILE --update SCENARIO
 peers report FILE DIRECTORY
     prints the tables, updates them in DIRECTORY/PERFORMANCE.md, and writes DIRECTORY/benchmarks/*.svg
 peers worker NAME[:STORE] TTL-IN-MILLISECONDS
-    runs one of the processes that `measure` starts
-peers latency-proxy ADDRESS UPSTREAM MILLISECONDS [WRITES-PER-SECOND STATUS [count-refused]]
-    forwards requests to UPSTREAM with a delay, and answers STATUS if an object is written more often";
+    runs one of the processes that `measure` starts";
 
 fn main() -> Result<()> {
     // For the clients of stores that leaselock does not open.
@@ -54,22 +51,6 @@ fn main() -> Result<()> {
             // Many workers run at once, so each has only one thread.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(worker::main(&competitor.parse()?, ttl))
-        }
-        ["latency-proxy", listen, upstream, delay, ref limit @ ..] => {
-            let delay = Duration::from_millis(delay.parse()?);
-            let limit = match *limit {
-                [] => None,
-                [per_second, status] | [per_second, status, "count-refused"] => {
-                    Some(latency_proxy::WriteLimit {
-                        per_second: per_second.parse()?,
-                        status: status.parse()?,
-                        counts_refused: limit.len() == 3,
-                    })
-                }
-                _ => bail!("{USAGE}"),
-            };
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(latency_proxy::serve(listen.parse()?, upstream.parse()?, delay, limit))
         }
         ["report", file, directory] => {
             report::write(&Results::read(Path::new(file))?, Path::new(directory))

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::results::Figures;
 
@@ -11,6 +14,16 @@ use crate::results::Figures;
 pub struct Requests(BTreeMap<String, u64>);
 
 impl Requests {
+    /// Asks the `fault-proxy` at this address for the requests of all its clients until now.
+    pub async fn through(proxy: &str) -> Result<Self> {
+        let mut stream = TcpStream::connect(proxy).await?;
+        stream.write_all(b"GET /fault-proxy/requests HTTP/1.0\r\n\r\n").await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        let (_, body) = answer.split_once("\r\n\r\n").context("the proxy has not answered")?;
+        Ok(serde_json::from_str(body)?)
+    }
+
     /// Requests of an unknown kind.
     pub fn unclassified(count: u64) -> Self {
         Self(BTreeMap::from([(String::new(), count)]))

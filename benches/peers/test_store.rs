@@ -16,7 +16,7 @@ pub enum TestStore {
     File,
     /// An emulator of `localstack/`, by its name there.
     Emulator(String),
-    /// ministack behind a `latency_proxy` of `benches/run.sh`, by its name there.
+    /// ministack behind a `fault-proxy` of `benches/run.sh`, by its name there.
     Delayed(String),
 }
 
@@ -65,12 +65,12 @@ impl TestStore {
         }
     }
 
-    /// The address of its latency proxy.
+    /// The address of its proxy, as IP:PORT.
     pub fn proxy(&self) -> Option<String> {
         let Self::Delayed(_) = self else { return None };
         let url = url::Url::parse(&self.url().ok()?).ok()?;
         let (_, endpoint) = url.query_pairs().find(|(name, _)| name == "aws_endpoint")?;
-        Some(endpoint.into_owned())
+        endpoint.strip_prefix("http://").map(str::to_owned)
     }
 
     /// The store without leaselock.

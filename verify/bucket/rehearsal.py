@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Tests `./test bucket` itself, on servers of this host: rehearsal.py PEERS [SCENARIO…]
+"""Tests `./test bucket` itself, on servers of this host: rehearsal.py PROXY [SCENARIO…]
 
-PEERS is the program of benches/peers. Its proxy counts the requests of each run, and gives a server the latency and
+PROXY is the program fault-proxy. It counts the requests of each run, and gives a server the latency and
 the write limit of a cloud. `./test bucket-rehearsal` starts the emulators, and puts SeaweedFS's `weed` into PATH.
 """
 
@@ -27,7 +27,7 @@ import real as crowds
 import run
 import stores
 
-NO_DELAY = ["0"]
+NO_DELAY = []
 # The user's prefix, and objects that must survive: in it, beside it, and of another run that is still going on.
 PREFIX = "prod"
 NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leaselock-test-{'0' * 32}/x.lock"}
@@ -108,7 +108,7 @@ def seaweedfs():
 
 def distant_gcs():
     """The slowest store that the test is meant for: 300 ms for a request, and one write a second."""
-    with new_bucket(emulator("GCS"), ["300", "1", "429"]) as bucket:
+    with new_bucket(emulator("GCS"), ["--latency", "300", "--limits", "gcs"]) as bucket:
         report = assert_passes(start(bucket.url), bucket)
     assert_limit(report, 1, refused_writes_count="No.")
     fastest = re.search(r"\| conditional update \| \d+ of \d+ \| ([\d.]+) ms", report)
@@ -116,7 +116,7 @@ def distant_gcs():
 
 
 def counted_refusals():
-    with new_bucket(emulator("GCS"), ["20", "3", "503", "count-refused"]) as bucket:
+    with new_bucket(emulator("GCS"), ["--latency", "20", "--limits", "strict", "--object-writes", "3"]) as bucket:
         environment = os.environ | {"LEASELOCK_TEST_BUCKET": bucket.url.replace("?", f"/leaselock-test-{'1' * 32}?")}
         program = run.PROGRAMS / "leaselock-bucket"
         report = subprocess.check_output([program, "write-limit"], env=environment, text=True)
@@ -127,7 +127,7 @@ def counted_refusals():
 
 def failure():
     """The first part crashes, and leaves objects."""
-    with new_bucket(emulator("AZURITE"), ["300"]) as bucket:
+    with new_bucket(emulator("AZURITE"), ["--latency", "300"]) as bucket:
         test = start(bucket.url)
         wait_until(lambda: bucket.keys() != NEIGHBOURS, test)
         (doctor,) = psutil.Process(test.pid).children()

@@ -7,11 +7,11 @@ use futures::future::try_join_all;
 
 use crate::clock::{self, Nanos};
 use crate::competitor::{Competitor, Kind};
+use crate::contention;
 use crate::requests::Requests;
 use crate::run::{Outcome, Run, TTL, rotated};
 use crate::test_store::TestStore;
 use crate::worker::{Command, Reply, Worker};
-use crate::{contention, latency_proxy};
 
 const PROCESSES: usize = 8;
 /// All processes begin at the same time. This first part does not count, nor does a quarter of a long window.
@@ -94,7 +94,7 @@ async fn proxied_requests(
 ) -> Result<Option<Requests>> {
     let Some(proxy) = proxy else { return Ok(None) };
     clock::sleep_until(from).await;
-    let before = latency_proxy::requests(&proxy).await?;
+    let before = Requests::through(&proxy).await?;
     clock::sleep_until(end).await;
-    Ok(Some(latency_proxy::requests(&proxy).await?.since(&before)))
+    Ok(Some(Requests::through(&proxy).await?.since(&before)))
 }

@@ -5,12 +5,13 @@ use futures::future::try_join_all;
 use leaselock::ReleaseOutcome;
 use serde::{Deserialize, Serialize};
 
+use crate::clock;
 use crate::competitors::leaselock::{Leaselock, Waiting};
+use crate::requests::Requests;
 use crate::results::Figures;
 use crate::run::{Run, TTL};
 use crate::test_store::TestStore;
 use crate::worker::{Command, Worker};
-use crate::{clock, latency_proxy};
 
 const TASKS: u32 = 100;
 
@@ -56,10 +57,10 @@ async fn counted<T>(
     proxy: &str,
     work: impl Future<Output = leaselock::Result<T>>,
 ) -> Result<(T, Figures)> {
-    let before = latency_proxy::requests(proxy).await?;
+    let before = Requests::through(proxy).await?;
     let began = clock::now();
     let result = work.await?;
     let mut figures = Figures::from([("time_s".to_owned(), clock::since(began).as_secs_f64())]);
-    latency_proxy::requests(proxy).await?.since(&before).add_to(&mut figures, 1);
+    Requests::through(proxy).await?.since(&before).add_to(&mut figures, 1);
     Ok((result, figures))
 }

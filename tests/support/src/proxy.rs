@@ -1,4 +1,5 @@
-//! An HTTP/1.1 proxy in front of one store that injects faults.
+//! An HTTP/1.1 proxy in front of one store that injects faults, and can give the store the latency and the
+//! limits of a cloud.
 //!
 //! [`FaultProxy`] has its own thread and runtime. It therefore works for every test, even for one that pauses
 //! tokio's time, blocks its thread, has no runtime, or runs in another process. A plan chooses the fault of
@@ -7,7 +8,7 @@
 //! A separate task forwards each request, so the request reaches the store even if the client disconnects.
 //! [`FaultProxy::in_flight`] counts the requests that have not finished.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,9 +18,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
+use leaselock::clock::{Clock, SystemClock};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
+
+use crate::bucket::{Limiter, Limits};
 
 /// The treatment of one request.
 ///
@@ -167,6 +171,11 @@ type Plan = dyn Fn(&RequestView) -> Fault + Send + Sync;
 const LOG_LIMIT: usize = 100_000;
 /// The largest head of a message in bytes.
 const HEAD_LIMIT: usize = 256 * 1024;
+/// The most headers of a message.
+const MAX_HEADERS: usize = 128;
+/// The proxy itself answers this path, for clients in other processes. Its JSON has the number of responses
+/// until now by method and status, for example `{"PUT 503":2}`.
+const COUNTS_PATH: &str = "/fault-proxy/requests";
 /// The time for which an idle connection to the store can be reused. It is shorter than the limit of every
 /// server, so that no request meets a connection that the server is closing.
 const IDLE_LIMIT: Duration = Duration::from_secs(1);
@@ -176,11 +185,16 @@ struct RequestCounters {
     requests: u64,
     by_method: HashMap<String, u64>,
     puts: HashMap<String, u64>,
+    /// By method and status.
+    responses: BTreeMap<(String, u16), u64>,
 }
 
 struct Shared {
     upstream: SocketAddr,
     plan: Mutex<Arc<Plan>>,
+    latency: Mutex<Duration>,
+    limits: Mutex<Limits>,
+    limiter: Mutex<Limiter>,
     log: Mutex<VecDeque<Entry>>,
     counters: Mutex<RequestCounters>,
     connections: AtomicU64,
@@ -223,6 +237,9 @@ impl FaultProxy {
         let shared = Arc::new(Shared {
             upstream,
             plan: Mutex::new(Arc::new(|_: &RequestView| Fault::Pass)),
+            latency: Mutex::default(),
+            limits: Mutex::default(),
+            limiter: Mutex::default(),
             log: Mutex::default(),
             counters: Mutex::default(),
             connections: AtomicU64::new(0),
@@ -306,6 +323,17 @@ impl FaultProxy {
     /// it must not block.
     pub fn plan(&self, plan: impl Fn(&RequestView) -> Fault + Send + Sync + 'static) {
         *lock(&self.shared.plan) = Arc::new(plan);
+    }
+
+    /// From now on, every request takes `time` longer. Half of it passes before the store acts.
+    pub fn answer_after(&self, time: Duration) {
+        *lock(&self.shared.latency) = time;
+    }
+
+    /// From now on, the store seems to throttle the requests beyond these limits. An object is known by its
+    /// path, so clients must not delete in bulk.
+    pub fn limit(&self, limits: Limits) {
+        *lock(&self.shared.limits) = limits;
     }
 
     /// From now on, forwards every request.
@@ -442,30 +470,7 @@ pub fn draw(seed: u64, position: u64) -> u64 {
 
 /// The time in the format of the `Date` header, for [`Fault::AddResponseHeader`].
 pub fn http_date(time: SystemTime) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let secs = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let days = secs / 86_400;
-    // Days counted from 0000-03-01, in eras of 400 years.
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let of_era = shifted % 146_097;
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 2 } else { from_march - 10 };
-    let year = year_of_era + era * 400 + u64::from(month < 2);
-    let clock = secs % 86_400;
-    format!(
-        "{}, {day:02} {} {year:04} {:02}:{:02}:{:02} GMT",
-        DAYS[(days % 7) as usize],
-        MONTHS[month as usize],
-        clock / 3600,
-        clock / 60 % 60,
-        clock % 60
-    )
+    httpdate::fmt_http_date(time)
 }
 
 #[allow(clippy::disallowed_methods, reason = "the proxy runs in real time, outside the library")]
@@ -475,7 +480,10 @@ fn now() -> SystemTime {
 
 #[allow(clippy::disallowed_methods, reason = "the proxy runs in real time, outside the library")]
 async fn pause(time: Duration) {
-    tokio::time::sleep(time).await;
+    // Even a sleep of no time takes up to a millisecond.
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -553,6 +561,10 @@ async fn serve_connection(
             }
             Err(_) => return,
         };
+        if request.target == COUNTS_PATH {
+            let _ = client.get_mut().write_all(&shared.counts_response().bytes("GET")).await;
+            return;
+        }
         let last = request.closes_connection();
         let in_flight_guard = InFlight::new(&shared);
         let view = shared.view(&request);
@@ -566,7 +578,11 @@ async fn serve_connection(
             let shared = Arc::clone(&shared);
             async move {
                 let _in_flight_guard = in_flight_guard;
-                shared.serve(request, &view, fault).await
+                let one_way = *lock(&shared.latency) / 2;
+                pause(one_way).await;
+                let reply = shared.serve(request, &view, fault).await;
+                pause(one_way).await;
+                reply
             }
         });
         let reply = tokio::select! {
@@ -666,6 +682,9 @@ impl Shared {
         status: Option<u16>,
         up: Option<u16>,
     ) {
+        if let Some(status) = status {
+            *lock(&self.counters).responses.entry((view.method.clone(), status)).or_default() += 1;
+        }
         let mut log = lock(&self.log);
         if log.len() >= LOG_LIMIT {
             log.pop_front();
@@ -678,6 +697,15 @@ impl Shared {
             fault,
             conditional: view.is_conditional_put,
         });
+    }
+
+    fn counts_response(&self) -> Response {
+        let counters = lock(&self.counters);
+        let fields = counters.responses.iter();
+        let fields =
+            fields.map(|((method, status), count)| format!(r#""{method} {status}":{count}"#));
+        let body = format!("{{{}}}", fields.collect::<Vec<_>>().join(","));
+        Response { body: body.into_bytes(), ..synthetic_response(200, None, "") }
     }
 
     async fn serve(&self, mut request: Request, view: &RequestView, fault: Option<Fault>) -> Reply {
@@ -771,8 +799,30 @@ impl Shared {
         reply
     }
 
-    /// Sends the request to the store and reads the whole response.
+    /// Returns the store's response, or the one that a store with our limits would give.
     async fn forward(&self, request: &Request) -> io::Result<Response> {
+        let (limits, now) = (*lock(&self.limits), SystemClock.now().boot);
+        let object = request.target.split('?').next().unwrap_or_default();
+        let is_write = matches!(request.method.as_str(), "PUT" | "DELETE");
+        let is_admitted = if is_write {
+            lock(&self.limiter).admit_write(&limits, object, now)
+        } else {
+            lock(&self.limiter).admit_read(&limits, now)
+        };
+        if !is_admitted {
+            // S3 and Google Cloud Storage both use this code.
+            return Ok(coded_response(limits.status, "SlowDown"));
+        }
+
+        let response = self.ask_store(request).await?;
+        if is_write && response.status >= 300 {
+            lock(&self.limiter).on_unchanged(&limits, object);
+        }
+        Ok(response)
+    }
+
+    /// Sends the request to the store and reads the whole response.
+    async fn ask_store(&self, request: &Request) -> io::Result<Response> {
         let bytes = request.bytes();
         if let Some(stream) = self.idle_connection() {
             match self.exchange(stream, request, &bytes).await {
@@ -1031,42 +1081,71 @@ fn has_body(method: &str, status: u16) -> bool {
     method != "HEAD" && status >= 200 && status != 204 && status != 304
 }
 
-fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn malformed(what: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-/// One line without its line ending. `None` at the end of the stream.
-async fn read_line(stream: &mut BufReader<TcpStream>) -> io::Result<Option<String>> {
+/// One line, with its line ending.
+async fn read_line(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    let mut limited = stream.take(HEAD_LIMIT as u64);
-    if limited.read_until(b'\n', &mut line).await? == 0 {
-        return Ok(None);
+    stream.take(HEAD_LIMIT as u64).read_until(b'\n', &mut line).await?;
+    if !line.ends_with(b"\n") {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if line.pop() != Some(b'\n') {
-        let cut = if line.len() + 1 >= HEAD_LIMIT { "a line too long" } else { "a line cut short" };
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, cut));
-    }
-    if line.last() == Some(&b'\r') {
-        line.pop();
-    }
-    Ok(Some(String::from_utf8_lossy(&line).into_owned()))
+    Ok(line)
 }
 
-async fn read_headers(stream: &mut BufReader<TcpStream>) -> io::Result<Headers> {
-    let mut headers = Vec::new();
-    let mut size = 0;
-    loop {
-        let line = read_line(stream).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        if line.is_empty() {
-            return Ok(headers);
+/// All lines up to and including the next empty one.
+async fn read_head(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    while head.len() <= HEAD_LIMIT {
+        let line = read_line(stream).await?;
+        head.extend_from_slice(&line);
+        if line.trim_ascii().is_empty() {
+            return Ok(head);
         }
-        size += line.len();
-        if size > HEAD_LIMIT {
-            return Err(malformed("a head too long"));
-        }
-        let (name, value) = line.split_once(':').ok_or_else(|| malformed("a header"))?;
-        headers.push((name.to_owned(), value.trim().to_owned()));
     }
+    Err(malformed("a head too long"))
+}
+
+fn owned_headers(headers: &[httparse::Header<'_>]) -> Headers {
+    let owned = |header: &httparse::Header<'_>| {
+        (header.name.to_owned(), String::from_utf8_lossy(header.value).into_owned())
+    };
+    headers.iter().map(owned).collect()
+}
+
+/// The request with this head, still without its body.
+fn parse_request(head: &[u8]) -> io::Result<Request> {
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+    let mut parsed = httparse::Request::new(&mut headers);
+    if parsed.parse(head).map_err(malformed)?.is_partial() {
+        return Err(malformed("no request line"));
+    }
+    Ok(Request {
+        method: parsed.method.unwrap_or_default().to_owned(),
+        target: parsed.path.unwrap_or_default().to_owned(),
+        is_http_1_0: parsed.version == Some(0),
+        headers: owned_headers(parsed.headers),
+        body: Vec::new(),
+    })
+}
+
+/// The response with this head, still without its body, and whether the connection stays open after it.
+fn parse_response(head: &[u8]) -> io::Result<(Response, bool)> {
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+    let mut parsed = httparse::Response::new(&mut headers);
+    if parsed.parse(head).map_err(malformed)?.is_partial() {
+        return Err(malformed("no status line"));
+    }
+    let response = Response {
+        status: parsed.code.unwrap_or_default(),
+        reason: parsed.reason.unwrap_or_default().to_owned(),
+        headers: owned_headers(parsed.headers),
+        body: Vec::new(),
+    };
+    let closes = header(&response.headers, "connection").is_some_and(|it| has_token(it, "close"));
+    Ok((response, parsed.version == Some(1) && !closes))
 }
 
 async fn read_sized(stream: &mut BufReader<TcpStream>, length: u64) -> io::Result<Vec<u8>> {
@@ -1080,12 +1159,13 @@ async fn read_sized(stream: &mut BufReader<TcpStream>, length: u64) -> io::Resul
 async fn read_chunks(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     loop {
-        let line = read_line(stream).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let size = line.split(';').next().unwrap_or_default().trim();
-        let size = u64::from_str_radix(size, 16).map_err(|_| malformed("a chunk's size"))?;
+        let line = read_line(stream).await?;
+        let Ok(httparse::Status::Complete((_, size))) = httparse::parse_chunk_size(&line) else {
+            return Err(malformed("a chunk's size"));
+        };
         if size == 0 {
             // Trailers, if any, and the empty line.
-            read_headers(stream).await?;
+            read_head(stream).await?;
             return Ok(body);
         }
         body.extend(read_sized(stream, size).await?);
@@ -1105,34 +1185,20 @@ fn is_chunked(headers: &Headers) -> bool {
 
 /// The next request. `None` when the client has closed the connection.
 async fn read_request(client: &mut BufReader<TcpStream>) -> io::Result<Option<Request>> {
-    let Some(line) = read_line(client).await? else {
+    if client.fill_buf().await?.is_empty() {
         return Ok(None);
-    };
-    let mut words = line.split(' ');
-    let (Some(method), Some(target), Some(version), None) =
-        (words.next(), words.next(), words.next(), words.next())
-    else {
-        return Err(malformed("a request line"));
-    };
-    if !version.starts_with("HTTP/1.") {
-        return Err(malformed("a version"));
     }
-    let headers = read_headers(client).await?;
-    if header(&headers, "expect").is_some_and(|value| has_token(value, "100-continue")) {
+    let request = parse_request(&read_head(client).await?)?;
+    let headers = &request.headers;
+    if header(headers, "expect").is_some_and(|value| has_token(value, "100-continue")) {
         client.get_mut().write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
     }
-    let body = if is_chunked(&headers) {
+    let body = if is_chunked(headers) {
         read_chunks(client).await?
     } else {
-        read_sized(client, length_of(&headers)?.unwrap_or(0)).await?
+        read_sized(client, length_of(headers)?.unwrap_or(0)).await?
     };
-    Ok(Some(Request {
-        method: method.to_owned(),
-        target: target.to_owned(),
-        is_http_1_0: version == "HTTP/1.0",
-        headers,
-        body,
-    }))
+    Ok(Some(Request { body, ..request }))
 }
 
 /// The whole response, and whether the connection can be reused.
@@ -1141,23 +1207,15 @@ async fn read_response(
     method: &str,
 ) -> io::Result<(Response, bool)> {
     loop {
-        let line = read_line(store).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let mut words = line.splitn(3, ' ');
-        let version = words.next().unwrap_or_default();
-        let status = words.next().and_then(|status| status.parse::<u16>().ok());
-        let status = status.ok_or_else(|| malformed("a status line"))?;
-        let reason = words.next().unwrap_or_default().to_owned();
-        let headers = read_headers(store).await?;
-        if status < 200 {
+        let (response, mut reusable) = parse_response(&read_head(store).await?)?;
+        if response.status < 200 {
             continue;
         }
-        let mut reusable = version == "HTTP/1.1"
-            && !header(&headers, "connection").is_some_and(|value| has_token(value, "close"));
-        let body = if !has_body(method, status) {
+        let body = if !has_body(method, response.status) {
             Vec::new()
-        } else if is_chunked(&headers) {
+        } else if is_chunked(&response.headers) {
             read_chunks(store).await?
-        } else if let Some(length) = length_of(&headers)? {
+        } else if let Some(length) = length_of(&response.headers)? {
             read_sized(store, length).await?
         } else {
             reusable = false;
@@ -1165,7 +1223,7 @@ async fn read_response(
             store.read_to_end(&mut body).await?;
             body
         };
-        return Ok((Response { status, reason, headers, body }, reusable));
+        return Ok((Response { body, ..response }, reusable));
     }
 }
 
@@ -1373,9 +1431,8 @@ mod tests {
         let text = "PUT /c HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\
                     Expect: 100-continue\r\n\r\n5\r\nhello\r\n6\r\n world\r\n0\r\n\r\n";
         client.0.get_mut().write_all(text.as_bytes()).await.expect("sent");
-        let line = read_line(&mut client.0).await.expect("a line").expect("a line");
-        assert_eq!(line, "HTTP/1.1 100 Continue");
-        read_line(&mut client.0).await.expect("an empty line");
+        let head = read_head(&mut client.0).await.expect("a head");
+        assert_eq!(head, b"HTTP/1.1 100 Continue\r\n\r\n");
         let (response, _) = read_response(&mut client.0, "PUT").await.expect("a response");
         assert_eq!(response.status, 200);
         assert_eq!(store.body("/c").as_deref(), Some(&b"hello world"[..]));
@@ -1504,6 +1561,28 @@ mod tests {
         let dates: Vec<_> =
             answer.headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("date")).collect();
         assert_eq!(dates, [&("date".to_owned(), past)]);
+    }
+
+    #[tokio::test]
+    async fn store_gets_latency_and_limits_and_other_processes_get_the_counts() {
+        let (store, addr) = Upstream::start().await;
+        let proxy = FaultProxy::start(addr);
+        let latency = Duration::from_millis(20);
+        proxy.answer_after(latency);
+        proxy.limit(Limits { write_interval: Duration::from_secs(3600), ..Limits::S3 });
+        let mut client = Client::new(&proxy).await;
+
+        let began = now();
+        let update = "PUT /locks/a?x=1";
+        for (head, status) in [(CREATE, 200), (CREATE, 412), (update, 200), (update, 503)] {
+            assert_eq!(client.status(head, "x").await, status);
+        }
+
+        assert!(began.elapsed().expect("time passes") >= 4 * latency);
+        assert_eq!(store.version("/locks/a?x=1"), 2);
+        assert_eq!(client.status("PUT /locks/b", "x").await, 200);
+        let counts = client.send("GET /fault-proxy/requests", "").await.expect("a response");
+        assert_eq!(counts.body, br#"{"PUT 200":3,"PUT 412":1,"PUT 503":1}"#);
     }
 
     #[tokio::test]

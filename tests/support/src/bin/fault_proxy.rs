@@ -1,4 +1,4 @@
-//! An HTTP proxy that injects faults in front of one store, for tests of the command.
+//! An HTTP proxy that puts latency, limits and faults in front of one store, for programs in any language.
 //!
 //! The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. A background job
 //! of a shell has an empty standard input, so start it as `sleep 600 | fault-proxy … &`.
@@ -6,22 +6,29 @@
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use leaselock_test_support::bucket::Limits;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, draw};
 
-const USAGE: &str = "usage: fault-proxy --upstream 127.0.0.1:PORT [--seed S] \
-[--status-per-mille N] [--drop-per-mille N]
+const USAGE: &str = "usage: fault-proxy --upstream 127.0.0.1:PORT [OPTION...]
 
-Forwards HTTP/1.1 to the store at --upstream, and lets some requests fail:
+Forwards HTTP/1.1 to the store at --upstream, and delays, throttles or fails requests:
+  --latency MS          every request takes this many milliseconds longer
+  --limits NAME         throttle as s3 or gcs do, or as a strict S3 that counts refused writes
+  --object-writes N     change these limits to N writes of one object a second
   --status-per-mille N  of 1000 requests, answer N with status 500 or 503
   --drop-per-mille N    of 1000 requests, close or reset the connection of N
   --seed S              chooses these requests (default 1); the same seed chooses the same ones
 The store has carried out half of the failed requests.
+GET /fault-proxy/requests returns the number of responses by method and status, as JSON.
 The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. To run it
 in the background of a shell, keep its standard input open: sleep 600 | fault-proxy ... &";
 
 struct Options {
     upstream: std::net::SocketAddr,
+    latency: Duration,
+    limits: Limits,
     seed: u64,
     status: u64,
     drop: u64,
@@ -29,6 +36,7 @@ struct Options {
 
 fn options() -> Result<Option<Options>, String> {
     let (mut upstream, mut seed, mut status, mut drop) = (None, 1, 0, 0);
+    let (mut latency, mut limits, mut object_writes) = (Duration::ZERO, Limits::NONE, None);
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         if matches!(arg.as_str(), "-h" | "--help") {
@@ -47,6 +55,16 @@ fn options() -> Result<Option<Options>, String> {
                 let addr = value.parse();
                 upstream = Some(addr.map_err(|_| format!("--upstream: not IP:PORT: {value}"))?);
             }
+            "--latency" => latency = Duration::from_millis(number()?),
+            "--limits" => {
+                limits = match value.as_str() {
+                    "s3" => Limits::S3,
+                    "gcs" => Limits::GCS,
+                    "strict" => Limits::STRICT_S3,
+                    _ => return Err(format!("--limits: not s3, gcs or strict: {value}")),
+                };
+            }
+            "--object-writes" => object_writes = Some(number()?),
             "--seed" => seed = number()?,
             "--status-per-mille" => status = number()?,
             "--drop-per-mille" => drop = number()?,
@@ -57,7 +75,11 @@ fn options() -> Result<Option<Options>, String> {
     if status + drop > 1000 {
         return Err("--status-per-mille and --drop-per-mille are more than 1000 together".into());
     }
-    Ok(Some(Options { upstream, seed, status, drop }))
+    if let Some(per_second) = object_writes {
+        let nanos = 1_000_000_000_u64.checked_div(per_second).ok_or("--object-writes is 0")?;
+        limits.write_interval = Duration::from_nanos(nanos);
+    }
+    Ok(Some(Options { upstream, latency, limits, seed, status, drop }))
 }
 
 fn random_faults(options: &Options) -> impl Fn(&RequestView) -> Fault + Send + Sync + 'static {
@@ -93,6 +115,8 @@ fn main() -> ExitCode {
         }
     };
     let proxy = FaultProxy::start(options.upstream);
+    proxy.answer_after(options.latency);
+    proxy.limit(options.limits);
     proxy.plan(random_faults(&options));
     println!("listening on {}", proxy.addr());
     let _ = std::io::stdout().flush();
