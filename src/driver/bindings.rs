@@ -219,14 +219,25 @@ impl Bindings {
     /// The compact form, which has room for just one guard and one session. `None` if it would lose
     /// something, or if the session has too few records for packing to pay.
     ///
-    /// It has no room for a deadline, without which we could not find our entry in the timer again.
-    /// Callers and the rest are not checked here. They only exist while the machine is busy, and a
-    /// record is only packed if its machine is idle too.
+    /// It names every field, so that the compiler asks about a new one.
     pub(super) fn pack(&self) -> Option<PackedBindings> {
-        if self.deadline.is_some() || self.has_flushes() {
+        let Self {
+            guards,
+            sessions,
+            flushes,
+            deadline,
+            // These only exist while the machine is busy, and a record is only packed if its machine
+            // is idle too.
+            callers: _,
+            wakeups: _,
+            shutdown_token: _,
+        } = self;
+
+        // Without the deadline, we could not find our entry in the timer again.
+        if deadline.is_some() || !flushes.is_empty() {
             return None;
         }
-        let ([guard], [session]) = (&self.guards[..], &self.sessions[..]) else { return None };
+        let ([guard], [session]) = (&guards[..], &sessions[..]) else { return None };
         if Arc::strong_count(session) <= MANY_RECORDS {
             return None;
         }

@@ -77,7 +77,8 @@ pub(super) struct Traces {
 
 impl Cleanups {
     pub(super) fn is_empty(&self) -> bool {
-        self.cleanups.is_empty()
+        let Self { cleanups } = self;
+        cleanups.is_empty()
     }
 
     /// The timeouts that the callers behind these cleanups had chosen. The machine gives a request

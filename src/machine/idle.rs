@@ -37,8 +37,9 @@ impl IdleMachine {
     /// Packs a machine. The largest token is kept even if the record is not, so that tokens do not
     /// fall if the record is deleted meanwhile. `last_op` keeps new ids from repeating the guard's.
     pub(super) fn new(lease: HeldLease, snapshot: &Snapshot, last_op: OpId) -> Self {
-        let record = EncodedRecord::from_snapshot(snapshot);
-        Self { lease, record, max_token: snapshot.max_token(), last_op }
+        let (record, max_token) = snapshot.lasting_parts();
+        let record = record.and_then(|(record, version)| EncodedRecord::new(record, version));
+        Self { lease, record, max_token, last_op }
     }
 
     /// The lease, the snapshot and the last operation id of the machine.
@@ -56,18 +57,13 @@ impl IdleMachine {
 }
 
 impl EncodedRecord {
-    /// `None` if there is no valid record, or if it is too large to be worth its memory. A valid
-    /// record always has a version, and fails to encode only beyond the limits of the format.
-    fn from_snapshot(snapshot: &Snapshot) -> Option<Self> {
-        let record = snapshot.record()?;
+    /// `None` if the record is too large to be worth its memory. It fails to encode only beyond the
+    /// limits of the format.
+    fn new(record: &Record, version: &Version) -> Option<Self> {
         let body = record.encode().ok()?;
         if body.len() > MAX_KEPT_BYTES {
             return None;
         }
-        Some(Self {
-            kind: record.kind,
-            body: body[..].into(),
-            version: snapshot.version()?.clone(),
-        })
+        Some(Self { kind: record.kind, body: body[..].into(), version: version.clone() })
     }
 }

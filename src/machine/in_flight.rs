@@ -134,8 +134,10 @@ impl InFlight {
 
     /// Whether no response is outstanding, and no earlier write can still change the record.
     pub(super) fn is_idle(&self) -> bool {
-        let has_requests = self.is_reading() || self.is_writing() || self.is_querying();
-        !has_requests && !self.has_ambiguous_write()
+        matches!(
+            self,
+            Self { read: ReadState::Idle, write: None, query: None, ambiguous_write: None }
+        )
     }
 
     /// When the request was sent that keeps acquisitions from sending their own, if there is one.

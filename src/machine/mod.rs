@@ -1153,16 +1153,39 @@ impl RecordMachine {
     }
 
     /// The compact form of this machine, if it holds one lease and nothing else can happen before
-    /// its next input. That form keeps only the lease and the snapshot, so all else must be empty.
+    /// its next input. That form keeps only the lease, the snapshot and the last id.
+    ///
+    /// [`unpack`](Self::unpack) resets all else. So this function names every field, as do those
+    /// that it asks about the parts, and the compiler makes whoever adds one decide what becomes of it.
     pub(crate) fn pack(&self) -> Option<IdleMachine> {
-        let lease = self.leases.only_idle_lease()?;
-        let is_idle = self.in_flight.is_idle()
-            && self.updates.is_empty()
-            && self.cleanups.is_empty()
-            && self.tickets.is_empty()
-            && self.queue.is_idle()
-            && !self.has_acquisitions();
-        is_idle.then(|| IdleMachine::new(lease.clone(), &self.snapshot, self.outbox.last_op()))
+        let Self {
+            snapshot,
+            in_flight,
+            handoff,
+            acquirers,
+            queue,
+            tickets,
+            leases,
+            cleanups,
+            updates,
+            outbox,
+            // The driver has the name too.
+            name: _,
+            // These only order and delay requests, and none is due.
+            lease_retry: _,
+            others_have_next_turn: _,
+        } = self;
+
+        let lease = leases.only_idle_lease()?;
+        let is_idle = in_flight.is_idle()
+            && handoff.is_idle()
+            && acquirers.is_idle()
+            && queue.is_idle()
+            && tickets.is_empty()
+            && cleanups.is_empty()
+            && updates.is_empty()
+            && outbox.is_idle();
+        is_idle.then(|| IdleMachine::new(lease.clone(), snapshot, outbox.last_op()))
     }
 
     /// The reverse of [`pack`](Self::pack).

@@ -206,6 +206,32 @@ impl Snapshot {
         self.max_token
     }
 
+    /// What a packed machine keeps: the record with its version, if there is a valid one, and the
+    /// largest token.
+    pub(super) fn lasting_parts(&self) -> (Option<(&Record, &Version)>, Option<FencingToken>) {
+        let Self {
+            // `record` returns it, unless it is absent or corrupt.
+            content: _,
+            version,
+            max_token,
+            // Without these, watching the entries starts again, which can only delay a takeover.
+            last_modified: _,
+            first_seen: _,
+            last_seen: _,
+            written_by_us: _,
+            observations: _,
+            // A restored record answers no caller, so it needs no place among the operations.
+            requested_after: _,
+            received_after: _,
+            // Whoever needs these asks the store again.
+            store_time: _,
+            has_queried_store_time: _,
+            initial_token: _,
+            found_absent: _,
+        } = self;
+        (self.record().zip(version.as_ref()), *max_token)
+    }
+
     /// Whether we know where the tokens of a new record start. Until then we must not create the
     /// record of a lock, or it could repeat the tokens of one that was deleted (hazard H9).
     pub(super) fn has_initial_token(&self) -> bool {

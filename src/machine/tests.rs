@@ -430,6 +430,7 @@ fn packed_machine_releases_without_reading_again() {
     let (mut talk, guard, _) = Conversation::holding();
     assert!(talk.machine.pack().is_none(), "it has renewals to make");
     talk.machine.submit(guard, LeaseOp::StopRenewals).unwrap();
+    assert!(talk.machine.pack().is_none(), "the reply would be lost");
     talk.events();
 
     let idle = talk.machine.pack().unwrap();

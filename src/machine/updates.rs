@@ -41,7 +41,8 @@ pub(super) enum UpdateRequest {
 
 impl Updates {
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+        let Self { queue } = self;
+        queue.is_empty()
     }
 
     /// The timeouts of all updates, including those that only wait. The machine gives a request the

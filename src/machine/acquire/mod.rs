@@ -98,6 +98,21 @@ impl Acquirers {
         self.pending.is_empty()
     }
 
+    /// Whether packing the machine may forget all of this.
+    pub(super) fn is_idle(&self) -> bool {
+        let Self {
+            pending,
+            // These pace and inform the pending acquisitions. The next one starts afresh.
+            retry: _,
+            sessions: _,
+            polls: _,
+            polled_at: _,
+            must_read_after: _,
+            wakeups_enabled_at: _,
+        } = self;
+        pending.is_empty()
+    }
+
     pub(super) fn index_of(&self, op: OpId) -> Option<usize> {
         self.pending.iter().position(|acquire| acquire.op() == op)
     }

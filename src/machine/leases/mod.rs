@@ -118,8 +118,9 @@ impl Leases {
     /// The lease, if there is just one and nothing will happen to it by itself. The machine can
     /// then be packed into its compact form, which has room for one lease and no timer.
     pub(super) fn only_idle_lease(&self) -> Option<&HeldLease> {
-        match &self.leases[..] {
-            [lease] if lease.is_idle() => Some(lease),
+        let Self { leases, ticket_ends } = self;
+        match &leases[..] {
+            [lease] if lease.is_idle() && ticket_ends.is_empty() => Some(lease),
             _ => None,
         }
     }

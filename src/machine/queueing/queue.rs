@@ -167,9 +167,28 @@ impl Queue {
         self.has_seen_waiters
     }
 
-    /// Whether no listing is on its way.
+    /// Whether no listing is on its way, so that packing the machine may forget all of this.
     pub(in crate::machine) fn is_idle(&self) -> bool {
-        self.in_flight.is_none()
+        let Self {
+            in_flight,
+            // A listing proves nothing, and the next one tells all of this again.
+            listed: _,
+            has_seen_waiters: _,
+            ended: _,
+            suspected: _,
+            dead: _,
+            // These only decide when to list.
+            round_trip: _,
+            requested_at_version: _,
+            was_woken: _,
+            progress: _,
+            blind_acquires: _,
+            failures: _,
+            unusable_until: _,
+            // A machine whose lease is being released is not packed.
+            release_wait: _,
+        } = self;
+        in_flight.is_none()
     }
 
     /// Whether tickets and listings have not been failing. See [`MAX_FAILURES`].

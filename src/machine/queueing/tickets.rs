@@ -74,7 +74,8 @@ impl OwnTicket {
 
 impl OwnTickets {
     pub(in crate::machine) fn is_empty(&self) -> bool {
-        self.tickets.is_empty() && self.expiring.is_empty()
+        let Self { tickets, expiring } = self;
+        tickets.is_empty() && expiring.is_empty()
     }
 
     /// Whether the ticket `id` is ours, at whatever stage.
