@@ -11,7 +11,6 @@ use futures::future::{join, join_all};
 use leaselock_check::SCRATCH_PREFIX;
 use object_store::path::Path;
 
-use crate::record::{Kind, Record};
 use crate::storage::RecordStore;
 use crate::storage::deletion::{Candidate, Deletion};
 use crate::storage::diagnosis::Diagnosis;
@@ -19,8 +18,6 @@ use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::error::RequestError;
 use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::Nonce;
-use crate::types::token::FencingToken;
 
 /// SeaweedFS 4.48 with versions loses about a third of the races. Much rarer faults stay undetected.
 const RACES: usize = 50;
@@ -65,7 +62,7 @@ impl RecordStore {
         // This finds out in which form the store wants its conditions.
         self.ensure_basic_check().await?;
 
-        let updates_create = self.with_scratch_key(|key| self.does_update_create(key)).await?;
+        let updates_create = self.with_scratch_key(|key| self.update_missing_object(key)).await?;
         let unfit = match self.check_conditional_delete().await {
             Ok(()) => None,
             Err(fault) if fault.kind() == ErrorKind::UnfitStore => {
@@ -127,11 +124,13 @@ impl RecordStore {
     }
 
     /// Tries to update an object that has never existed, with the version of the one at `key`.
-    async fn does_update_create(&self, key: Path) -> Result<bool> {
+    /// Returns whether that has created it.
+    async fn update_missing_object(&self, key: Path) -> Result<bool> {
         let (_, version) = self.create_scratch(&key).await?;
-        let update =
-            |missing: Path| async move { self.write_scratch(&missing, Some(&version)).await };
-        Ok(self.with_scratch_key(update).await?.is_some())
+        let update = |missing: Path| async move {
+            self.does_update_create(&missing, &version, self.patient_policy()).await
+        };
+        self.with_scratch_key(update).await
     }
 
     /// Deletes a stale and then the current version, and updates the deleted object.
@@ -183,7 +182,7 @@ impl RecordStore {
         self.pause(rest).await;
         let policy = RetryPolicy { attempts: 1, ..self.patient_policy() };
 
-        let record = self.scratch_record();
+        let record = self.empty_record(&key);
         let update = self.compare_and_swap(&key, Some(&version), &record, policy);
         // A delete has no body, and would mostly be over before the store looks at the update.
         let delay = self.rng.up_to(self.write_time());
@@ -244,18 +243,7 @@ impl RecordStore {
         key: &Path,
         expected: Option<&Version>,
     ) -> Result<Option<Version>> {
-        let record = self.scratch_record();
-        match self.compare_and_swap(key, expected, &record, self.patient_policy()).await {
-            WriteOutcome::Applied(version) => Ok(Some(version)),
-            WriteOutcome::Conflict(_) => Ok(None),
-            WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
-        }
-    }
-
-    fn scratch_record(&self) -> Record {
-        let mut record = Record::free(Kind::Lock, 1, FencingToken::ZERO);
-        record.nonce = Nonce::from_random(self.rng.bits());
-        record
+        self.write_empty_record(key, expected, self.patient_policy()).await
     }
 }
 

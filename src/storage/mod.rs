@@ -416,7 +416,7 @@ impl RecordStore {
     ) -> Result<()> {
         debug_assert_eq!(key::kind_of(key), Kind::Session, "a lock needs a conditional deletion");
         if may_be_renewed_late(key) {
-            let test = || self.do_updates_create(key, version, timeout);
+            let test = || self.does_update_create_session(key, version, timeout);
             if *self.updates_create.get_or_try_init(test).await? {
                 return Ok(());
             }
@@ -430,13 +430,10 @@ impl RecordStore {
         may_be_renewed_late(key) && self.updates_create.get() == Some(&true)
     }
 
-    /// Finds out whether the store takes the update of a missing object for a creation, as MinIO
-    /// did until 2025. It tries that under the name of a session that nobody uses, with a `version`
-    /// that the store has given to the record at `model`.
-    ///
-    /// # Errors
-    /// The store gave no clear answer.
-    async fn do_updates_create(
+    /// Asks [`does_update_create`](Self::does_update_create) about a session that nobody uses, beside
+    /// the one at `model`. Whoever deletes that one has the rights for it, but perhaps not for
+    /// scratch objects.
+    async fn does_update_create_session(
         &self,
         model: &Path,
         version: &Version,
@@ -444,20 +441,49 @@ impl RecordStore {
     ) -> Result<bool> {
         let unused = SessionAddress { id: HolderId::from_random(self.rng.bits()), ticket: None };
         let key = key::session_key(&self.prefix, model, &unused);
-
-        let mut record = Record::free(Kind::Session, 1, FencingToken::ZERO);
-        record.nonce = Nonce::from_random(self.rng.bits());
         let until = self.clock.now().boot.plus(timeout);
         let policy = RetryPolicy { request: timeout, until, attempts: 1 };
 
-        match self.compare_and_swap(&key, Some(version), &record, policy).await {
-            WriteOutcome::Applied(_) => {
-                self.delete(&key, timeout).await;
-                Ok(true)
-            }
-            WriteOutcome::Conflict(_) => Ok(false),
+        let creates = self.does_update_create(&key, version, policy).await?;
+        if creates {
+            self.delete(&key, timeout).await;
+        }
+        Ok(creates)
+    }
+
+    /// Finds out whether the store takes the update of a missing object for a creation, as MinIO
+    /// did until 2025. `version` is any that the store has issued. If the answer is yes, there is
+    /// now an object at `missing`, which the caller deletes.
+    ///
+    /// # Errors
+    /// The store gave no clear answer.
+    async fn does_update_create(
+        &self,
+        missing: &Path,
+        version: &Version,
+        policy: RetryPolicy,
+    ) -> Result<bool> {
+        Ok(self.write_empty_record(missing, Some(version), policy).await?.is_some())
+    }
+
+    /// Writes a record without holders, to try the store out. Returns its version if it was applied.
+    async fn write_empty_record(
+        &self,
+        key: &Path,
+        expected: Option<&Version>,
+        policy: RetryPolicy,
+    ) -> Result<Option<Version>> {
+        match self.compare_and_swap(key, expected, &self.empty_record(key), policy).await {
+            WriteOutcome::Applied(version) => Ok(Some(version)),
+            WriteOutcome::Conflict(_) => Ok(None),
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
         }
+    }
+
+    fn empty_record(&self, key: &Path) -> Record {
+        let mut record = Record::free(key::kind_of(key), 1, FencingToken::ZERO);
+        record.nonce = Nonce::from_random(self.rng.bits());
+        record
     }
 
     // Arrival objects, by which members arrive at a latch. `folder` is the nonce of its closed record.
