@@ -147,11 +147,17 @@ impl Owner {
     /// The last character of a text that was shortened to fit into the name of a ticket.
     pub(crate) const CUT: char = '…';
 
+    /// The [`host`](Self::host) that this process writes into records: the name that `hostname`
+    /// printed when it was first needed. It is empty if the system does not tell.
+    pub fn this_host() -> &'static str {
+        static HOST: OnceLock<String> = OnceLock::new();
+        HOST.get_or_init(platform::host_name)
+    }
+
     /// Describes this process on this host.
     pub(crate) fn of_this_process(label: String, note: Option<String>) -> Self {
         // We look up the host once, but the pid every time, because a forked child has another.
-        static HOST: OnceLock<String> = OnceLock::new();
-        let host = HOST.get_or_init(platform::host_name).clone();
+        let host = Self::this_host().to_owned();
         Self { label, host, pid: Some(std::process::id()), note }
     }
 }

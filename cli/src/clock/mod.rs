@@ -11,6 +11,7 @@
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use leaselock::clock::Clock;
 use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "test-clock")]
@@ -29,22 +30,16 @@ impl Timestamp {
     /// A deadline that no working clock reaches.
     pub(crate) const NEVER: Self = Self { boot: Duration::MAX, wall: Duration::MAX };
 
-    #[allow(clippy::disallowed_methods, reason = "this is where the command reads the clocks")]
+    /// Reads the library's clocks, because we compare the result with the library's deadlines. If
+    /// the system refuses that, it panics rather than report a time at which a lease is still valid.
     pub(crate) fn now() -> Self {
-        let now = Self { boot: boot_clock(), wall: since_epoch(SystemTime::now()) };
+        #[cfg(not(feature = "test-clock"))]
+        let clock = leaselock::clock::SystemClock;
         #[cfg(feature = "test-clock")]
-        let now = now.skewed(skewed::Skew::get());
-        now
-    }
+        let clock = skewed::CLOCK;
 
-    /// What the clocks show with the error that a test has asked for in `LEASELOCK_TEST_CLOCK`.
-    #[cfg(feature = "test-clock")]
-    fn skewed(self, skew: skewed::Skew) -> Self {
-        // This stands for an unreadable clock, and scaling it could overflow.
-        if self.boot == Duration::MAX {
-            return self;
-        }
-        Self { boot: skew.boot(self.boot), wall: skew.wall(self.wall, self.boot) }
+        let now = clock.now();
+        Self::at(now.boot.since_origin(), now.wall.into())
     }
 
     /// Converts the deadline of a lease, which the library reports on the same two clocks.
@@ -112,31 +107,6 @@ pub(crate) fn age(then: SystemTime) -> Duration {
 /// The time until `then`, or zero if it has passed. Like [`age`], it is only good for display.
 pub(crate) fn ahead(then: SystemTime) -> Duration {
     since_epoch(then).saturating_sub(Timestamp::now().wall)
-}
-
-/// Reads the boot clock, which keeps counting while the host is suspended. It must be the clock that
-/// the library uses, because we compare it with the library's deadlines.
-#[cfg(unix)]
-fn boot_clock() -> Duration {
-    use nix::time::{ClockId, clock_gettime};
-
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
-    // On macOS this clock counts during sleep.
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
-
-    // Without the boot clock we cannot tell that a lease is still valid. We then report the end of
-    // time, so that every deadline is reached.
-    clock_gettime(BOOT).map_or(Duration::MAX, Duration::from)
-}
-
-/// On Windows the clock cannot fail, so the library's reading will do.
-#[cfg(windows)]
-fn boot_clock() -> Duration {
-    use leaselock::clock::{Clock, SystemClock};
-
-    SystemClock.now().boot.since_origin()
 }
 
 /// A time before 1970 counts as 1970.

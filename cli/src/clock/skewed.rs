@@ -1,8 +1,8 @@
 //! Clocks that are wrong on purpose, for tests of processes whose clocks disagree.
 //!
 //! A test cannot change the clock of one process, so that process distorts what it reads. The
-//! command and the library must do so in the same way, because the watchdog compares the library's
-//! deadlines with its own clock. This file exists only with the feature `test-clock`, and changes
+//! command and the library both read this clock, because the watchdog compares the library's
+//! deadlines with its own reading. This file exists only with the feature `test-clock`, and changes
 //! nothing unless `LEASELOCK_TEST_CLOCK` is set.
 
 use std::fs;
@@ -23,9 +23,12 @@ const VARIABLE: &str = "LEASELOCK_TEST_CLOCK";
 /// and this limits by how much.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
+/// The system's clocks, with the error that the variable asks for.
+pub(super) const CLOCK: SkewedClock = SkewedClock { skew: Skew::get };
+
 /// The error of this process's clocks. The default is none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Skew {
+struct Skew {
     ahead_ms: i64,
     drift_per_million: i32,
 }
@@ -35,7 +38,7 @@ impl Skew {
     ///
     /// # Panics
     /// The variable is invalid. If we ignored that, a test would pass without the clock it needs.
-    pub(super) fn get() -> Self {
+    fn get() -> Self {
         static VALUE: OnceLock<String> = OnceLock::new();
         let value = VALUE.get_or_init(|| std::env::var(VARIABLE).unwrap_or_default());
         // A test may remove the file before the last of its processes has ended.
@@ -65,7 +68,7 @@ impl Skew {
     }
 
     /// What the skewed boot clock shows when the real one shows `boot`.
-    pub(super) fn boot(self, boot: Duration) -> Duration {
+    fn boot(self, boot: Duration) -> Duration {
         boot.mul_f64(self.rate())
     }
 
@@ -73,7 +76,7 @@ impl Skew {
     ///
     /// It has drifted since boot, just as far as the boot clock. We do not count from the start of
     /// the process, because all processes with the same skew must agree on the time.
-    pub(super) fn wall(self, wall: Duration, boot: Duration) -> Duration {
+    fn wall(self, wall: Duration, boot: Duration) -> Duration {
         let drifted = (wall + self.boot(boot)).saturating_sub(boot);
         let offset = Duration::from_millis(self.ahead_ms.unsigned_abs());
         // A `Duration` has no sign, so a clock that is behind subtracts the offset.
@@ -92,11 +95,11 @@ impl Skew {
 /// processes only if it uses the system's clock, so tests could not cover that.
 pub(crate) fn library_clock() -> Option<Arc<dyn Clock>> {
     std::env::var_os(VARIABLE)?;
-    Some(Arc::new(SkewedClock { skew: Skew::get }))
+    Some(Arc::new(CLOCK))
 }
 
 #[derive(Clone, Copy, Debug)]
-struct SkewedClock {
+pub(super) struct SkewedClock {
     skew: fn() -> Skew,
 }
 

@@ -10,7 +10,7 @@ use leaselock::inspect::{
 };
 use leaselock::quorum::QuorumInfo;
 #[cfg(unix)]
-use nix::unistd::{User, gethostname, getuid};
+use nix::unistd::{User, getuid};
 use unicode_width::UnicodeWidthStr;
 
 use crate::clock;
@@ -210,29 +210,7 @@ fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
 /// Whether `owner` has our pid and host name. That is good enough for display, but it proves
 /// nothing: two containers can have both in common.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
-    owner.pid == Some(std::process::id()) && is_this_host(&owner.host)
-}
-
-#[cfg(unix)]
-fn is_this_host(name: &str) -> bool {
-    host().is_some_and(|host| host == name)
-}
-
-/// Records have the host's full name, while ours is in capitals and has at most 15 characters.
-#[cfg(windows)]
-fn is_this_host(name: &str) -> bool {
-    let short_name: String = name.chars().take(15).collect();
-    host().is_some_and(|host| host.to_uppercase() == short_name.to_uppercase())
-}
-
-#[cfg(unix)]
-fn host() -> Option<String> {
-    Some(gethostname().ok()?.to_string_lossy().into_owned())
-}
-
-#[cfg(windows)]
-fn host() -> Option<String> {
-    std::env::var("COMPUTERNAME").ok()
+    owner.pid == Some(std::process::id()) && owner.host == Owner::this_host()
 }
 
 /// Replaces control characters. Any client of the store can write labels and notes, and their
@@ -339,9 +317,9 @@ fn account_name() -> String {
 /// `user@host`, or `user` if the host is unknown. `break` and `forget` write it into the history,
 /// to show who did it.
 pub(crate) fn user_at_host() -> String {
-    match host() {
-        Some(host) => format!("{}@{host}", user()),
-        None => user(),
+    match Owner::this_host() {
+        "" => user(),
+        host => format!("{}@{host}", user()),
     }
 }
 
