@@ -10,7 +10,6 @@ pub(crate) mod process;
 #[cfg(unix)]
 pub(crate) mod procfs;
 pub(crate) mod runtime;
-#[cfg_attr(windows, path = "signals_windows.rs")]
 pub(crate) mod signals;
 #[cfg(unix)]
 pub(crate) mod terminal;

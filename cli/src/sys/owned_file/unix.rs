@@ -32,11 +32,7 @@ pub(crate) fn is_readable_by_others(metadata: &Metadata) -> bool {
 /// Opens a regular file for reading, if only `owners` and its group can have written it. We check
 /// the file and, if `path` is one, the link to it, but not the directories above them.
 fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
-    let entry = match fs::symlink_metadata(path) {
-        Ok(entry) => entry,
-        Err(error) if proves_absence(&error) => return Err(OpenError::Absent),
-        Err(error) => return Err(OpenError::Unreadable(error)),
-    };
+    let entry = fs::symlink_metadata(path).map_err(OpenError::of_lookup)?;
     // Whoever owns a link chooses which file we read, and could choose another one of ours. The
     // mode of a link means nothing. A file that is no link has its owner checked below.
     if entry.is_symlink() {
@@ -62,14 +58,6 @@ fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
         return Err(OpenError::Unreadable(io::Error::other("it is not a file")));
     }
     Ok(file)
-}
-
-/// Whether the error proves that there is no file. `ENOTDIR` does, and it is common, because
-/// services often have `HOME=/dev/null`. Other errors, such as a denied permission, do not. If we
-/// took those for absence, we would ignore a configuration that exists, and might lock in another
-/// store.
-fn proves_absence(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 /// Refuses a file or link of anyone but `owners`, since its owner decides what we would read.

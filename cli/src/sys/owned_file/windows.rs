@@ -10,16 +10,10 @@ use super::error::OpenError;
 
 /// Opens a file for reading, whoever owns it.
 pub(crate) fn open_own(path: &Path) -> Result<File, OpenError> {
-    File::open(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => OpenError::Absent,
-        _ => OpenError::Unreadable(error),
-    })
+    File::open(path).map_err(OpenError::of_lookup)
 }
 
-/// The same as [`open_own`].
-pub(crate) fn open_own_or_roots(path: &Path) -> Result<File, OpenError> {
-    open_own(path)
-}
+pub(crate) use open_own as open_own_or_roots;
 
 /// We cannot tell, and so give no warning.
 pub(crate) fn is_readable_by_others(_metadata: &Metadata) -> bool {

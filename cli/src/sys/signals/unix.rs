@@ -1,18 +1,8 @@
-//! The signals that the process which the user started receives.
-//!
-//! By default most signals would kill us, and our lock would stay taken until its lease expires. So
-//! we catch them, and what they mean depends on what we are doing. While we wait for a lock or for
-//! the store, a *termination signal* ends that wait. While a child runs, we forward it to the child
-//! and go on renewing, so that the child can clean up under the lock.
-//!
-//! The supervisor also reaps orphans here, because it is always waiting for signals anyway. The
-//! watchdog does not use [`Signals`]: it blocks them instead.
+//! The signals of Unix: which ones we catch, and what each asks for.
 
-use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll, ready};
 
-use futures::FutureExt;
 use nix::libc::{
     SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1,
     SIGUSR2, SIGWINCH, SIGXCPU,
@@ -21,8 +11,6 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-use crate::output::exit::{self, CliError};
-use crate::sys::debounce::Debounce;
 use crate::sys::process::{self, ChildStatus};
 
 /// The termination signals of all systems: common ones that come from outside and would kill us by
@@ -89,37 +77,23 @@ pub(crate) enum SignalEvent {
     Forward(i32),
 }
 
-/// Receives signals, and remembers what they have asked for.
+/// The signals that we catch.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub(super) struct Handlers {
     termination: SignalSet,
     sigchld: unix::Signal,
     sigcont: unix::Signal,
     /// Signals that go to the child but end no wait, such as a change of the window's size.
     forward_only: SignalSet,
-    asked_to_end: bool,
     was_interrupted: bool,
-    /// Restarts with each termination signal that we return.
-    debounce: Debounce,
     /// Set in the supervisor, which then reaps its children.
     watchdog: Option<Pid>,
 }
 
-impl Signals {
-    /// Installs the handlers, for the rest of this process's life. A termination signal then no
-    /// longer kills us, and has an effect only when the caller waits for it.
-    ///
-    /// Call this before other threads exist, because it changes the signal mask of this thread
-    /// alone. Another thread could lose a signal that arrives during the call.
-    pub(crate) fn listen() -> Result<Self, CliError> {
-        Self::install_handlers().map_err(|error| {
-            CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
-        })
-    }
-
+impl Handlers {
     /// Fails if CHLD or CONT cannot be caught. Any other signal is skipped if it cannot be caught,
     /// or if our parent has made us ignore it.
-    fn install_handlers() -> io::Result<Self> {
+    pub(super) fn install() -> io::Result<Self> {
         // Tokio installs each handler in the kernel before it records whom to notify (through
         // signal-hook-registry 1.4.8, in `register_unchecked_impl`). A signal in between would
         // neither kill us nor reach us, and we would go on waiting for the lock. While the signal
@@ -127,110 +101,48 @@ impl Signals {
         SigSet::all().thread_set_mask()?;
 
         let termination = TERMINATION.into_iter().chain(linux_termination_signals());
-        let signals = Self {
+        let handlers = Self {
             termination: SignalSet::listen(termination),
             sigchld: signal(SignalKind::child())?,
             sigcont: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
             forward_only: SignalSet::listen([SIGWINCH]),
-            asked_to_end: false,
             was_interrupted: false,
-            debounce: Debounce::default(),
             watchdog: None,
         };
 
         // This also unblocks the signals that our parent had blocked, which we would otherwise
         // never receive.
         SigSet::empty().thread_set_mask()?;
-        Ok(signals)
+        Ok(handlers)
     }
 
-    /// From now on, waiting for a signal also reaps our children and continues a stopped watchdog.
-    pub(crate) fn reap_children(&mut self, watchdog: Pid) {
+    pub(super) fn reap_children(&mut self, watchdog: Pid) {
         self.watchdog = Some(watchdog);
         // A SIGCHLD from before our handler was installed is lost, so we look once without one.
         reap_ended_children(watchdog);
     }
 
-    /// From now on, [`JOB_CONTROL`] signals are events for the child and do not stop this process.
-    pub(crate) fn listen_for_job_control(&mut self) {
+    pub(super) fn listen_for_job_control(&mut self) {
         self.forward_only.add(JOB_CONTROL);
     }
 
-    /// Whether any signal so far, forwarded or not, has [asked the job to end](asks_to_end).
-    pub(crate) fn asked_to_end(&self) -> bool {
-        self.asked_to_end
-    }
-
-    /// Whether any signal so far was INT. If the child has died of INT, this tells whether we got
-    /// it too, as we do from a ^C while we are in the foreground.
-    pub(crate) fn was_interrupted(&self) -> bool {
+    pub(super) fn was_interrupted(&self) -> bool {
         self.was_interrupted
     }
 
-    /// Waits for a termination signal, while no child runs.
-    ///
-    /// # Cancel safety
-    /// No signal is lost if the future is dropped.
-    pub(crate) async fn termination_signal(&mut self) -> i32 {
-        let signal = poll_fn(|cx| self.poll_termination(cx)).await;
-        self.debounce.restart();
-        signal
-    }
-
-    /// Waits for a termination signal by which the user gives up on a clean-up. Despite the name,
-    /// the very first termination signal of this process counts. A later one counts only if
-    /// `SIGNAL_DEBOUNCE` has passed since the last that any method here returned, and is dropped as
-    /// a duplicate otherwise. A duplicate of the signal that started the clean-up would abort it,
-    /// and leave the lock taken.
-    ///
-    /// # Cancel safety
-    /// Only duplicates are lost if the future is dropped.
-    pub(crate) async fn repeated_termination_signal(&mut self) -> i32 {
-        loop {
-            let signal = poll_fn(|cx| self.poll_termination(cx)).await;
-            if !self.debounce.is_duplicate() {
-                self.debounce.restart();
-                return signal;
-            }
+    /// Returns a signal that has arrived and is no termination signal.
+    pub(super) fn poll_other(&mut self, cx: &mut Context<'_>) -> Poll<SignalEvent> {
+        // If TSTP and CONT are both waiting, TSTP has to come first. In the other order, the child
+        // would be stopped with no CONT to follow.
+        if let Poll::Ready(signal) = self.forward_only.poll(cx) {
+            return Poll::Ready(SignalEvent::Forward(signal));
         }
+        self.sigcont.poll_recv(cx).map(|_| SignalEvent::Continued)
     }
 
-    /// Consumes the termination signals that have arrived, so that they end no later wait. They
-    /// still count for [`asked_to_end`](Self::asked_to_end). The supervisor calls this when the
-    /// child has ended, since a signal that was meant for the child would otherwise abort the
-    /// release. Returns those signals.
-    pub(crate) fn take_pending(&mut self) -> Vec<i32> {
-        std::iter::from_fn(|| self.termination_signal().now_or_never()).collect()
-    }
-
-    /// Waits for the next signal of any kind, while a child runs.
-    ///
-    /// # Cancel safety
-    /// No signal is lost if the future is dropped.
-    pub(crate) async fn next(&mut self) -> SignalEvent {
-        poll_fn(|cx| {
-            // If TSTP and CONT are both waiting, TSTP has to come first. In the other order, the
-            // child would be stopped with no CONT to follow.
-            if let Poll::Ready(signal) = self.forward_only.poll(cx) {
-                return Poll::Ready(SignalEvent::Forward(signal));
-            }
-            if self.sigcont.poll_recv(cx).is_ready() {
-                return Poll::Ready(SignalEvent::Continued);
-            }
-
-            // We note the time, or a duplicate that arrives after the child has ended would count
-            // as repeated, and would abort the release. The signals above end no wait, and so do
-            // not count.
-            let signal = ready!(self.poll_termination(cx));
-            self.debounce.restart();
-            Poll::Ready(SignalEvent::Forward(signal))
-        })
-        .await
-    }
-
-    /// Returns a termination signal that has arrived, and notes whether it asks the job to end or
-    /// is INT. Every wait for a signal goes through here, which is why the reaping is here too.
-    fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
+    /// Returns a termination signal that has arrived, and notes whether it is INT. Every wait for a
+    /// signal goes through here, which is why the reaping is here too.
+    pub(super) fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         // Only the supervisor adopts orphans. Other commands have none to reap.
         if let Some(watchdog) = self.watchdog {
             // We poll until the stream is pending, because only then will it wake us again.
@@ -240,7 +152,6 @@ impl Signals {
         }
 
         let signal = ready!(self.termination.poll(cx));
-        self.asked_to_end |= asks_to_end(signal);
         self.was_interrupted |= signal == SIGINT;
         Poll::Ready(signal)
     }
