@@ -137,7 +137,7 @@ fn first_process_handles_term_while_it_holds_and_waits() {
     line_of(&sandbox.file("ready"));
     let waiting =
         Running::start(&mut under(&sandbox, starter, &["run", "--fair", "a", "--", "true"]));
-    wait_for("a ticket", || (sandbox.show("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    sandbox.wait_for_waiters("a", 1);
     kill(inside(&waiting), Signal::SIGTERM).unwrap();
     assert_code(&waiting.output(), 143);
     kill(inside(&holder), Signal::SIGTERM).unwrap();

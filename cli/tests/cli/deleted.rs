@@ -5,8 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_for,
-    wait_until,
+    KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_until,
 };
 
 /// The first renewal comes within 6.6 s, and the second one after 10.8 s at the earliest.
@@ -79,7 +78,7 @@ fn holder_from_a_queue_notices_a_deleted_record() {
     let first = start(&sandbox, "run", &[], "echo > held; until [ -e go ]; do sleep 0.1; done");
     line_of(&sandbox.file("held"));
     let second = start(&sandbox, "run", &["--fair"], JOB);
-    wait_for("a ticket", || (sandbox.show("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    sandbox.wait_for_waiters("a", 1);
     fs::write(sandbox.file("go"), "").unwrap();
     assert_code(&first.output(), 0);
 

@@ -106,8 +106,8 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         wait_until("the end of the first CMD", || !lives(old));
         // The other leader may come first, or the candidate that campaigns again.
         let between = || sandbox.file("between").exists();
-        wait_for("another leader", || {
-            (between() || sandbox.show("a")["token"].as_u64()? > first).then_some(())
+        wait_until("another leader", || {
+            between() || sandbox.show("a")["token"].as_u64().is_some_and(|token| token > first)
         });
         fs::write(sandbox.file("go"), "").unwrap();
         let second = term(&sandbox, 1);
@@ -176,11 +176,11 @@ fn campaign_outlasts_a_long_outage() {
     let log = sandbox.file("log");
     let mut command = sandbox.leaselock(&["elect", "a", "--", "sh", "-c", "echo $LEASELOCK_TERM"]);
     let candidate = Running::logging_to(&mut command, &log);
-    let has_logged = |text: &str| fs::read_to_string(&log).unwrap().contains(text).then_some(());
-    wait_for("an answer of the store", || has_logged("is held by"));
+    let has_logged = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
+    wait_until("an answer of the store", || has_logged("is held by"));
 
     let outage = sandbox.outage();
-    wait_for("the warning", || has_logged("campaigning on"));
+    wait_until("the warning", || has_logged("campaigning on"));
     drop(outage);
     leading.signal(Signal::SIGTERM);
 

@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::support::{Sandbox, assert_code, finish, require_root, stderr, stdout, wait_for};
+use crate::support::{Sandbox, assert_code, finish, require_root, stderr, stdout, wait_until};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
@@ -153,8 +153,8 @@ fn waiting(sandbox: &Sandbox) -> Child {
     let message = sandbox.file("message");
     let mut waiting = sandbox.leaselock(&["acquire", "--ttl", "1m", "--handle", "lease.json", "a"]);
     let child = waiting.stderr(fs::File::create(&message).unwrap()).spawn().unwrap();
-    let waits = || fs::read_to_string(&message).unwrap().contains("waiting: ").then_some(());
-    wait_for("it to wait", waits);
+    let waits = || fs::read_to_string(&message).unwrap().contains("waiting: ");
+    wait_until("it to wait", waits);
     child
 }
 

@@ -207,7 +207,7 @@ fn broken_lease_only_warns_with_warn() {
     let path = line_of(&sandbox.file("status"));
     let child = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
-    wait_for("the status", || (status(path.as_ref())?["state"] == "lost").then_some(()));
+    wait_until("the status", || status(path.as_ref()).is_some_and(|it| it["state"] == "lost"));
     assert!(lives(child));
     run.signal(Signal::SIGTERM);
     let output = run.output();

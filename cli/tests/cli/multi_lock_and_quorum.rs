@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     Running, Sandbox, assert_code, deadline, finish, leaselock, line_of, lives, pid_in, report,
-    status, stderr, wait_for, wait_until,
+    status, stderr, wait_until,
 };
 
 /// No server listens there.
@@ -164,9 +164,9 @@ fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
     let mut command = leaselock(site.url.as_str(), site.files.path());
     command.args(["run", "--no-check", "b", "a", "--", "touch", "ran"]);
     let patient = Running::logging_to(&mut command, &site.file("log"));
-    wait_for("a message that names the busy lock", || {
-        let log = fs::read_to_string(site.file("log")).ok()?;
-        log.contains("waiting: b is held by other (").then_some(())
+    wait_until("a message that names the busy lock", || {
+        let log = fs::read_to_string(site.file("log")).unwrap_or_default();
+        log.contains("waiting: b is held by other (")
     });
     assert!(!site.file("ran").exists());
     site.ends(other);
@@ -366,9 +366,8 @@ fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let path = PathBuf::from(line_of(&sites.file("status")));
     sites.destroy(0);
     let began = deadline(&status(&path).unwrap());
-    wait_for("renewals at the two that are left", || {
-        let status = status(&path)?;
-        (status["state"] == "held" && deadline(&status) >= began + SHORT_TTL).then_some(())
+    wait_until("renewals at the two that are left", || {
+        status(&path).is_some_and(|it| it["state"] == "held" && deadline(&it) >= began + SHORT_TTL)
     });
     assert!(lives(worker));
     sites.destroy(2);
@@ -387,8 +386,8 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
     };
     let running = sites.stay(&sites.urls(), &["--ttl", SHORT_TTL_ARG]);
     let worker = pid_in(&sites.file("pid"));
-    let entered = |number: usize| (sites.show(number)["state"] == "held").then_some(());
-    (0..3).for_each(|number| wait_for("every store", || entered(number)));
+    let entered = |number: usize| sites.show(number)["state"] == "held";
+    (0..3).for_each(|number| wait_until("every store", || entered(number)));
     assert_code(&put_out(1), 0);
     // The holder has noticed it by its next renewals.
     let renewals = || sites.show(0)["holders"][0]["renewals"].as_u64();

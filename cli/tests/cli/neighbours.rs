@@ -3,7 +3,7 @@
 use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 
-use crate::support::{Running, Sandbox, assert_code, line_of, report, stderr, stdout, wait_for};
+use crate::support::{Running, Sandbox, assert_code, line_of, report, stderr, stdout, wait_until};
 
 const PREVIOUS: &str =
     "echo $LEASELOCK_PREVIOUS $LEASELOCK_PREVIOUS_TOKEN $LEASELOCK_PREVIOUS_OWNER";
@@ -61,9 +61,9 @@ fn cmd_starts_again_when_its_shards_change() {
         Running::start(&mut sandbox.leaselock(&arguments))
     };
     let shown = |number: u32, shards: &str| {
-        wait_for(&format!("shards {shards} of {number}"), || {
-            let text = std::fs::read_to_string(sandbox.file(&format!("of-{number}"))).ok()?;
-            (text.lines().last() == Some(shards)).then_some(())
+        wait_until(&format!("shards {shards} of {number}"), || {
+            let text = std::fs::read_to_string(sandbox.file(&format!("of-{number}")));
+            text.is_ok_and(|text| text.lines().last() == Some(shards))
         });
     };
     let first = worker(1);

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     Running, Sandbox, assert_code, children_of, finish, heart, line_of, lives, pid_in, stderr,
-    wait_for, wait_until, watchdog_of,
+    wait_until, watchdog_of,
 };
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
@@ -118,7 +118,7 @@ fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
     let outer = Running::start(&mut sandbox.leaselock(&outer));
     line_of(&sandbox.file("ready"));
     let writer = Running::start(&mut sandbox.leaselock(&["run", "--exclusive", "x", "--", "true"]));
-    wait_for("a ticket", || (sandbox.show("x")["waiters"].as_array()?.len() == 1).then_some(()));
+    sandbox.wait_for_waiters("x", 1);
     std::fs::write(sandbox.file("go"), "").unwrap();
     assert_code(&outer.output(), 75);
     assert_code(&writer.output(), 0);

@@ -37,7 +37,9 @@ fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
 /// Waits until the lease has ended, and the whole tree is stopped.
 fn wait_for_pause(sandbox: &Sandbox) {
     let path = line_of(&sandbox.file("status"));
-    wait_for("the lease's end", || (boot() > deadline(&status(path.as_ref())?)).then_some(()));
+    wait_until("the lease's end", || {
+        status(path.as_ref()).is_some_and(|it| boot() > deadline(&it))
+    });
     for name in ["pid", "daemon"] {
         wait_until("the pause", || is_stopped(pid_in(&sandbox.file(name))));
     }

@@ -6,7 +6,7 @@ use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Sandbox, assert_code, line_of, lives, pid_in, wait_for, wait_until};
+use crate::support::{Sandbox, assert_code, line_of, lives, pid_in, wait_until};
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
 
@@ -94,7 +94,7 @@ fn control_c_ends_a_loop_during_a_wait() {
     let held = hold(&sandbox, "a", &[]);
     let start = "for i in 1 2 3; do echo $i >> rounds; ";
     type_run(&terminal, &sandbox, [start, "; done"], "--fair", "true");
-    wait_for("a ticket", || (sandbox.show("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    sandbox.wait_for_waiters("a", 1);
     terminal.press("C-c");
     assert_ended(&terminal, &sandbox, 130);
     assert_eq!(fs::read_to_string(sandbox.file("rounds")).unwrap(), "1\n");
@@ -127,9 +127,9 @@ fn control_c_ends_a_script() {
 const READS: &str = "echo $$ > pid; (while :; do echo >> beats; sleep 0.02; done) &
     read line; echo $line > line; exit 3";
 
-fn is_stopped(sandbox: &Sandbox) -> Option<()> {
+fn is_stopped(sandbox: &Sandbox) -> bool {
     let child = pid_in(&sandbox.file("pid"));
-    crate::support::is_stopped(child).then_some(())
+    crate::support::is_stopped(child)
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn control_z_stops_both_and_fg_continues_both() {
     for round in 0..2 {
         terminal.press("C-z");
         terminal.wait_to_see("Stopped");
-        wait_for("the child's stop", || is_stopped(&sandbox));
+        wait_until("the child's stop", || is_stopped(&sandbox));
         let beats = fs::metadata(sandbox.file("beats")).unwrap().len();
         // The shell has its terminal again.
         terminal.type_in(&format!("clear; echo > prompt-{round}"));
@@ -191,10 +191,10 @@ fn background_cmd_gets_the_terminal_after_fg() {
     let terminal = open(&sandbox);
     type_run(&terminal, &sandbox, ["", " &"], "", READS);
     line_of(&sandbox.file("pid"));
-    wait_for("the child's stop", || is_stopped(&sandbox));
+    wait_until("the child's stop", || is_stopped(&sandbox));
     terminal.type_in("fg");
     terminal.press("Enter");
-    wait_until("it to go on", || is_stopped(&sandbox).is_none());
+    wait_until("it to go on", || !is_stopped(&sandbox));
     terminal.type_in("typed");
     terminal.press("Enter");
     assert_eq!(line_of(&sandbox.file("line")), "typed");

@@ -111,6 +111,14 @@ impl Sandbox {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
+    /// Waits until the queue of the lock `name` has this number of waiters.
+    #[track_caller]
+    pub(crate) fn wait_for_waiters(&self, name: &str, count: usize) {
+        wait_until("tickets", || {
+            self.show(name)["waiters"].as_array().map(Vec::len) == Some(count)
+        });
+    }
+
     pub(crate) fn state(&self, lock: &str) -> String {
         self.show(lock)["state"].as_str().unwrap().to_owned()
     }
@@ -227,7 +235,7 @@ impl Running {
             u64::from_str_radix(mask.trim(), 16).ok()
         };
         let term = 1 << (Signal::SIGTERM as i32 - 1);
-        wait_for("its handlers", || (caught()? & term != 0).then_some(()));
+        wait_until("its handlers", || caught().is_some_and(|mask| mask & term != 0));
     }
 
     /// Waits for the end, up to a timeout.

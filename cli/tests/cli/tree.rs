@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use crate::container::first_process;
 use crate::support::{
     BEATS, PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of,
-    lives, pid_in, require_root, status, stderr, under, wait_for, wait_until,
+    lives, pid_in, require_root, status, stderr, under, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -205,8 +205,8 @@ fn assert_warning(sandbox: &Sandbox, starter: &[&str], script: &str, text: &str)
     let start = [starter, &["sh", "-c", "exec \"$@\" 2> message", "sh"]].concat();
     let run = ["run", "a", "--", "sh", "-c", script];
     let run = Running::start(&mut under(sandbox, &start, &run));
-    wait_for(text, || {
-        fs::read_to_string(sandbox.file("message")).ok()?.contains(text).then_some(())
+    wait_until(text, || {
+        fs::read_to_string(sandbox.file("message")).is_ok_and(|message| message.contains(text))
     });
     fs::write(sandbox.file("done"), "").unwrap();
     assert_code(&run.output(), 0);

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::screen::{Terminal, hold};
 use crate::support::{
-    Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for, wait_until,
+    Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_until,
 };
 use crate::terminal::at_terminal;
 
@@ -21,11 +21,6 @@ fn held(sandbox: &Sandbox) -> Running {
 fn end(holder: Running) {
     holder.signal(Signal::SIGTERM);
     holder.output();
-}
-
-/// Waits for this number of waiters.
-fn wait_for_waiters(sandbox: &Sandbox, count: usize) {
-    wait_for("tickets", || (sandbox.show("a")["waiters"].as_array()?.len() == count).then_some(()));
 }
 
 #[test]
@@ -138,16 +133,16 @@ fn quiet_wait_prints_nothing() {
     let quiet = ["run", "-q", "--fair", "a", "--", "true"];
     let loud = ["run", "--fair", "a", "--", "true"];
     let (quiet_there, mut shown) = at_terminal(&sandbox, &quiet);
-    wait_for_waiters(&sandbox, 1);
+    sandbox.wait_for_waiters("a", 1);
     let quiet_here = Running::start(&mut sandbox.leaselock(&quiet));
-    wait_for_waiters(&sandbox, 2);
+    sandbox.wait_for_waiters("a", 2);
     // It waits last, so the others had time for a message too.
     let messages = File::create(sandbox.file("messages")).unwrap();
     let mut command = sandbox.leaselock(&loud);
     let mut loud_here = command.stderr(Stdio::from(messages)).spawn().unwrap();
     let messages = line_of(&sandbox.file("messages"));
     assert!(messages.contains(SITUATION), "{messages}");
-    wait_for_waiters(&sandbox, 3);
+    sandbox.wait_for_waiters("a", 3);
     end(holder);
     assert_code(&quiet_there.output(), 0);
     let output = quiet_here.output();
