@@ -46,6 +46,7 @@ use crate::protocol::late_creation;
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams, OwnEntry, Renewal};
 use crate::record::{EndReason, Kind, Record, key};
 use crate::runtime::clock::{CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
+use crate::runtime::rng::{Randomness, SystemRandomness};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
@@ -121,7 +122,17 @@ impl LeaseStore {
         prefix: impl Into<Path>,
         now: impl Fn() -> ClockReading + Send + Sync + 'static,
     ) -> Self {
-        let records = DirectRecords::new(objects, prefix.into(), now);
+        Self::with_randomness(objects, prefix.into(), now, Arc::new(SystemRandomness))
+    }
+
+    /// As [`with_clock`](Self::with_clock), with this source of ids, nonces and pauses.
+    pub(crate) fn with_randomness(
+        objects: Arc<dyn ObjectStore>,
+        prefix: Path,
+        now: impl Fn() -> ClockReading + Send + Sync + 'static,
+        rng: Arc<dyn Randomness>,
+    ) -> Self {
+        let records = DirectRecords::new(objects, prefix, now, rng);
         Self { records, ambiguous_ids: AmbiguousIds::default() }
     }
 

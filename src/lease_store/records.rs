@@ -19,6 +19,7 @@ use crate::record::SessionAddress;
 use crate::record::{Kind, Record, key};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
 use crate::runtime::mutex::Mutex;
+use crate::runtime::rng::Randomness;
 use crate::storage::{Read, RecordStore, RetryPolicy, WriteOutcome, open};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
@@ -36,8 +37,9 @@ impl DirectRecords {
         objects: Arc<dyn ObjectStore>,
         prefix: Path,
         now: impl Fn() -> ClockReading + Send + Sync + 'static,
+        rng: Arc<dyn Randomness>,
     ) -> Self {
-        let store = open::without_timers(objects, prefix, Arc::new(CallersClock { now }));
+        let store = open::without_timers(objects, prefix, Arc::new(CallersClock { now }), rng);
         Self { store: Arc::new(store), snapshots: Mutex::default() }
     }
 

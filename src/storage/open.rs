@@ -11,6 +11,7 @@ use object_store::{ObjectStore, ObjectStoreScheme};
 use url::Url;
 
 use crate::runtime::clock::Clock;
+use crate::runtime::rng::Randomness;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::capabilities::Capabilities;
@@ -120,8 +121,8 @@ pub(crate) fn without_timers(
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
     clock: Arc<dyn Clock>,
+    rng: Arc<dyn Randomness>,
 ) -> RecordStore {
-    let rng = OpenOptions::default().rng;
     let transport =
         Transport::new(OpenedStore::custom(objects, prefix), clock, rng, Timers::NeverFire);
     RecordStore::new(transport, Capabilities::trusted_except_for_metadata(), None)

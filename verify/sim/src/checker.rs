@@ -5,6 +5,7 @@
 //! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
 
 mod calls;
+mod grants;
 mod guards;
 mod holders;
 mod knowledge;
@@ -31,12 +32,14 @@ use crate::counts::Counts;
 use crate::objects::Operation;
 use crate::options::Options;
 use crate::plan::Plan;
+use ledger::grants::Grants;
 use ledger::locks::TrackedLock;
 use ledger::sessions::{Sessions, Tickets};
 use ledger::shards::ShardGroup;
 use ledger::table::Table;
 use ledger::users::{TrackedCall, TrackedGuard};
 
+pub(crate) use ledger::grants::LEASE_STORE_CALL;
 pub(crate) use ledger::latches::{LatchCall, Latches};
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
@@ -62,6 +65,7 @@ impl std::fmt::Display for Violation {
 pub(crate) struct Checker {
     locks: Vec<TrackedLock>,
     guards: Vec<TrackedGuard>,
+    grants: Grants,
     calls: Vec<TrackedCall>,
     violation: Option<Violation>,
     counts: Counts,
@@ -96,6 +100,7 @@ impl Checker {
         Self {
             locks,
             guards: Vec::new(),
+            grants: Grants::default(),
             calls: Vec::new(),
             violation: None,
             counts: Counts::default(),

@@ -61,6 +61,11 @@ impl ClockControl {
         self.boot_from + Duration::from_nanos(left.div_ceil(u128::from(self.rate)) as u64)
     }
 
+    /// How far these clocks advance in `passed` of true time, if nothing stops or sets them.
+    pub(crate) fn measure(&self, passed: Duration) -> Duration {
+        scaled(passed, self.rate)
+    }
+
     /// Stops the monotonic clock. The wall clock continues.
     pub(crate) fn freeze(&mut self, now: Time) {
         self.boot = self.boot(now).since_origin();

@@ -115,6 +115,8 @@ pub(crate) struct ProcessPlan {
     pub(crate) hands_off: bool,
     /// Whether its leases become overdue at their deadlines, and may be renewed late.
     pub(crate) renews_late: bool,
+    /// Whether its users take most of their locks through a `LeaseStore`, which they share.
+    pub(crate) has_lease_store: bool,
     /// Longest delay of its timers.
     pub(crate) max_timer_delay: Duration,
 }

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use leaselock::internals::seeded_lease_store;
+use leaselock::lease_store::LeaseStore;
 use leaselock::quorum::Quorum;
 use leaselock::{Store, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
@@ -28,6 +30,7 @@ pub(crate) struct Process {
     /// The quorums, one for each of the `stores`, and their member stores.
     pub(crate) quorums: Vec<Quorum>,
     members: Vec<Store>,
+    pub(crate) lease_store: Option<Arc<LeaseStore>>,
     /// The store handle of an operator.
     operator: Option<Store>,
     pruner: Option<Store>,
@@ -68,6 +71,7 @@ impl Process {
             stores,
             quorums,
             members,
+            lease_store: None,
             operator: None,
             pruner: None,
             clock,
@@ -78,6 +82,13 @@ impl Process {
             .collect();
         if plan.quorum {
             (0..handles).for_each(|handle| started.open_quorum(&plan, handle as u64));
+        }
+        if plan.processes[process].has_lease_store {
+            let world = Arc::clone(world);
+            let objects = Arc::new(SimStore { world, process, incarnation, role: Role::User });
+            let seed = number(plan.seed, &[31, process as u64, incarnation.into()]);
+            let leases = seeded_lease_store(objects, started.clock.shared(), seed);
+            started.lease_store = Some(Arc::new(leases));
         }
         started
     }

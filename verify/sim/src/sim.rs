@@ -160,7 +160,8 @@ impl Sim<'_> {
                 let clock = started.clock.clone();
                 let quorum = started.quorums.get(handle).cloned();
                 let (store, incarnation) = (store.clone(), started.incarnation);
-                let user = User::new(store, quorum, clock, incarnation, (handle, which));
+                let leases = started.lease_store.clone();
+                let user = User::new(store, quorum, leases, clock, incarnation, (handle, which));
                 started.spawn(user.run());
             }
         }

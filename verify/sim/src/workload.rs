@@ -3,6 +3,7 @@
 
 mod detached;
 mod latch;
+mod lease_store;
 mod local_handoff;
 mod lock_or_election;
 mod multi_lock;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use leaselock::fencing::Claimed;
+use leaselock::lease_store::LeaseStore;
 use leaselock::quorum::Quorum;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LeaseStatus, Lock, LockGuard, LossReason, Payload,
@@ -44,6 +46,8 @@ pub(crate) struct User {
     store: Store,
     /// The lock over three stores, if the run has one.
     quorum: Option<Quorum>,
+    /// The `LeaseStore` of its process, if that has one.
+    lease_store: Option<Arc<LeaseStore>>,
     clock: SimClock,
     plan: Arc<Plan>,
     process: usize,
@@ -64,6 +68,7 @@ impl User {
     pub(crate) fn new(
         store: Store,
         quorum: Option<Quorum>,
+        lease_store: Option<Arc<LeaseStore>>,
         clock: SimClock,
         incarnation: u32,
         (handle, which): (usize, u64),
@@ -78,6 +83,7 @@ impl User {
         Self {
             store,
             quorum,
+            lease_store,
             clock,
             plan,
             process,
@@ -119,6 +125,7 @@ impl User {
                 self.final_quorum_lock().await;
                 self.final_latch().await;
                 self.final_shards().await;
+                self.final_grant().await;
             }
         }
         let process = self.process;
@@ -126,6 +133,11 @@ impl User {
     }
 
     async fn round(&mut self) {
+        if let Some(leases) = self.lease_store.clone()
+            && self.rng.chance(70)
+        {
+            return self.lease_store_round(&leases).await;
+        }
         if self.quorum.is_some() && self.rng.chance(60) {
             return self.quorum_round().await;
         }

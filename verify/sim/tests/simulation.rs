@@ -45,6 +45,8 @@ const RARE: &[&str] = &[
     "losses: NoProgress",
     "losses: Denied",
     "claims fenced out",
+    "grants by a takeover through an ended session",
+    "grants lost: deleted",
     "overdue leases under sessions held again",
     "overdue quorums held again",
     "overdue shards held again",

@@ -11,6 +11,7 @@ use leaselock::internals::record::Kind;
 use leaselock::{ErrorKind, HolderId};
 
 use super::Checker;
+use super::ledger::grants::LEASE_STORE_CALL;
 use super::ledger::history::UserEvent;
 use super::ledger::locks::{Acquisition, QuorumRole};
 use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
@@ -42,6 +43,7 @@ impl Checker {
             with,
             limited,
             group,
+            uses_lease_store: false,
             began,
             state,
         };
@@ -58,7 +60,7 @@ impl Checker {
         shut_down: bool,
         events: &mut Events,
     ) {
-        let TrackedCall { lock, user, process, .. } = self.calls[call];
+        let TrackedCall { lock, user, process, uses_lease_store, .. } = self.calls[call];
         self.locks[lock].recording.add(user, UserEvent::Acquired(None));
         self.calls[call].state = CallState::GivenUp(now);
         let group = self.calls[call].group;
@@ -75,7 +77,8 @@ impl Checker {
             Outcome::Dropped => self.counts.add("calls dropped"),
             Outcome::Failed(kind) => {
                 self.counts.add(&format!("calls failed: {kind:?}"));
-                self.judge_error(now, process, "an acquisition", kind, shut_down);
+                let what = if uses_lease_store { LEASE_STORE_CALL } else { "an acquisition" };
+                self.judge_error(now, process, what, kind, shut_down);
             }
         }
         for lock in self.records_of(lock) {
@@ -97,7 +100,9 @@ impl Checker {
         let explained = match kind {
             ErrorKind::Unavailable | ErrorKind::PermissionDenied | ErrorKind::Lost => true,
             ErrorKind::ShutDown => shut_down,
-            ErrorKind::Unconfirmed => what == "a recording" || what == "the table",
+            ErrorKind::Unconfirmed => {
+                ["a recording", "the table", LEASE_STORE_CALL].contains(&what)
+            }
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
             ErrorKind::TokenMismatch { .. } => what == "a break",
             ErrorKind::NotHeld => what == "a break" || what == "a resize",
@@ -140,6 +145,7 @@ impl Checker {
 
     pub(crate) fn process_died(&mut self, now: Time, process: usize) {
         self.shards_died(now, process);
+        self.grants_died(process);
         for call in self.calls.iter_mut().filter(|call| call.process == process) {
             if call.state == CallState::Pending {
                 call.state = CallState::Dead;
@@ -308,7 +314,8 @@ impl Checker {
         let Some(call) = acquisition.call.map(|call| &self.calls[call]) else { return };
         let host = &hosts[call.process];
         let gone = host.incarnation != call.incarnation || host.state == State::Dead;
-        if gone {
+        // If a call of a `LeaseStore` is not repeated, "the lock is free after its TTL".
+        if gone || call.uses_lease_store {
             return;
         }
         let since = match call.state {

@@ -274,6 +274,7 @@ impl Checker {
     /// Checks the guards of a resumed process. They may be wrong only now.
     pub(crate) fn process_resumed(&mut self, now: Time, process: usize, hosts: &[Host]) {
         for lock in 0..self.locks.len() {
+            self.check_grants(now, lock, hosts);
             if self
                 .guards
                 .iter()
@@ -287,6 +288,7 @@ impl Checker {
     /// Checks that at most one guard of a lock is trusted, and that its acquisition is in the
     /// record.
     pub(super) fn check_trust(&mut self, now: Time, lock: usize, hosts: &[Host]) {
+        self.check_grants(now, lock, hosts);
         if self.locks[lock].is_polled || self.locks[lock].quorum_role == QuorumRole::Member {
             return self.sessions.request_poll();
         }

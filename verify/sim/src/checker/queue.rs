@@ -107,6 +107,10 @@ impl Checker {
         let notice = POLL + (BENEFIT_OF_DOUBT + self.round_trip * 8) * 2;
         for lease in entered {
             let Some(call) = self.call_on(lock, &lease.owner) else { continue };
+            // "A `LeaseStore` ignores the queue of a lock, so it can overtake waiters."
+            if self.calls[call].uses_lease_store {
+                continue;
+            }
             let began = self.calls[call].began;
             let mut earlier = self
                 .tickets

@@ -82,6 +82,7 @@ impl Checker {
             is_admitted: false,
             sent: now,
             applied: now,
+            renewed: now,
             left: None,
             ended: None,
             call: Some(call),

@@ -72,6 +72,7 @@ impl Checker {
         let entered = self.admit(now, lock, writer, &record, events);
         self.retire(now, lock, writer, &record);
         self.locks[lock].record = Some(record);
+        self.locks[lock].written = now;
         self.note_reserved(lock);
         self.expect_taker(now, lock, events);
         self.check_trust(now, lock, hosts);
@@ -122,8 +123,13 @@ impl Checker {
                     format!("p{process} wrote {id} again")
                 });
             }
-            if let Some(acquisition) = self.locks[lock].acquisitions.get_mut(&id) {
+            let tracked = &mut self.locks[lock];
+            let before = tracked.record.as_ref().and_then(|record| record.entry(id));
+            if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {
                 acquisition.session = lease.session;
+                if before.is_some_and(|before| before.renewals < lease.renewals) {
+                    acquisition.renewed = sent;
+                }
             }
             return false;
         }
@@ -150,6 +156,7 @@ impl Checker {
         let acquisition = Acquisition {
             sent,
             applied: now,
+            renewed: sent,
             left: None,
             ended: None,
             call,
@@ -193,7 +200,8 @@ impl Checker {
         for (id, proven, is_freed) in left {
             let ended = record.history_entry(id).map(|past| past.ended.clone());
             let is_abandoned = ended == Some(EndReason::Abandoned);
-            if is_abandoned && self.guards.iter().any(|guard| guard.id == id) {
+            let was_used = self.guards.iter().any(|guard| guard.id == id) || self.has_grant(id);
+            if is_abandoned && was_used {
                 self.violate(now, "only an acquisition without a guard is abandoned", || {
                     id.to_string()
                 });

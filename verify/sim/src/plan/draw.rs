@@ -13,7 +13,7 @@ use super::{
 };
 use crate::clock::Rate;
 use crate::options::Options;
-use crate::rng::{Draw, stream};
+use crate::rng::{Draw, number, stream};
 
 /// Ratio of the fastest to the slowest clock rate. `docs/PROTOCOL.md` promises safety below 1.02 /
 /// 0.9 = 1.133.
@@ -65,6 +65,7 @@ impl Plan {
         plan.store.updates_create = stream(seed, &[21]).chance(15);
         plan.add_crowd(&mut stream(seed, &[22]));
         plan.add_late_renewals(&mut stream(seed, &[41]));
+        plan.add_lease_stores();
 
         let calm_runs = if plan.session_locks.is_some() { 12 } else { 2 };
         if stream(seed, &[23]).chance(calm_runs) {
@@ -103,6 +104,20 @@ impl Plan {
             for process in &mut self.processes {
                 process.renews_late = rng.chance(80);
             }
+        }
+    }
+
+    /// In one run of eight, gives a `LeaseStore` to one process for certain, and to half of the
+    /// others. Runs with `once` have none, because they need all their rounds to reach its rare cases.
+    fn add_lease_stores(&mut self) {
+        // With this stream, the seeds that the tests and the documents name have none.
+        if self.once.is_some() || !number(self.seed, &[94]).is_multiple_of(6) {
+            return;
+        }
+        let mut rng = stream(self.seed, &[30]);
+        let certain = rng.below(self.processes.len());
+        for (index, process) in self.processes.iter_mut().enumerate() {
+            process.has_lease_store = index == certain || rng.chance(50);
         }
     }
 
@@ -219,6 +234,7 @@ fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPla
             users: if rng.chance(20) { 2 } else { 1 },
             hands_off: true,
             renews_late: false,
+            has_lease_store: false,
             max_timer_delay: rng.one_of(&[Duration::ZERO, Duration::from_millis(3)]),
         })
         .collect()

@@ -16,6 +16,8 @@ pub(crate) struct TrackedLock {
     pub(crate) kind: Kind,
     pub(crate) key: String,
     pub(crate) record: Option<Record>,
+    /// When the last write of its record was applied.
+    pub(crate) written: Time,
     /// Every acquisition that was ever in the record.
     pub(crate) acquisitions: BTreeMap<HolderId, Acquisition>,
     pub(crate) highest: u64,
@@ -45,6 +47,7 @@ impl TrackedLock {
             kind,
             key,
             record: None,
+            written: Time::ZERO,
             acquisitions: BTreeMap::new(),
             highest: 0,
             highest_trusted: 0,
@@ -66,6 +69,8 @@ impl TrackedLock {
 pub(crate) struct Acquisition {
     pub(crate) sent: Time,
     pub(crate) applied: Time,
+    /// When the last write was sent that has created or renewed its entry.
+    pub(crate) renewed: Time,
     pub(crate) left: Option<Time>,
     /// How it ended, if the author of that write proves it.
     pub(crate) ended: Option<EndReason>,

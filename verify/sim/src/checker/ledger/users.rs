@@ -25,6 +25,8 @@ pub(crate) struct TrackedCall {
     pub(crate) limited: bool,
     /// The group that it shares a lease with.
     pub(crate) group: Option<HandoffGroup>,
+    /// Whether it is a call of a `LeaseStore`, which ignores the queue and cannot clean up.
+    pub(crate) uses_lease_store: bool,
     pub(crate) began: Time,
     pub(crate) state: CallState,
 }
