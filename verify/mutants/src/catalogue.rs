@@ -782,6 +782,33 @@ pub(crate) const ALL: &[Mutant] = &[
             "self.others.range(own..)",
         )],
     ),
+    library(
+        "grant-from-response",
+        "the lease of a lease store starts at the response to its write",
+        &[edit(
+            "src/lease_store/mod.rs",
+            "LeaseGrant::new(name.clone(), entry, now)",
+            "LeaseGrant::new(name.clone(), entry, self.now())",
+        )],
+    ),
+    library(
+        "grant-renewed-from-response",
+        "a lease store measures a renewal from its response",
+        &[edit(
+            "src/lease_store/mod.rs",
+            "lease.on_write_applied(renewals, now, self.now())",
+            "lease.on_write_applied(renewals, self.now(), self.now())",
+        )],
+    ),
+    library(
+        "granted-id-is-used-again",
+        "the next call of a lease store adopts the entry of a lease that is in use",
+        &[edit(
+            "src/lease_store/mod.rs",
+            "id.retire();\n                    let entry",
+            "let entry",
+        )],
+    ),
     tested(
         "link-is-no-other-place",
         "a record says under which name it was written, but not where that name leads",
