@@ -151,7 +151,7 @@ fn draw_panel(area: &Area<'_>, rows: &[Row], quantity: Quantity) -> Result<()> {
     let values = all_samples.iter().flat_map(BTreeMap::values).map(|sample| sample.value);
     let sizes = rows.iter().map(|row| row.trial.size as f64);
     let (Some(values), Some(sizes)) = (span(values), span(sizes)) else { return Ok(()) };
-    // The axis of the values ends at powers of ten.
+    // The axis of the values ends at powers of ten. Without a margin, rounding loses the label 0.1.
     let low = 10f64.powf(values.start.log10().floor());
     let high = 10f64.powf(values.end.log10().ceil()).max(low * 10.0);
 
@@ -165,7 +165,7 @@ fn draw_panel(area: &Area<'_>, rows: &[Row], quantity: Quantity) -> Result<()> {
         .margin_right(20)
         .x_label_area_size(34)
         .y_label_area_size(44)
-        .build_cartesian_2d(sizes.log_scale().base(2.0), (low..high).log_scale())?;
+        .build_cartesian_2d(sizes.log_scale().base(2.0), (low * 0.99..high).log_scale())?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
