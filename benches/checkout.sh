@@ -24,3 +24,14 @@ if grep -q '^pub use primitives::shards::' "$folder/src/lib.rs"; then
   echo 'pub mod shards { pub use crate::Shard; }
     impl Shard { pub fn guard(&self) -> &LockGuard { self } }' >>"$folder/src/lib.rs"
 fi
+
+# They also have other methods for readers and permits, and the oldest report a loss as an outcome of the release.
+cd "$folder"
+if ! grep -rq 'pub fn reader(' src; then
+  sed -i.orig -e 's/\.reader()\.acquire()/.read()/' -e 's/\.permits(1)//' -e 's/let worker = /let mut worker = /' \
+    benches/crowds/simulation/process.rs benches/peers/scenarios/shared.rs
+fi
+if grep -rq 'ReleaseOutcome::AlreadyLost' src; then
+  sed -i.orig 's/ReleaseOutcome::Released => {}/& ReleaseOutcome::AlreadyLost(_) => observer.on_failed_call("Lost"),/' \
+    benches/crowds/simulation/process.rs
+fi
