@@ -11,6 +11,7 @@ import threading
 import pytest
 
 import leaselock
+import leaselock.testing
 from conftest import PATIENCE, unix_only
 
 
@@ -180,3 +181,22 @@ def test_guard_under_a_session_can_notice_that_its_lock_is_gone(tmp_path):
             shutil.rmtree(record)
         assert lost.wait(PATIENCE)
         assert "deleted" in guard.loss
+
+
+def test_operation_that_was_started_before_a_release_goes_first(store):
+    async def both():
+        guard = await store.lock("x").acquire_async()
+        return await asyncio.gather(guard.set_payload_async(7), guard.release_async())
+
+    assert asyncio.run(both()) == [None, True]
+    assert store.lock("x").inspect()["payload"] == 7
+
+
+def test_run_lives_by_its_heartbeats():
+    fake = leaselock.testing.FakeStore()
+    run = fake.store.once("x", heartbeat_every=600).start()
+    for _ in range(3):
+        fake.advance(400)
+        run.heartbeat()
+    fake.advance(700)
+    assert not run.is_held

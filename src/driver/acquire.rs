@@ -35,6 +35,10 @@ impl AcquireHandle {
         session: Option<&Arc<SessionHandle>>,
         resumed: Option<&HolderEntry>,
     ) -> Self {
+        if !request.config.store_clock {
+            record.services().distrust_store_clock();
+        }
+
         let (reply_to, reply) = oneshot::channel();
         let op = record.drive(Spawn::Inline, |locked| {
             locked.begin_acquisition(request, session, resumed, reply_to)

@@ -373,7 +373,10 @@ impl LockTarget {
         let mut acquisition =
             AcquireHandle::start(self.record()?, request, self.session.as_ref(), Some(entry));
         match acquisition.reply().await? {
-            AcquireOutcome::Acquired(guard) => Ok(guard),
+            AcquireOutcome::Acquired(guard) => {
+                guard.state.on_resumed();
+                Ok(guard)
+            }
             // This is defensive. The machine grants a resumed lease at once, and never finds it
             // busy or done.
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
@@ -391,6 +394,12 @@ impl LockTarget {
         decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
     ) -> Result<Option<Record>> {
         self.record()?.rewrite(update, decide).await
+    }
+
+    /// Whether the store's clock may prove an expiry, by `options` and by those of the session.
+    pub(crate) fn trusts_store_clock(&self, options: &LockOptions) -> bool {
+        let session = self.session.as_ref();
+        options.store_clock && session.is_none_or(|session| session.state.config.store_clock)
     }
 
     /// Validates the options, also against the primitive and the session that the lease is for.

@@ -1060,6 +1060,10 @@ impl LeaseBackend for RecordBackend {
     fn is_writer(&self) -> bool {
         self.kind == Kind::RwLock && self.mode == Mode::Exclusive
     }
+
+    fn is_run_of_once(&self) -> bool {
+        self.kind == Kind::Once
+    }
 }
 
 impl Drop for RecordBackend {

@@ -93,6 +93,10 @@ impl Services {
         self.trusts_store_clock.load(Ordering::Relaxed)
     }
 
+    pub(super) fn distrust_store_clock(&self) {
+        self.trusts_store_clock.store(false, Ordering::Relaxed);
+    }
+
     /// What this process has learned about the store so far.
     pub(super) fn store_profile(&self) -> StoreProfile {
         StoreProfile {
@@ -109,9 +113,6 @@ impl Services {
     /// # Errors
     /// As [`LockOptions::check`].
     pub(super) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
-        if !options.store_clock {
-            self.trusts_store_clock.store(false, Ordering::Relaxed);
-        }
         // We must not keep the user's function, and all that it refers to, after its acquisition.
         if options.dead_if.is_some() {
             return options.check().map(Arc::new);

@@ -43,14 +43,18 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     fn is_writer(&self) -> bool {
         false
     }
+
+    /// Whether work of `once` runs under the lease, which must then last until its outcome is known.
+    fn is_run_of_once(&self) -> bool {
+        false
+    }
 }
 
 /// What a guard asks of its backend, with the channel for the reply.
 pub(crate) enum GuardCommand {
     /// An operation during the hold.
     Op(LeaseOp, oneshot::Sender<Result<()>>),
-    /// The last command of a guard. It has no channel if nobody waits, as when the guard is
-    /// dropped.
+    /// Ends the hold. It has no channel if nobody waits, as when the guard is dropped.
     Release(ReleaseKind, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
 }
 

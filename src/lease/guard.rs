@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
-use futures::future::{BoxFuture, FutureExt, Shared};
+use futures::future::{self, BoxFuture, FutureExt, Shared};
 use tokio::sync::oneshot;
 
 pub use crate::lease::backend::ReleaseOutcome;
@@ -61,8 +61,10 @@ pub struct LockGuard {
     pub(crate) state: Arc<LeaseState>,
     pub(crate) backend: Arc<dyn LeaseBackend>,
     /// The outcome of a release that has left the guard alive, for those who ask again.
-    shared_release: OnceLock<Shared<BoxFuture<'static, Result<ReleaseOutcome>>>>,
+    shared_release: OnceLock<SharedRelease>,
 }
+
+type SharedRelease = Shared<BoxFuture<'static, Result<ReleaseOutcome>>>;
 
 impl fmt::Debug for LockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -616,6 +618,11 @@ impl LockGuard {
             }
 
             match reply {
+                // Another task has released the guard meanwhile. The backend's error would speak of
+                // an expiry or a takeover.
+                Ok(Err(error)) if error.loss_reason().is_some() && !state.is_live() => {
+                    Err(lost_or_ended(None))
+                }
                 Ok(result) => result,
                 // The backend has dropped the command, because it no longer has the lease. It was
                 // not lost, so a shutdown or the closing of its session has normally released it.
@@ -643,8 +650,8 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown or the end of its session released
-    ///   the lock before that.
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown, the end of its session or
+    ///   [another task](Self::release_shared) released the lock before that.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
@@ -698,7 +705,10 @@ impl LockGuard {
     /// As [`release`](Self::release), for a guard that tasks share. The guard is invalid for all of
     /// them at once. Only the first call writes, and every later release gives the same outcome.
     ///
-    /// Prefer `release` if you own the guard, because the compiler then refuses any further use.
+    /// **It does not wait for the work of the other tasks,** and [`lost`](Self::lost) does not tell
+    /// them of a release. They must work inside [`run`](Self::run), or await
+    /// [`LeaseWatch::ended`]. Prefer `release` if you own the guard, because the compiler then
+    /// refuses any further use.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -715,7 +725,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`release`](Self::release).
+    /// As [`release`](Self::release). Also [`InvalidOptions`](ErrorKind::InvalidOptions) for the guard
+    /// of work that runs once, which stays held.
     ///
     /// # Cancel safety
     /// The release begins with this call, and dropping the future does not stop it.
@@ -729,13 +740,16 @@ impl LockGuard {
     /// The next holder's [`previous`](Self::previous) then skips this hold. An ordinary release would
     /// hide from it that the last real holder has crashed. A minimum hold does not apply.
     ///
+    /// It is an ordinary release if the guard was marked, resumed or given work to
+    /// [`run`](Self::run), and for one of more than four readers or holders of permits.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// # let lock = store.lock("etl/nightly");
     /// lock.with(async |guard| guard.mark_failed("the disk is full")).await?;
-    /// lock.acquire().await?.abandon().await?;
+    /// lock.acquire().await?.release_unused().await?;
     ///
     /// let previous = lock.acquire().await?.previous().unwrap();
     /// assert_eq!(previous.reason.as_deref(), Some("the disk is full"));
@@ -744,19 +758,30 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`release`](Self::release).
+    /// As [`release_shared`](Self::release_shared).
     ///
     /// # Cancel safety
     /// The release begins with this call, and dropping the future does not stop it.
-    pub fn abandon(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        self.release_once(ReleaseKind::Abandon)
+    pub fn release_unused(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let kind = if self.state.is_unused() { ReleaseKind::Abandon } else { ReleaseKind::Release };
+        self.release_once(kind)
     }
 
-    fn release_once(
-        &self,
-        kind: ReleaseKind,
-    ) -> Shared<BoxFuture<'static, Result<ReleaseOutcome>>> {
+    /// Begins a release unless one has begun, and returns its outcome.
+    fn release_once(&self, kind: ReleaseKind) -> SharedRelease {
+        // The work of `once` only borrows its guard. If it could free the key before its success is
+        // recorded, the next caller would repeat it.
+        if self.backend.is_run_of_once() {
+            let message = "the lease of work that runs once ends with that work, or with its `Run`";
+            return future::err(Error::new(ErrorKind::InvalidOptions, message)).boxed().shared();
+        }
         self.shared_release.get_or_init(|| self.release_as(kind).boxed().shared()).clone()
+    }
+
+    /// As [`release_unused`](Self::release_unused), for a guard that the library has never given to
+    /// its caller, as when a quorum or `lock_all` got only some of its locks.
+    pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.release_as(ReleaseKind::Abandon)
     }
 
     /// Ends the guard and its renewals without a write, so that the caller can replace its entry by

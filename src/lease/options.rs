@@ -63,7 +63,7 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// # Options that a primitive refuses
 ///
-/// No option is silently ignored. If a primitive cannot honour one, its acquisition fails with
+/// If a primitive cannot honour an option, its acquisition fails with
 /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) before any request, and says why.
 ///
 /// | option | works for |

@@ -86,10 +86,11 @@ impl Primitive {
                 "it waits for all of its stores together, in rounds of its own",
             ),
             Election | Once if *fair => ("fairness", "its waiters have no queue"),
-            // In a crowd, such an entry has no renewals of its own.
-            Reader | Permits | ShardWorker if renew_every.is_some() => {
-                ("an interval of renewals", "it may be renewed with its place in the queue")
-            }
+            // In a crowd, such an entry has no renewals of its own, but lives by its ticket.
+            Reader | Permits | ShardWorker if renew_every.is_some() => (
+                "an interval of renewals",
+                "holders that share a lock are always renewed after a third of the TTL",
+            ),
             _ if payload.is_some() && !matches!(self, Lock | Writer | Election | Quorum) => (
                 "a payload",
                 "only a plain lock, a writer, an election and a quorum set one when they acquire",

@@ -51,13 +51,18 @@ macro_rules! common_setters {
             /// waits for it.
             owner(label: impl Into<String>) = Some(label.into()), as in r#""worker-7""#;
 
-            /// Free text for the record, at most 1,024 bytes.
+            /// Free text for the record, at most 1,024 bytes. Among more than four readers or holders
+            /// of permits, one that had to wait has no note, and a long label is cut.
             note(text: impl Into<String>) = Some(text.into()), as in r#""batch of 12 May""#;
 
             /// Whether the store's clock may prove that another holder's lease has expired. On by
             /// default. If it is off, a waiter first has to observe that lease for as long as it
             /// lasts, and the results of `once` never expire for it. A session passes this on to
             /// its locks.
+            ///
+            /// Once any lock of a [`Store`](crate::Store) has it off, that store also leaves the
+            /// queue's tickets of dead waiters to other processes, or to
+            /// [`prune`](crate::Store::prune), which always goes by the store's clock.
             store_clock(on: bool) = on, as in "false";
         }
     };

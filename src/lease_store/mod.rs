@@ -424,7 +424,7 @@ impl LeaseStore {
     pub async fn break_lease(&self, name: &str, order: Break) -> Result<BreakOutcome> {
         let handle = self.records.record(Kind::Lock, name)?;
         Breaker::new(self.records.store(), handle, name, order, StoreClock::Trusted)
-            .execute(Kind::Lock)
+            .execute(Kind::Lock, 1)
             .await
     }
 

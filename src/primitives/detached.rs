@@ -14,11 +14,12 @@ use std::time::{Duration, SystemTime};
 use crate::driver::LockTarget;
 use crate::lease::guard::{LeaseOp, LockGuard, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::primitive::Primitive;
 use crate::lease::state::{BeginRelease, LossReason};
 use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
-use crate::record::{Explanation, HolderEntry, Kind, Record};
+use crate::record::{Explanation, HolderEntry, Record};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -217,8 +218,8 @@ fn record_of_detached<'a>(
     snapshot: &'a Snapshot,
     holder: HolderId,
 ) -> Result<&'a Record> {
-    // The entry of a reader, a writer or a permit belongs to a guard that would go on working.
-    if target.kind != Kind::Lock {
+    // The entry of any other primitive belongs to a guard that would go on working.
+    if target.primitive != Primitive::Lock {
         return Err(Error::new(ErrorKind::InvalidOptions, "only a plain lock can be detached"));
     }
     let Some(record) = snapshot.readable(&target.name)? else {

@@ -11,7 +11,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::{further_setters, option_methods};
 use crate::machine::Wait;
-use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
+use crate::primitives::break_lease::{self, Break, BreakOutcome};
 use crate::primitives::methods::record_methods;
 use crate::primitives::{detached, expire};
 use crate::record::Explanation;
@@ -336,7 +336,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        break_lease::run(&self.target, order, StoreClock::of(&self.options)).await
+        break_lease::run(&self.target, order, &self.options).await
     }
 
     /// Ends the lease of a process that is known to be dead, so that waiters need not wait for its

@@ -179,7 +179,7 @@ impl MultiLock {
             return;
         }
         let clock = Arc::clone(self.clock());
-        let releases = join_all(guards.into_iter().map(|guard| guard.abandon()));
+        let releases = join_all(guards.into_iter().map(LockGuard::abandon));
 
         // The timer runs in a task of the library, because the caller may have no runtime.
         let wait_for_releases = async move { Ok(timeout(&*clock, allowance, releases).await) };

@@ -151,7 +151,7 @@ impl Acquisition {
     /// Releases the entries of a round as unused. We wait only for the usual time of a request, so
     /// that one slow store does not delay the next round. Late releases complete in the background.
     async fn abandon(&self, guards: Vec<LockGuard>) {
-        let releases = join_all(guards.into_iter().map(|guard| guard.abandon()));
+        let releases = join_all(guards.into_iter().map(LockGuard::abandon));
         let allowance = self.context.member_config.request_allowance();
         let _ = timeout(&**self.context.clock(), allowance, releases).await;
     }

@@ -11,7 +11,7 @@
 //! had the lock in between.
 //!
 //! **Cleanup.** When the lease is lost, some members may still be held. They are kept until the
-//! guard is dropped, so that they go on hindering other processes while the work stops. But they
+//! guard is released or dropped, so that they go on hindering other processes while the work stops. But they
 //! renew themselves, so the task releases them after the validity of one lease at the latest.
 
 use std::sync::Arc;

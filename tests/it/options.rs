@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::clock::Clock;
 use leaselock::election::Leadership;
-use leaselock::inspect::LockInfo;
-use leaselock::once::{Run, Start};
+use leaselock::inspect::{EndReason, LockInfo};
+use leaselock::once::{Outcome, Run, Start};
 use leaselock::quorum::Quorum;
 use leaselock::shards::ShardWorker;
 use leaselock::{
@@ -16,6 +16,8 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore as Bucket;
+use object_store::ObjectStoreExt;
+use object_store::path::Path;
 
 use self::Primitive::*;
 
@@ -129,6 +131,13 @@ impl World {
     async fn acquire(&self, primitive: Primitive, options: LockOptions) -> Held {
         let acquired = self.try_acquire(primitive, options).await;
         acquired.unwrap_or_else(|error| panic!("{primitive:?} was not acquired: {error}"))
+    }
+
+    /// The key of the record of `x`.
+    async fn record_key(&self) -> Path {
+        let listed: Vec<_> = self.bucket.as_store().list(None).try_collect().await.expect("lists");
+        let mut keys = listed.into_iter().map(|object| object.location);
+        keys.find(|key| key.as_ref().starts_with('x')).expect("has a record")
     }
 
     async fn inspect(&self, primitive: Primitive) -> LockInfo {
@@ -432,7 +441,7 @@ async fn reader_and_permits_run_work_and_can_be_broken() {
 
 #[tokio::test]
 async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
-    for primitive in LOCKS {
+    for primitive in LOCKS.into_iter().filter(|primitive| *primitive != Once) {
         let world = World::new();
         let held = world.acquire(primitive, LockOptions::new()).await;
         let watch = held.guard().watch();
@@ -452,6 +461,63 @@ async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
     }
 }
 
+/// A free key would let the next caller repeat work whose success is not recorded yet.
+#[tokio::test]
+async fn work_that_runs_once_cannot_release_its_own_key() {
+    let once = World::new().process().await.once("x");
+    let work = async |guard: &LockGuard| {
+        let refusals = [guard.release_shared().await, guard.release_unused().await];
+        assert_eq!(refusals.map(|it| it.unwrap_err().kind()), [ErrorKind::InvalidOptions; 2]);
+        guard.check()
+    };
+    assert!(matches!(once.run(work).await, Ok(Outcome::Ran(()))));
+}
+
+#[tokio::test]
+async fn hold_that_may_have_had_work_is_never_released_as_unused() {
+    let lock = World::new().process().await.lock("x").auto_renew(false);
+    for work in ["none", "run", "marked", "resumed"] {
+        let mut guard = lock.acquire().await.expect("is free");
+        match work {
+            "run" => guard.run(async {}).await.expect("is held"),
+            "marked" => guard.mark_failed("exit 3"),
+            "resumed" => {
+                let holder = guard.detach().await.expect("detaches").holder;
+                guard = lock.resume(holder).await.expect("resumes");
+            }
+            _ => {}
+        }
+        guard.release_unused().await.expect("releases");
+
+        let history = lock.inspect().await.expect("reads").history;
+        let is_skipped = history.last().expect("has the hold").ended == EndReason::Abandoned;
+        assert_eq!(is_skipped, work == "none", "{work}");
+    }
+}
+
+#[tokio::test]
+async fn shard_that_another_task_has_released_is_revoked() {
+    let mut worker = World::new().process().await.shards("x", 1).join().await.expect("joins");
+    let shard = worker.next().await.expect("has the shard");
+
+    shard.guard().release_shared().await.expect("releases");
+
+    assert!(shard.is_revoked());
+}
+
+#[tokio::test]
+async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
+    let world = World::new();
+    let permit = world.process().await.semaphore("x", 4).permits(1);
+    permit.with(async |_| ()).await.expect("is free");
+    let objects = world.bucket.as_store();
+    objects.put(&world.record_key().await, "damaged".into()).await.expect("writes");
+
+    world.clock.passing(permit.break_lease(Break::force())).await.expect("replaces the record");
+
+    assert_eq!(permit.inspect().await.expect("reads").limit, Some(4));
+}
+
 /// A lost quorum keeps its members until the work has stopped, which the release has to say.
 #[tokio::test]
 async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
@@ -468,17 +534,12 @@ async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
 
 #[tokio::test]
 async fn confirmations_show_a_lock_under_a_session_that_its_record_is_gone() {
-    use object_store::ObjectStoreExt;
-
     for (confirms, is_held) in [(false, true), (true, false)] {
         let world = World::new();
         let held = world.acquire(UnderSession, LockOptions::new()).await;
         let confirming = confirms.then(|| tokio::spawn(held.guard().confirm_at_each_renewal()));
 
-        let objects = world.bucket.as_store();
-        let listed: Vec<_> = objects.list(None).try_collect().await.expect("lists");
-        let record = listed.iter().find(|object| object.location.as_ref().starts_with('x'));
-        objects.delete(&record.expect("has a record").location).await.expect("deletes");
+        world.bucket.as_store().delete(&world.record_key().await).await.expect("deletes");
         world.clock.pass(12 * SECOND).await;
 
         assert_eq!(held.guard().is_held(), is_held);

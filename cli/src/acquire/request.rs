@@ -111,6 +111,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         (args.limit.is_some(), "--limit"),
         (args.shards.is_some(), "--shards"),
         (args.once, "--once"),
+        (args.identity.is_some(), "--identity"),
     ] {
         if given {
             return Err(usage(format!("{option} works with {single} only")));

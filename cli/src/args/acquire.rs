@@ -207,6 +207,8 @@ pub(crate) struct RunArgs {
     /// If the lock's holder was started with the same ID, leaselock concludes that this holder
     /// has crashed. It takes the lock at once, without waiting for the lease to expire.
     #[arg(long, value_name = "ID")]
+    // The library only sees it once we have the local lock of that identity, too late to refuse it.
+    #[arg(conflicts_with = "kind")]
     pub(crate) identity: Option<String>,
 
     /// If the lock is busy, exit with 0 at once and do not run CMD

@@ -36,7 +36,7 @@ use crate::convert::values::{self, Json};
 use crate::convert::{dicts, errors};
 use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::{gil, threads};
-use crate::state::any_guard::{AnyGuard, GuardRef};
+use crate::state::any_guard::{AnyGuard, GuardRef, PendingRelease};
 use crate::state::guard_slot::{GuardSlot, TakeError};
 use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
@@ -178,27 +178,23 @@ impl Guard {
             return Ok(Call::raising(errors::named("Lost", &message)));
         }
 
-        Ok(Call::map_output(self.begin_release(py)?, move |py, release| {
+        Ok(Call::map_output(self.begin_release()?, move |py, release| {
             report_release(release, work)?;
             Ok(py.None())
         }))
     }
 
-    /// Gives the guard up and begins its release. Returns the future with the outcome.
+    /// Gives the guard up now, and returns the future that releases the lock.
     ///
     /// # Errors
     /// `Forked` in a forked child.
-    fn begin_release(
-        &self,
-        py: Python<'_>,
-    ) -> PyResult<BoxFuture<'static, leaselock::Result<ReleaseOutcome>>> {
+    fn begin_release(&self) -> PyResult<BoxFuture<'static, leaselock::Result<ReleaseOutcome>>> {
         if self.lease.belongs_to_parent() {
             return Err(self.lease.not_held_error());
         }
         self.lease.give_up();
         Ok(match self.slot.share() {
-            // The request is prepared on this thread, which need not keep other threads waiting.
-            Some(guard) => py.detach(|| guard.release()),
+            Some(guard) => PendingRelease(guard).outcome().boxed(),
             // It was detached, or its release goes on in the background.
             None => future::ok(ReleaseOutcome::Unconfirmed).boxed(),
         })
@@ -226,8 +222,11 @@ impl Guard {
     /// The lease is not held, the program has given the guard up, or this is a forked child.
     fn held_guard(&self) -> PyResult<Arc<AnyGuard>> {
         self.lease.check()?;
-        // The lease can still be held while another thread detaches the guard.
-        self.slot.share().ok_or_else(|| self.lease.not_held_error())
+        // The lease can still be held while a release is about to be sent.
+        match self.slot.share() {
+            Some(guard) if !self.lease.is_given_up() => Ok(guard),
+            _ => Err(self.lease.not_held_error()),
+        }
     }
 
     /// The library's guard, for a `method` that the guard of several locks does not have.
@@ -258,9 +257,8 @@ impl Guard {
         let lease = Arc::clone(&self.lease);
         Call::map_output(work, move |_, result| match result {
             Some(Ok(_)) => Ok(output),
-            // To the library, a release by another thread meanwhile looks like a shutdown.
-            Some(Err(error)) if !lease.is_given_up() => Err(errors::from_library(error)),
-            Some(Err(_)) | None => Err(lease.not_held_error()),
+            Some(Err(error)) => Err(errors::from_library(error)),
+            None => Err(lease.not_held_error()),
         })
     }
 }
@@ -294,7 +292,7 @@ impl Guard {
     /// is not held.
     #[getter]
     fn remaining(&self) -> f64 {
-        self.slot.read(AnyGuard::remaining).unwrap_or_default().as_secs_f64()
+        self.held_guard().map_or(0.0, |guard| guard.remaining().as_secs_f64())
     }
 
     /// Raises `Lost` unless the lock is still held. It sends no request, so you
@@ -433,7 +431,7 @@ impl Guard {
         if !self._is_given_up() {
             let _ = self.given_up_at.set(place);
         }
-        Ok(Call::map_output(self.begin_release(py)?, |_, release| {
+        Ok(Call::map_output(self.begin_release()?, |_, release| {
             report_release(release, WorkOutcome::Returned)
         }))
     }

@@ -226,21 +226,6 @@ impl Lock {
         guard.get().release_after(py, WorkOutcome::from_raised(!exception.is_none()))
     }
 
-    /// The library's lock, for a `method` that concerns one record.
-    ///
-    /// # Errors
-    /// This lock has several records, so `method` would cover only a part of it.
-    fn single_record(&self, py: Python<'_>, method: &str) -> PyResult<leaselock::Lock> {
-        match self.spec.build(py)? {
-            AnyLock::Single(lock) => Ok(lock),
-            AnyLock::Election(election) => Ok(election.to_lock()),
-            AnyLock::Multi(_) | AnyLock::Quorum(_) => {
-                let message = format!("{method}() needs one lock on one store: call it for each");
-                Err(PyTypeError::new_err(message))
-            }
-        }
-    }
-
     /// The call of a `Store` or a `Quorum` that makes this lock again.
     fn recipe<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
         let keywords = self.spec.options().keywords(py)?;
@@ -346,7 +331,7 @@ impl Lock {
             let work = async move { lock.inspect().await };
             return Ok(Call::new(work, move |_, info| Ok(info.state.is_none_or(may_be_held))));
         }
-        let lock = self.single_record(py, "locked")?;
+        let lock = single_record(py, &self.spec, "locked")?;
         let work = async move { lock.inspect().await };
         Ok(Call::new(work, move |_, info| Ok(may_be_held(info.state))))
     }
@@ -362,7 +347,7 @@ impl Lock {
         if let AnyLock::Quorum(lock) = self.spec.build(py)? {
             return Ok(Call::new(async move { lock.inspect().await }, dicts::quorum_info));
         }
-        let lock = self.single_record(py, "inspect")?;
+        let lock = single_record(py, &self.spec, "inspect")?;
         Ok(Call::new(async move { lock.inspect().await }, values::to_python))
     }
 
@@ -382,7 +367,7 @@ impl Lock {
     /// returns a dict. Pass that dict's entry "holder" as the argument
     /// `holder`.
     fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
-        let lock = self.single_record(py, "resume")?;
+        let lock = single_record(py, &self.spec, "resume")?;
         let holder = parse_holder(holder)?;
         self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
@@ -396,7 +381,7 @@ impl Lock {
     /// returns a dict. Pass that dict's entry "holder" as `holder`. You need
     /// not call `resume` first, and it is safe to repeat the call.
     fn release_detached(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
-        let lock = self.single_record(py, "release_detached")?;
+        let lock = single_record(py, &self.spec, "release_detached")?;
         let holder = parse_holder(holder)?;
         Ok(Call::returning_none(async move { lock.release_detached(holder).await }))
     }
@@ -428,7 +413,8 @@ impl Lock {
         by: Option<String>,
     ) -> PyResult<Call> {
         let request = breaks::to_break(expect, force, now, reason, by)?;
-        let lock = self.single_record(py, "break_lease")?;
+        // The lock's session may have ended, and the break does not need it.
+        let lock = single_record(py, &self.spec.without_session(), "break_lease")?;
         Ok(Call::new(async move { lock.break_lease(request).await }, dicts::break_outcome))
     }
 
@@ -535,6 +521,21 @@ impl Lock {
             holder == *waiter || (holder.is_on_thread_of(*waiter) && !running.contains(&holder))
         };
         self.warn_if_held_by(py, cannot_release, DIRECT_CALLER)
+    }
+}
+
+/// The library's lock, for a `method` that concerns one record.
+///
+/// # Errors
+/// This lock has several records, so `method` would cover only a part of it.
+fn single_record(py: Python<'_>, spec: &LockSpec, method: &str) -> PyResult<leaselock::Lock> {
+    match spec.build(py)? {
+        AnyLock::Single(lock) => Ok(lock),
+        AnyLock::Election(election) => Ok(election.to_lock()),
+        AnyLock::Multi(_) | AnyLock::Quorum(_) => {
+            let message = format!("{method}() needs one lock on one store: call it for each");
+            Err(PyTypeError::new_err(message))
+        }
     }
 }
 

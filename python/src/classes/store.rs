@@ -259,7 +259,8 @@ impl Store {
     /// - record_timeout: if the store fails when the work has returned, its
     ///   success is tried again for one `ttl` and this many seconds more.
     ///   The default is 300.
-    /// - `Store.lock` explains the other options.
+    /// - `Store.lock` explains the other options. With `heartbeat_every`, the
+    ///   work needs its `Run`, in order to call `Run.heartbeat`.
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::slice;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
@@ -39,6 +40,22 @@ impl Drop for Undelivered {
         if let Some(guard) = &self.0 {
             guard.release_unused();
         }
+    }
+}
+
+/// A release that the program has asked for. It begins when it is awaited, so that operations which
+/// were started before it go first, or else when a cancellation drops it.
+pub(crate) struct PendingRelease(pub(crate) Arc<AnyGuard>);
+
+impl PendingRelease {
+    pub(crate) async fn outcome(self) -> leaselock::Result<ReleaseOutcome> {
+        self.0.release().await
+    }
+}
+
+impl Drop for PendingRelease {
+    fn drop(&mut self) {
+        drop(self.0.release());
     }
 }
 
@@ -120,12 +137,12 @@ impl AnyGuard {
     /// Releases, in the background, a guard that the program has never seen.
     pub(crate) fn release_unused(&self) {
         for guard in self.guards() {
-            drop(guard.abandon());
+            drop(guard.release_unused());
         }
     }
 
     /// Begins the release, unless that has been done, and returns its outcome.
-    pub(crate) fn release(&self) -> BoxFuture<'static, leaselock::Result<ReleaseOutcome>> {
+    fn release(&self) -> BoxFuture<'static, leaselock::Result<ReleaseOutcome>> {
         match self.as_guard_ref() {
             GuardRef::Single(guard) => guard.release_shared().boxed(),
             GuardRef::Multi(guard) => guard.release_shared().boxed(),

@@ -1,6 +1,6 @@
 //! Observes a lease, and makes the exceptions for one that is not held.
 //!
-//! A Python guard, session, run or worker outlives the library's object, which a release consumes.
+//! A Python guard, session, run or worker may outlive the library's object.
 //! It must still answer `is_held` and `loss` afterwards, so it keeps a [`LeaseView`] beside that
 //! object. A view cannot change the lease, and does not keep it alive.
 //!

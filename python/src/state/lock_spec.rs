@@ -64,6 +64,10 @@ impl LockSpec {
         Self { session: Some(session), ..self }
     }
 
+    pub(crate) fn without_session(&self) -> Self {
+        Self { session: None, ..self.clone() }
+    }
+
     /// The same kind of lock with the same options, and `names` in place of [`names`](Self::names).
     pub(crate) fn renamed(&self, names: Vec<String>) -> Self {
         let mut renamed = Self { name: names.join(", "), ..self.clone() };

@@ -78,7 +78,7 @@ impl SharedWorker {
                 handed_out.insert(shard.number(), shard.guard().watch());
                 return Some(shard);
             }
-            drop(shard.guard().abandon());
+            drop(shard.guard().release_unused());
         }
     }
 

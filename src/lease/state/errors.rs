@@ -16,11 +16,10 @@ pub(crate) fn lost(reason: &LossReason) -> Error {
 pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
     match phase {
         LeasePhase::Lost(reason) => lost(&reason),
-        // The work borrows the guard, so its owner cannot have released it. That leaves a shutdown
-        // of the store, and the closing of the session, which releases the locks under it.
+        // The program itself has ended the lease, so the work should stop and not be tried again.
         LeasePhase::Released => Error::new(
             ErrorKind::ShutDown,
-            "the lock was released by a shutdown, or with its session",
+            "the lock was released by a shutdown, with its session, or by a task that shares it",
         ),
         // Another process may have the lock of an overdue lease, so the work gets the same error as
         // after an expiry. The phase is only a held one if a late renewal has come just now.

@@ -268,6 +268,16 @@ impl LeaseState {
         self.inner.lock().work_outcome.on_work_returned();
     }
 
+    /// Notes that an earlier process may have worked under this lease.
+    pub(crate) fn on_resumed(&self) {
+        self.inner.lock().work_outcome.on_resumed();
+    }
+
+    /// Whether nothing shows that work has run under this lease.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.inner.lock().work_outcome.is_unused()
+    }
+
     /// What a release has to say about the work now. `None` if nothing is known to be wrong.
     pub(crate) fn explanation(&self) -> Option<Explanation> {
         self.inner.lock().work_outcome.explanation()

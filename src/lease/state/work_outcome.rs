@@ -10,11 +10,22 @@ use crate::record::Explanation;
 pub(super) struct WorkOutcome {
     /// How many pieces of work have begun and have not returned.
     unfinished: u32,
+    /// Whether any work is known to have run under the lease, here or in an earlier process.
+    is_used: bool,
     mark: Option<Box<Explanation>>,
 }
 
 impl WorkOutcome {
+    pub(super) fn on_resumed(&mut self) {
+        self.is_used = true;
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        !self.is_used && self.mark.is_none()
+    }
+
     pub(super) fn on_work_begun(&mut self) {
+        self.is_used = true;
         self.unfinished = self.unfinished.saturating_add(1);
     }
 

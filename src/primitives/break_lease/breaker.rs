@@ -17,7 +17,7 @@ use crate::driver::sessions::{delete_ended, unreadable_session};
 use crate::driver::update::RecordAccess;
 use crate::driver::{fetch_store_time, initial_token};
 use crate::inspect::HolderInfo;
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
 use crate::primitives::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
@@ -35,12 +35,6 @@ use crate::types::token::FencingToken;
 pub(crate) enum StoreClock {
     Trusted,
     Ignored,
-}
-
-impl StoreClock {
-    pub(crate) fn of(options: &LockOptions) -> Self {
-        if options.store_clock { Self::Trusted } else { Self::Ignored }
-    }
 }
 
 /// One break in progress. `R` sends the requests: the driver, or a `LeaseStore`.
@@ -91,8 +85,8 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
     }
 
     /// Breaks the lock, and decides again after each conflict. A corrupt record is replaced by one
-    /// of this `kind`.
-    pub(crate) async fn execute(&self, kind: Kind) -> Result<BreakOutcome> {
+    /// of this `kind`, with this `limit` of permits.
+    pub(crate) async fn execute(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
         let Break { by, reason, scope, .. } = &self.request;
         let by = operator_name(by.as_deref(), reason.as_deref())?;
 
@@ -120,7 +114,8 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                     (current.token, next)
                 }
                 (None, Some((error, salvaged))) => {
-                    let next = self.replace_corrupt(kind, &snapshot, error, salvaged).await?;
+                    let next =
+                        self.replace_corrupt(kind, limit, &snapshot, error, salvaged).await?;
                     progress.repaired = true;
                     (next.token, next)
                 }
@@ -198,6 +193,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
     async fn replace_corrupt(
         &self,
         kind: Kind,
+        limit: u32,
         snapshot: &Snapshot,
         error: &RecordError,
         salvaged: &SalvagedFields,
@@ -232,7 +228,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             salvaged.sessions.iter().map(|id| self.change_session(id, SessionChange::End));
         try_join_all(endings).await?;
 
-        Ok(Record::free(kind, 1, counter))
+        Ok(Record::free(kind, limit, counter))
     }
 
     /// Whether the store's clock proves that all holders in `snapshot` have expired, so that a

@@ -10,6 +10,7 @@ mod breaker;
 mod request;
 
 use crate::driver::LockTarget;
+use crate::lease::options::LockOptions;
 pub(crate) use crate::primitives::break_lease::breaker::{Breaker, StoreClock};
 pub(super) use crate::primitives::break_lease::request::operator_name;
 pub use crate::primitives::break_lease::request::{Break, BreakOutcome};
@@ -20,12 +21,16 @@ use crate::types::error::Result;
 pub(super) async fn run(
     target: &LockTarget,
     request: Break,
-    store_clock: StoreClock,
+    options: &LockOptions,
 ) -> Result<BreakOutcome> {
     let handle = target.record()?;
-    let LockTarget { client, kind, name, .. } = target.clone();
+    let store_clock =
+        if target.trusts_store_clock(options) { StoreClock::Trusted } else { StoreClock::Ignored };
+    let LockTarget { client, kind, name, access, .. } = target.clone();
     let work = async move {
-        Breaker::new(&client.store, handle, &name, request, store_clock).execute(kind).await
+        Breaker::new(&client.store, handle, &name, request, store_clock)
+            .execute(kind, access.limit)
+            .await
     };
     target.client.call(work).await
 }

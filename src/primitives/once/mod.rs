@@ -23,7 +23,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
 use crate::machine::Wait;
-use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
+use crate::primitives::break_lease::{self, Break, BreakOutcome};
 use crate::primitives::expire::expire;
 use crate::primitives::forget;
 pub use crate::primitives::forget::Forget;
@@ -356,7 +356,7 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        break_lease::run(&self.target, order, StoreClock::of(&self.options)).await
+        break_lease::run(&self.target, order, &self.options).await
     }
 
     /// Erases the result, so that **the next caller runs the work again**, and returns what was

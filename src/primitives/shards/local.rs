@@ -152,6 +152,8 @@ impl LocalShards {
         if self.is_current(guard)
             && let Some(held) = self.held.remove(&guard.shard)
         {
+            // A task that shares the guard may be working until the shard is revoked.
+            held.revoked.send_replace(true);
             self.finished.insert(guard.shard, reply);
             let explanation = match kind {
                 ReleaseKind::Abandon => return,
