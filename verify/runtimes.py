@@ -200,7 +200,8 @@ class Lambda(Runtime):
         functions = [Function(self, host) for host in self.hosts]
         for number, function in enumerate(functions * 2):
             expect(function.call(f"day-{number}"), f"loaded day-{number}", "the result")
-            expect(psutil.Process(function.process.pid).status(), psutil.STATUS_STOPPED, "the process")
+            # On a busy host, the signal takes effect only when the process is next scheduled.
+            wait_for("the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
             expect(self.show("orders/load")["state"], "free", "the lock of a frozen function")
 
     def test_call_after_a_kill_gets_the_lock_within_its_time_limit(self):

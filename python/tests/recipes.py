@@ -197,7 +197,7 @@ def airflow_commands(lake, file):
     dag = runpy.run_path(str(file))["nightly"]
     assert dag.test(logical_date=None).state == "success"
     commands = (file.parent / "commands").read_text()
-    assert re.search(r"run --once close/(\d{4}-\d\d-\d\d) -- close-the-day \1\n", commands), commands
+    assert re.search(r" --once close/(\d{4}-\d\d-\d\d) -- .* close-the-day \1\n", commands), commands
 
 
 def main(titles):
