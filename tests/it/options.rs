@@ -13,9 +13,9 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard, Payload,
     PollPolicy, ReleaseOutcome, Result, Session, Store,
 };
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::CountingStore as Bucket;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
