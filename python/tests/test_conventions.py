@@ -133,3 +133,8 @@ def test_times_are_rounded_to_milliseconds(store):
     # The TTL on record is the rounded one, and still counts as the same.
     lock = store.lock("y", ttl=100 / 3, auto_renew=False)
     assert lock.resume(lock.acquire().detach()["holder"]).release()
+
+
+def test_polling_is_shown_as_the_call_that_makes_it():
+    assert repr(leaselock.Polling()) == "leaselock.Polling(shortest=0.005, longest=5, reads_in_first_minute=30)"
+    assert repr(eval(repr(leaselock.Polling.fast()))) == repr(leaselock.Polling.fast())

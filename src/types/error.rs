@@ -95,6 +95,39 @@ pub enum ErrorKind {
     Internal,
 }
 
+impl ErrorKind {
+    /// The name for programs, such as `limit_mismatch`. Unlike the output of `Debug`, it is stable.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidName => "invalid_name",
+            Self::InvalidOptions => "invalid_options",
+            Self::InvalidUrl => "invalid_url",
+            Self::MissingCredentials => "missing_credentials",
+            Self::StoreAbsent => "store_absent",
+            Self::PermissionDenied => "permission_denied",
+            Self::Unavailable => "unavailable",
+            Self::UnfitStore => "unfit_store",
+            Self::UnreadableRecord => "unreadable_record",
+            Self::WrongKind => "wrong_kind",
+            Self::LimitMismatch { .. } => "limit_mismatch",
+            Self::OutsideRoot => "outside_root",
+            Self::Busy => "busy",
+            Self::Deadlock => "deadlock",
+            Self::ResultMissing => "result_missing",
+            Self::FingerprintMismatch => "fingerprint_mismatch",
+            Self::Lost => "lost",
+            Self::Fenced { .. } => "fenced",
+            Self::Conflict => "conflict",
+            Self::AlreadyExists => "already_exists",
+            Self::Unconfirmed => "unconfirmed",
+            Self::TokenMismatch { .. } => "token_mismatch",
+            Self::NotHeld => "not_held",
+            Self::ShutDown => "shut_down",
+            Self::Internal => "internal",
+        }
+    }
+}
+
 /// An error of the library, with a [kind](Error::kind), a message, and the cause as
 /// [`source`](StdError::source). `{error:#}` shows the message and its causes. Some errors have a
 /// [hint](Error::hint).

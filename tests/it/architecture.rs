@@ -238,6 +238,16 @@ fn each_error_kind_has_an_exception_in_python() {
     let kinds = kinds.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
     let kinds: Vec<_> = kinds.filter(|word| word.starts_with(char::is_uppercase)).collect();
     assert!(kinds.len() > 15, "only {kinds:?} were found");
+    // Python finds the class by the words of `ErrorKind::as_str`.
+    for kind in &kinds {
+        let words = kind.chars().map(|letter| match letter.is_uppercase() {
+            true => format!("_{}", letter.to_ascii_lowercase()),
+            false => letter.to_string(),
+        });
+        let name = format!("=> \"{}\",", words.collect::<String>().trim_start_matches('_'));
+        let arm = errors.lines().find(|line| line.ends_with(&name)).unwrap_or_default();
+        assert_eq!(word(arm.trim().trim_start_matches("Self::")), *kind);
+    }
     let missing = kinds.iter().filter(|kind| !raised.contains(&format!("class {kind}(")));
     // A busy lock raises `Timeout`, as in filelock. What should never happen is no kind of its own.
     assert_eq!(missing.collect::<Vec<_>>(), [&"Busy", &"Internal"]);

@@ -54,10 +54,14 @@ fn class_name(kind: ErrorKind) -> String {
         // Python programmers know this name from filelock.
         ErrorKind::Busy => "Timeout".to_owned(),
         ErrorKind::Internal => "LeaselockError".to_owned(),
-        // Every other class has the name of its variant. `Debug` prints the fields of a variant
-        // after a space, as in `Fenced { by_token: 7 }`.
-        _ => format!("{kind:?}").split(' ').next().unwrap_or_default().to_owned(),
+        // Every other class has the kind's name, as `LimitMismatch` has for `limit_mismatch`.
+        _ => kind.as_str().split('_').map(capitalized).collect(),
     }
+}
+
+fn capitalized(word: &str) -> String {
+    let mut letters = word.chars();
+    letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect()
 }
 
 fn with_reason(exception: PyErr, reason: &LossReason) -> PyErr {

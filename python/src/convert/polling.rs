@@ -68,6 +68,12 @@ impl Polling {
     }
 
     fn __repr__(&self) -> String {
-        format!("leaselock.{:?}", self.policy).replace("PollPolicy", "Polling")
+        let (shortest, longest, reads) = self.policy.bounds();
+        format!(
+            "leaselock.Polling(shortest={}, longest={}, reads_in_first_minute={})",
+            shortest.as_secs_f64(),
+            longest.as_secs_f64(),
+            reads.map_or("None".to_owned(), |reads| reads.to_string()),
+        )
     }
 }

@@ -122,7 +122,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             };
 
             if self.handle.save(&snapshot, &next).await? {
-                tracing::warn!(lock = %self.name, by, reason = ?reason, "broke a lease");
+                tracing::warn!(lock = %self.name, by, reason = reason.as_deref(), "broke a lease");
                 let Progress { targets, repaired } = progress;
                 let remaining = targets.iter().filter_map(|target| next.entry(target.id));
                 let pending = remaining.map(|entry| entry.ttl).max();
