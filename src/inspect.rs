@@ -18,9 +18,7 @@ use serde::Serialize;
 
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
-use crate::record::{
-    self, HolderEntry, Payload, Record, StoredResult, ms, rfc3339_or_null, to_pretty_json,
-};
+use crate::record::{self, HolderEntry, Payload, Record, StoredResult, ms, rfc3339_or_null};
 pub use crate::record::{EndReason, Kind, Mode, PastHolder};
 use crate::runtime::clock::WallTime;
 use crate::storage::{ListedRecord, RecordStore, StoreTimeBounds};
@@ -317,12 +315,6 @@ impl LockInfo {
             self.state = LockState::Expired;
         }
     }
-
-    /// The fields as indented JSON. Times are in RFC 3339, and durations are in milliseconds.
-    /// `limit` is only there for a semaphore, and `done` only with a result.
-    pub fn to_json(&self) -> String {
-        to_pretty_json(self)
-    }
 }
 
 /// Collects what the protocol needs to check for expiry by the store's clock. `None` if the store
@@ -512,8 +504,7 @@ mod tests {
     #[test]
     fn json_has_rfc3339_times_and_milliseconds() {
         let stored: serde_json::Value = serde_json::from_slice(&held_json()).expect("is JSON");
-        let json = read_after(&held_record(), Duration::ZERO).to_json();
-        let mut info: serde_json::Value = serde_json::from_str(&json).expect("is JSON");
+        let mut info = serde_json::json!(read_after(&held_record(), Duration::ZERO));
 
         // Apart from these fields, a holder looks exactly as it does in the record.
         let holder = info["holders"][0].as_object_mut().expect("is there");

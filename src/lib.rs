@@ -70,6 +70,12 @@
 //!
 //! `docs/GUIDE.md` has an example of each, and its limits.
 //!
+//! # Results as data
+//!
+//! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, in the forms that the command
+//! prints with `--json`: times are text in RFC 3339, and durations are milliseconds, in fields whose
+//! names end in `_ms`.
+//!
 //! # Runtimes
 //!
 //! The library's futures work on any executor. Its requests and renewals run on a thread of its own

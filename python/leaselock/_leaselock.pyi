@@ -27,8 +27,8 @@ class DetachedLease(TypedDict):
     name: str
     holder: str
     token: int
-    ttl: float
-    deadline: float
+    ttl_ms: int
+    expires_at: str
 
 class LatchInfo(TypedDict):
     """The state of a latch."""
@@ -43,9 +43,8 @@ class BreakOutcome(TypedDict):
     """The outcome of a forced release."""
 
     token: int
-    holder: Optional[str]
-    owner: Optional[str]
-    pending: Optional[float]
+    holder: Optional[dict[str, Any]]
+    pending_ms: Optional[int]
     repaired: bool
 
 class PruneReport(TypedDict):
@@ -57,23 +56,31 @@ class PruneReport(TypedDict):
     unknown: int
     unfit: Optional[str]
 
+class Owner(TypedDict):
+    """A holder's description of itself."""
+
+    label: str
+    host: str
+    pid: Optional[int]
+    note: Optional[str]
+
 class Leader(TypedDict):
     """The leader of an election."""
 
     term: int
     id: str
-    owner: str
+    owner: Owner
     payload: Any
-    since: float
+    since: str
 
 class Member(TypedDict):
     """A live worker of a group that shares shards."""
 
     id: str
-    owner: str
+    owner: Owner
     payload: Any
     shards: list[int]
-    since: float
+    since: str
 
 @final
 class Items(Generic[T]):

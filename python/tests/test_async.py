@@ -260,7 +260,7 @@ def test_writers_detached_leases_and_semaphores_in_asyncio(store):
             await store.semaphore("s", 3).resize_async(4)
         held = await store.lock("x", owner="me").acquire_async()
         broken = await store.lock("x").break_lease_async(expect=held.token, reason="test")
-        assert broken["holder"] == held.id and "me" in broken["owner"] and not broken["repaired"]
+        assert broken["holder"]["id"] == held.id and "me" in broken["holder"]["owner"]["label"] and not broken["repaired"]
 
     run(main())
 
@@ -500,7 +500,9 @@ def test_observe_follows_the_leader(store):
         async with election as guard:
             leader = await seen.__anext__()
             assert leader["term"] == guard.token and leader["id"] == guard.id
-            assert leader["payload"] == {"at": "here"} and "me" in leader["owner"]
+            assert leader["payload"] == {"at": "here"} and leader["owner"]["label"] == "me"
+            [holder] = (await election.inspect_async())["holders"]
+            assert (leader["owner"], leader["since"]) == (holder["owner"], holder["acquired_at"])
             assert leader == await election.leader_async()
             # A cancelled reader does not lose a change.
             waiting = asyncio.ensure_future(seen.__anext__())

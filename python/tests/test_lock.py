@@ -353,12 +353,12 @@ def test_broken_lock_stays_busy_until_its_holder_has_stopped(store):
     operator = store.lock("x")
     with pytest.raises(leaselock.Lost):
         with store.lock("x") as guard:
-            assert operator.break_lease(force=True)["pending"] == 30
+            assert operator.break_lease(force=True)["pending_ms"] == 30_000
             with pytest.raises(leaselock.Lost):
                 guard.renew()
             assert operator.inspect()["holders"][0]["broken"]
     assert operator.inspect()["history"][-1]["ended"] == "broken"
     with pytest.raises(leaselock.Lost):
         with store.lock("x"):
-            assert operator.break_lease(force=True, now=True)["pending"] is None
+            assert operator.break_lease(force=True, now=True)["pending_ms"] is None
             assert operator.inspect()["state"] == "free"

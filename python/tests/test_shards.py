@@ -4,6 +4,7 @@ import asyncio
 import logging
 import threading
 import time
+from datetime import datetime
 
 import pytest
 
@@ -60,8 +61,10 @@ def test_threads_of_two_workers_share_the_shards(url):
     second = group.start("two")
     eventually("both have a fair share", lambda: group.sizes() == {"one": 3, "two": 2})
     members = group.shards("reader").members()
-    assert [(member["owner"].split()[0], len(member["shards"])) for member in members] == [("one", 3), ("two", 2)]
-    assert members[1]["payload"] == {"owner": "two"} and abs(members[1]["since"] - time.time()) < PATIENCE
+    assert [(member["owner"]["label"], len(member["shards"])) for member in members] == [("one", 3), ("two", 2)]
+    assert members[1]["payload"] == {"owner": "two"}
+    since = datetime.strptime(members[1]["since"], "%Y-%m-%dT%H:%M:%S.%f%z")
+    assert abs(since.timestamp() - time.time()) < PATIENCE
     with pytest.raises(leaselock.LimitMismatch):
         leaselock.open(url).shards("ingest", 6).join()
     # Another thread ends the loop of the first worker.

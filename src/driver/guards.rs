@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
@@ -16,7 +17,7 @@ use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 
 /// The result of a shutdown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ShutdownReport {
     /// The number of guards whose locks were released.

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::record::{Explanation, Payload};
@@ -96,7 +97,8 @@ impl ReleaseKind {
 
 /// How the release of a lease ended that was held until then. The release of a lost lease fails
 /// with [`Lost`](crate::ErrorKind::Lost) instead.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ReleaseOutcome {
     /// The lock is free, or will be at the end of its minimum hold.
     Released,

@@ -11,6 +11,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use serde::Serialize;
+
 use crate::driver::LockTarget;
 use crate::lease::guard::{LeaseOp, LockGuard, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
@@ -19,7 +21,7 @@ use crate::lease::state::{BeginRelease, LossReason};
 use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
-use crate::record::{Explanation, HolderEntry, Record};
+use crate::record::{Explanation, HolderEntry, Record, ms, rfc3339_or_null};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -29,7 +31,7 @@ use crate::types::token::FencingToken;
 ///
 /// Nothing renews it. It is held until [`deadline`](Self::deadline), and blocks others a little
 /// longer. Keep the holder's id secret: it is the only key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct DetachedLease {
     /// The lock's name.
@@ -39,9 +41,11 @@ pub struct DetachedLease {
     /// The fencing token. It stays the same when the lease is resumed.
     pub token: FencingToken,
     /// How long the lease lasts from each renewal on.
+    #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
     /// The end of the lease, by this host's wall clock. If that clock is set back, this time is
     /// late, but the lease in the record still ends in time.
+    #[serde(rename = "expires_at", serialize_with = "rfc3339_or_null")]
     pub deadline: SystemTime,
 }
 

@@ -24,7 +24,7 @@ use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Update, Wait, wrong_kind};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::protocol::latch::{Count, create, is_open, open};
-use crate::record::{Arrival, Kind, MAX_MEMBERS, Record, to_pretty_json};
+use crate::record::{Arrival, Kind, MAX_MEMBERS, Record};
 use crate::runtime::clock;
 use crate::storage::USUAL_REQUEST;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -112,13 +112,6 @@ impl Error {
     /// [`Latch::wait_timeout`].
     pub fn latch_info(&self) -> Option<&LatchInfo> {
         self.detail()
-    }
-}
-
-impl LatchInfo {
-    /// The fields as indented JSON. Times are in RFC 3339.
-    pub fn to_json(&self) -> String {
-        to_pretty_json(self)
     }
 }
 

@@ -3,12 +3,14 @@
 //! The records are read at different times, and a minority of them may show a contender that is
 //! about to lose its round. So we only report a state that a majority agrees on.
 
+use serde::ser::{Serialize, SerializeStruct, Serializer};
+
 use crate::inspect::{HolderInfo, LockInfo, LockState};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
 /// The records of a quorum lock, each at the time of its read.
-#[derive(Debug)]
+#[derive(Debug, serde::Serialize)]
 #[non_exhaustive]
 pub struct QuorumInfo {
     /// The lock's name.
@@ -32,8 +34,20 @@ pub struct QuorumInfo {
 pub struct QuorumMember {
     /// The store's URL without options and credentials.
     pub url: String,
-    /// The record, or the error of its read.
+    /// The record, or the error of its read. In JSON, it is either `lock` or the message in `problem`.
     pub answer: Result<LockInfo>,
+}
+
+impl Serialize for QuorumMember {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let problem = self.answer.as_ref().err().map(|error| format!("{error:#}"));
+
+        let mut member = serializer.serialize_struct("QuorumMember", 3)?;
+        member.serialize_field("url", &self.url)?;
+        member.serialize_field("lock", &self.answer.as_ref().ok())?;
+        member.serialize_field("problem", &problem)?;
+        member.end()
+    }
 }
 
 impl QuorumInfo {

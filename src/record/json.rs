@@ -28,11 +28,3 @@ pub(crate) fn ms<S: Serializer>(
     let duration: Option<Duration> = (*duration).into();
     duration.map(|duration| duration.as_millis()).serialize(serializer)
 }
-
-/// Formats `view` as indented JSON.
-///
-/// Our views always have a JSON form, so callers get no error to handle. Should serialising fail
-/// all the same, the text says why.
-pub(crate) fn to_pretty_json(view: &impl Serialize) -> String {
-    serde_json::to_string_pretty(view).unwrap_or_else(|error| format!("{{\"error\": \"{error}\"}}"))
-}

@@ -206,7 +206,10 @@ async fn diagnosis_and_acquire_both_name_weak_etags() {
     let error = cycle(&url, "x").await.expect_err("is unfit");
     assert!(error.kind() == ErrorKind::UnfitStore && error.to_string().contains("weak"), "{error}");
     let diagnosis = leaselock::open(&url).await.expect("opens").diagnose().await.expect("is open");
-    assert!(!diagnosis.is_fit() && diagnosis.to_json().contains("weak"), "{diagnosis:?}");
+    assert!(
+        !diagnosis.is_fit() && serde_json::json!(diagnosis).to_string().contains("weak"),
+        "{diagnosis:?}"
+    );
 }
 
 #[tokio::test]

@@ -209,7 +209,7 @@ async fn latches_and_barriers_are_listed_and_cannot_be_broken(test_store: TestSt
         assert!(error.to_string().contains(", which nobody holds"), "{error}");
     }
     let info = store.latch("a/latch", 2).inspect().await.expect("reads");
-    let json: serde_json::Value = serde_json::from_str(&info.to_json()).expect("is JSON");
+    let json = serde_json::json!(info);
     assert_eq!(
         (&json["arrived"], &json["needed"], &json["open"]),
         (&1.into(), &2.into(), &false.into())

@@ -60,6 +60,7 @@ mod regressions;
 mod renewal;
 mod request_queue;
 mod restored_bucket;
+mod results_as_json;
 mod s3_dialects;
 mod shards;
 mod shared_clients;

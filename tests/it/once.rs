@@ -447,7 +447,7 @@ async fn key_with_another_fingerprint_is_an_error() {
     }
     let other = asking("500 cents").start().await.expect_err("is another request");
     assert_eq!(other.kind(), ErrorKind::FingerprintMismatch);
-    let record = once.inspect().await.expect("reads").to_json();
+    let record = format!("{:#}", serde_json::json!(once.inspect().await.expect("reads")));
     assert!(!record.contains("5 cents"), "the request may be personal: {record}");
 }
 

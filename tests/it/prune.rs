@@ -104,7 +104,7 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
     ];
     assert_eq!(report.kept, counts(kept.map(|reason| (reason, 1))));
     for reason in kept {
-        assert!(report.to_json().contains(&format!("\"{}\": 1", reason.as_str())));
+        assert_eq!(serde_json::json!(report)["kept"][reason.as_str()], 1);
     }
 
     let report = prune(&world, everything()).await;

@@ -255,7 +255,7 @@ async fn name_belongs_to_one_primitive(test_store: TestStore) {
     release(store.semaphore("semaphore", 2).permits(1).acquire().await.expect("acquires")).await;
     let kinds = ["lock", "rwlock", "semaphore"];
     for name in kinds {
-        let before = store.lock(name).inspect().await.expect("reads").to_json();
+        let before = serde_json::json!(store.lock(name).inspect().await.expect("reads"));
         let errors = [
             store.lock(name).acquire().await.map(drop),
             store.lock(name).fair().try_acquire().await.map(drop),
@@ -278,7 +278,7 @@ async fn name_belongs_to_one_primitive(test_store: TestStore) {
             continue;
         }
         assert_eq!(after.token, store.lock(name).inspect().await.expect("reads").token);
-        assert!(before.contains(&format!("\"kind\": \"{name}\"")), "{before}");
+        assert_eq!(before["kind"], name);
     }
 }
 

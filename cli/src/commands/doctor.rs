@@ -26,8 +26,11 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
         None => store.diagnose().await?,
     };
 
-    let text = if args.json { diagnosis.to_json() } else { report(store.url(), &diagnosis) };
-    stdout::print(&text)?;
+    if args.json {
+        stdout::print_json(&diagnosis)?;
+    } else {
+        stdout::print(&report(store.url(), &diagnosis))?;
+    }
 
     let worst = worst_finding(&diagnosis);
     match worst.and_then(|index| diagnosis.findings.into_iter().nth(index)) {

@@ -100,7 +100,7 @@ fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
 /// The fields of `show --json` that concern the history. We take them from that object, so that
 /// both commands have the same format.
 fn json(info: &LockInfo) -> Result<Value, CliError> {
-    let whole: Value = serde_json::from_str(&info.to_json())
+    let whole = serde_json::to_value(info)
         .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))?;
     let part = |name: &str| whole.get(name).cloned().unwrap_or(Value::Null);
     Ok(json!({

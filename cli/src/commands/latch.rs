@@ -35,7 +35,11 @@ pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result
             let store = open::open(global).await?;
             // `inspect` ignores the number of members.
             let info = store.latch(name, 1).inspect().await?;
-            stdout::print(&if *json { info.to_json() } else { lines(&info).join("\n") })?;
+            if *json {
+                stdout::print_json(&info)?;
+            } else {
+                stdout::print(&lines(&info).join("\n"))?;
+            }
             Ok(0)
         }
     }
@@ -95,7 +99,7 @@ async fn wait_for(
 fn print_progress(global: &GlobalArgs, info: &LatchInfo, json: bool) -> Result<(), CliError> {
     let LatchInfo { name, arrived, needed, .. } = info;
     if json {
-        stdout::print(&info.to_json())?;
+        stdout::print_json(&info)?;
     } else if !global.quiet {
         stdout::print(&format!("{}: {arrived} of {needed} have arrived", printable(name)))?;
     }

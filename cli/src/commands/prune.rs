@@ -49,7 +49,7 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
     // After an early failure, "deleted nothing, kept nothing" would read as if the store were empty.
     let has_news = ended.is_ok() || objects_seen(&report) > 0;
     if args.json {
-        stdout::print(&report.to_json())?;
+        stdout::print_json(&report)?;
     } else if has_news && !global.quiet {
         stdout::print(&lines(&report, args.older_than).join("\n"))?;
     }

@@ -19,8 +19,11 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
     let store = open::open(global).await?;
     let namespace = Namespace::from_once_option(args.once);
     let info = lookup::find(global, &store, &args.lock, namespace).await?;
-    let text = if args.json { info.to_json() } else { lines(&info, namespace).join("\n") };
-    stdout::print(&text)?;
+    if args.json {
+        stdout::print_json(&info)?;
+    } else {
+        stdout::print(&lines(&info, namespace).join("\n"))?;
+    }
     Ok(0)
 }
 

@@ -5,6 +5,8 @@
 
 use std::io::{self, Write};
 
+use serde::Serialize;
+
 use crate::output::exit::{self, CliError};
 
 /// What has become of some output.
@@ -18,6 +20,21 @@ pub(crate) enum Delivery {
 /// Like [`write()`], but adds a newline.
 pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
     write(format!("{line}\n").as_bytes())
+}
+
+/// Prints a result of the library as indented JSON.
+pub(crate) fn print_json(result: &impl Serialize) -> Result<Delivery, CliError> {
+    print(&serde_json::to_string_pretty(result).map_err(not_json)?)
+}
+
+/// Prints a result of the library as JSON on one line.
+pub(crate) fn print_json_line(result: &impl Serialize) -> Result<Delivery, CliError> {
+    // The detour through a value removes any line breaks from a payload, whose text is kept as it is.
+    print(&serde_json::to_value(result).map_err(not_json)?.to_string())
+}
+
+fn not_json(error: serde_json::Error) -> CliError {
+    CliError::new(exit::INTERNAL, error.to_string())
 }
 
 /// Writes and flushes `bytes`. It blocks for as long as the reader does not read.

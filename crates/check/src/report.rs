@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use object_store::{PutMode, UpdateVersion};
+use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use crate::Failure;
@@ -156,10 +157,12 @@ impl<E: Display> Diagnosis<E> {
     ) {
         self.findings.push(Finding { check, took, ..Finding::warning(seen, consequence) });
     }
+}
 
-    /// The report as pretty JSON: `fit` and `findings`. Each finding has `check`, `verdict`, `seen`,
-    /// `consequence`, `error` and `took_ms`.
-    pub fn to_json(&self) -> String {
+/// The fields are `fit` and `findings`. Each finding has `check`, `verdict`, `seen`, `consequence`,
+/// `error` and `took_ms`.
+impl<E: Display> Serialize for Diagnosis<E> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let findings = self.findings.iter().map(|finding| {
             json!({
                 "check": finding.check,
@@ -170,6 +173,7 @@ impl<E: Display> Diagnosis<E> {
                 "took_ms": finding.took.as_secs_f64() * 1000.0,
             })
         });
-        format!("{:#}", json!({ "fit": self.is_fit(), "findings": findings.collect::<Vec<_>>() }))
+        json!({ "fit": self.is_fit(), "findings": findings.collect::<Vec<_>>() })
+            .serialize(serializer)
     }
 }

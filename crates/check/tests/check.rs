@@ -114,7 +114,7 @@ async fn only_a_report_continues_after_an_ignored_condition() {
 async fn races_detect_conditions_without_atomicity() {
     let diagnosis = check(&Faulty(InMemory::new(), Fault::NotAtomic)).run(Depth::Report).await;
     assert_eq!(steps(&diagnosis, Verdict::Failed), ["races of 16 creates", "races of 16 updates"]);
-    let json = diagnosis.to_json();
+    let json = format!("{:#}", serde_json::json!(diagnosis));
     assert!(json.contains("\"fit\": false") && json.contains("two holders"), "{json}");
 }
 
@@ -145,7 +145,10 @@ async fn joint_check_detects_two_winners() {
     for (fault, seen) in [(Fault::NotAtomic, "both created"), (Fault::SlowUpdates, "were lost")] {
         let store = Faulty(InMemory::new(), fault);
         let found = together([&store, &store], Duration::from_secs(4)).await;
-        assert!(found.iter().any(|it| !it.is_fit() && it.to_json().contains(seen)), "{found:?}");
+        assert!(
+            found.iter().any(|it| !it.is_fit() && serde_json::json!(it).to_string().contains(seen)),
+            "{found:?}"
+        );
     }
 }
 

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use crate::calls::call::Call;
 use crate::calls::items::Items;
 use crate::classes::lock::Lock;
-use crate::convert::dicts;
+use crate::convert::values;
 use crate::state::lock_spec::AnyLock;
 
 /// Chooses one leader among several processes, the candidates.
@@ -34,11 +34,11 @@ impl Election {
 impl Election {
     /// Reads from the store who the leader is. Returns None if there is none,
     /// and otherwise a dict with the leader's `term` (its fencing token), `id`,
-    /// `owner` and `payload`. The dict's `since` is when the leader was
-    /// elected, in seconds since 1970 by the leader's clock.
+    /// `owner` and `payload`. `since` is the time of its election. Owners and
+    /// times have the same forms as in `inspect`.
     fn leader(slf: &Bound<'_, Self>) -> PyResult<Call> {
         let election = Self::build(slf)?;
-        Ok(Call::new(async move { election.leader().await }, dicts::leader))
+        Ok(Call::new(async move { election.leader().await }, values::to_python))
     }
 
     /// Returns an iterator that reports who the leader is, for use with `for`
@@ -48,6 +48,6 @@ impl Election {
     /// respond for 30 s. If you catch that exception, you can go on using the
     /// same iterator.
     fn observe(slf: &Bound<'_, Self>) -> PyResult<Items> {
-        Ok(Items::new(Self::build(slf)?.observe().boxed(), dicts::leader))
+        Ok(Items::new(Self::build(slf)?.observe().boxed(), values::to_python))
     }
 }

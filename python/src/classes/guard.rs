@@ -31,9 +31,9 @@ use crate::calls::call::Call;
 use crate::classes::fence::{self, Fence};
 use crate::classes::leased::{Leased, WorkOutcome, report_release};
 use crate::classes::objects::Objects;
+use crate::convert::errors;
 use crate::convert::marks::Mark;
 use crate::convert::values::{self, Json};
-use crate::convert::{dicts, errors};
 use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::{gil, threads};
 use crate::state::any_guard::{AnyGuard, GuardRef, PendingRelease};
@@ -511,9 +511,9 @@ impl Guard {
     /// the meantime.
     ///
     /// Returns a dict. `holder` is the id that you pass to `resume`. `name` is
-    /// the lock's name, `token` its fencing token, and `ttl` the lease's time
-    /// to live in seconds. `deadline` is when the lease ends, in seconds since
-    /// 1970 by this host's clock.
+    /// the lock's name, `token` its fencing token, and `ttl_ms` the lease's time
+    /// to live in milliseconds. `expires_at` is when the lease ends by this
+    /// host's clock, as text in RFC 3339.
     fn detach(&self, py: Python<'_>) -> PyResult<Call> {
         let place = Place::current(py)?;
         // All checks come before we take the guard. A refusal after that would drop it, and so
@@ -529,7 +529,7 @@ impl Guard {
             Ok(AnyGuard::Lock(guard)) => {
                 self.lease.give_up();
                 let _ = self.given_up_at.set(place);
-                Ok(Call::new(guard.detach(), dicts::detached_lease))
+                Ok(Call::new(guard.detach(), values::to_python))
             }
             Err(TakeError::InUse) => {
                 Err(PyRuntimeError::new_err(format!("{} is being renewed: try again", self.name)))

@@ -29,7 +29,7 @@ use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
 use crate::classes::leased::{WorkOutcome, exception_of};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
-use crate::convert::{breaks, dicts, errors, values};
+use crate::convert::{breaks, errors, values};
 use crate::interpreter::caller::{Acquirer, Caller, Place};
 use crate::interpreter::forks::ProcessIdentity;
 use crate::state::any_guard::{AnyGuard, Undelivered};
@@ -345,7 +345,7 @@ impl Lock {
     /// and the answer of each store in `members`.
     fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
         if let AnyLock::Quorum(lock) = self.spec.build(py)? {
-            return Ok(Call::new(async move { lock.inspect().await }, dicts::quorum_info));
+            return Ok(Call::new(async move { lock.inspect().await }, values::to_python));
         }
         let lock = single_record(py, &self.spec, "inspect")?;
         Ok(Call::new(async move { lock.inspect().await }, values::to_python))
@@ -398,10 +398,10 @@ impl Lock {
     /// - now: free the lock at once. Use it only if the holder is dead.
     /// - reason, by: why you do this and who you are, for the lock's history.
     ///
-    /// Returns a dict. `token` is the lock's fencing token, and `holder` and
-    /// `owner` are the former holder's id and owner. `pending` tells you
-    /// whether the former holder still blocks the lock. If so, `pending` is the
-    /// time to live of that holder's lease, in seconds. Otherwise it is None.
+    /// Returns a dict. `token` is the lock's fencing token, and `holder`
+    /// describes the former holder as `inspect` does. `pending_ms` tells you
+    /// whether that holder still blocks the lock. If so, it is the time to live
+    /// of its lease, in milliseconds. Otherwise it is None.
     #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
     fn break_lease(
         &self,
@@ -415,7 +415,7 @@ impl Lock {
         let request = breaks::to_break(expect, force, now, reason, by)?;
         // The lock's session may have ended, and the break does not need it.
         let lock = single_record(py, &self.spec.without_session(), "break_lease")?;
-        Ok(Call::new(async move { lock.break_lease(request).await }, dicts::break_outcome))
+        Ok(Call::new(async move { lock.break_lease(request).await }, values::to_python))
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {

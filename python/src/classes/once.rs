@@ -17,7 +17,7 @@ use crate::calls::call::Call;
 use crate::classes::declarations::Store;
 use crate::classes::run::Run;
 use crate::convert::options::{Keywords, Options};
-use crate::convert::{breaks, dicts, errors, once_result, values};
+use crate::convert::{breaks, errors, once_result, values};
 use crate::state::shared_store::SharedStore;
 
 /// What `Store.once` takes beside the options of every lock.
@@ -80,7 +80,7 @@ impl NativeOnce {
     /// then call `Run.finish`. If the work has already succeeded, this returns
     /// a dict about the run that succeeded: `result` is what that run returned,
     /// `token` is the number that identifies that run (its fencing token), and
-    /// `at` is the `datetime` of the success.
+    /// `at` is the time of the success, as text in RFC 3339.
     ///
     /// Raises:
     /// - `Timeout`: another process is running the work, and has not finished
@@ -140,7 +140,7 @@ impl NativeOnce {
     ) -> PyResult<Call> {
         let once = self.build(py)?;
         let request = breaks::to_break(expect, force, now, reason, by)?;
-        Ok(Call::new(async move { once.break_lease(request).await }, dicts::break_outcome))
+        Ok(Call::new(async move { once.break_lease(request).await }, values::to_python))
     }
 
     /// Erases the recorded success, so that the next caller runs the work

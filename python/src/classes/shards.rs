@@ -17,7 +17,7 @@ use crate::classes::leased::{Leased, WorkOutcome};
 use crate::convert::options::Options;
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::Json;
-use crate::convert::{dicts, errors};
+use crate::convert::{errors, values};
 use crate::interpreter::forks::ForkLocal;
 use crate::state::lease_view::LeaseView;
 use crate::state::shared_store::SharedStore;
@@ -74,16 +74,11 @@ impl Shards {
 
     /// Reads the group's live workers from the store, in the order in which
     /// they joined. Each is a dict with the worker's `id`, `owner`, `payload`
-    /// and the numbers of its `shards`. The dict's `since` is when the worker
-    /// joined, in seconds since 1970 by that worker's clock.
+    /// and the numbers of its `shards`. `since` is the time when it joined.
+    /// Owners and times have the same forms as in `Lock.inspect`.
     fn members(&self, py: Python<'_>) -> PyResult<Call> {
         let shards = self.build(py)?;
-        Ok(Call::new(async move { shards.members().await }, |py, members| {
-            members
-                .into_iter()
-                .map(|member| dicts::member(py, member))
-                .collect::<PyResult<Vec<_>>>()
-        }))
+        Ok(Call::new(async move { shards.members().await }, values::to_python))
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {

@@ -432,7 +432,7 @@ impl Store {
     fn diagnose(&self, py: Python<'_>) -> PyResult<Call> {
         let store = self.shared.get_or_reopen(py)?;
         Ok(Call::new(async move { store.diagnose().await }, |py, diagnosis| {
-            values::from_json(py, &diagnosis.to_json())
+            values::to_python(py, diagnosis)
         }))
     }
 

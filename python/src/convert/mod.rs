@@ -2,7 +2,6 @@
 //! into Python's values and exceptions. Nothing here sends a request.
 
 pub(crate) mod breaks;
-pub(crate) mod dicts;
 pub(crate) mod errors;
 pub(crate) mod marks;
 pub(crate) mod names;

@@ -6,10 +6,9 @@
 //! and `decode` are the program's own conversions for types that JSON lacks.
 
 use leaselock::inspect::Completed;
-use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{IntoPyDict, PyDict};
+use pyo3::types::IntoPyDict;
 use serde_json::Value;
 
 use crate::convert::options::Options;
@@ -94,11 +93,9 @@ pub(crate) fn completed_to_dict(
 ) -> PyResult<Py<PyAny>> {
     let result = completed.require_result(key).map_err(errors::from_library)?;
 
-    let dict = PyDict::new(py);
-    dict.set_item("result", decode(py, &result.to_json(), options)?)?;
-    dict.set_item("token", completed.token.get())?;
-    dict.set_item("at", completed.at)?;
-    dict.into_py_any(py)
+    let dict = values::to_python(py, completed)?;
+    dict.bind(py).set_item("result", decode(py, &result.to_json(), options)?)?;
+    Ok(dict)
 }
 
 /// The value that a later caller gets if the record holds `json`.

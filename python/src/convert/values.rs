@@ -4,7 +4,7 @@
 //! raise `KeyboardInterrupt` or the exception with which another thread cancels this one. So we
 //! reword only a `TypeError`, and pass every other exception on unchanged.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use leaselock::Payload;
@@ -100,11 +100,6 @@ pub(crate) fn to_python(py: Python<'_>, value: impl Serialize) -> PyResult<Py<Py
     let json =
         serde_json::to_string(&value).map_err(|error| PyValueError::new_err(error.to_string()))?;
     from_json(py, &json)
-}
-
-/// Seconds since 1970, as from `time.time()`. An earlier time gives 0.
-pub(crate) fn unix_seconds(time: SystemTime) -> f64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
 /// Copies the content of `bytes`, or of any other buffer such as a `bytearray`.

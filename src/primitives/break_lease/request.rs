@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use serde::Serialize;
+
 use crate::inspect::HolderInfo;
 use crate::record::MAX_TEXT;
+use crate::record::ms;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Owner;
 use crate::types::token::FencingToken;
@@ -40,7 +43,7 @@ pub(super) enum Scope {
 }
 
 /// The result of a [`Break`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BreakOutcome {
     /// The record's token counter. A break does not change it.
@@ -48,6 +51,7 @@ pub struct BreakOutcome {
     /// The former holder.
     pub holder: Option<HolderInfo>,
     /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
+    #[serde(rename = "pending_ms", serialize_with = "ms")]
     pub pending: Option<Duration>,
     /// Whether a corrupt record was replaced: the lock's own, or that of a session of a holder.
     pub repaired: bool,

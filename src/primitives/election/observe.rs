@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::driver::LockTarget;
@@ -10,14 +11,14 @@ use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Wait};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
-use crate::record::Payload;
+use crate::record::{Payload, rfc3339_or_null};
 use crate::runtime::backoff::{Backoff, POLLING};
 use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
 /// The leader, as the record shows it.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Leader {
     /// Its term: the fencing token of its acquisition.
@@ -29,6 +30,7 @@ pub struct Leader {
     /// Its data for others to read.
     pub payload: Option<Payload>,
     /// The time of its election, by its own wall clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
     pub since: SystemTime,
 }
 

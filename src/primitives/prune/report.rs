@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 use crate::protocol::prune::KeptReason;
-use crate::record::to_pretty_json;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Error;
 
@@ -42,11 +41,6 @@ impl PruneReport {
     /// The number of objects that were kept for any reason.
     pub fn total_kept(&self) -> u64 {
         self.kept.values().sum()
-    }
-
-    /// The fields as indented JSON.
-    pub fn to_json(&self) -> String {
-        to_pretty_json(self)
     }
 }
 

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::future::try_join_all;
+use serde::Serialize;
 
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
@@ -39,7 +40,7 @@ use crate::lease::setters::option_methods;
 pub use crate::primitives::shards::handles::{Shard, ShardWorker};
 use crate::primitives::shards::worker::WorkerTask;
 use crate::protocol::shards::{Assignment, MAX_SHARDS};
-use crate::record::{HolderEntry, Kind, Payload};
+use crate::record::{HolderEntry, Kind, Payload, rfc3339_or_null};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
@@ -92,7 +93,7 @@ impl fmt::Debug for Shards {
 }
 
 /// A live worker of a group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Member {
     /// The identity of the worker.
@@ -100,6 +101,7 @@ pub struct Member {
     /// The owner.
     pub owner: Owner,
     /// Since when it has been a member, by its wall clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
     pub since: SystemTime,
     /// What it last [told the others](ShardWorker::set_payload).
     pub payload: Option<Payload>,

@@ -17,7 +17,7 @@ use self::table::Table;
 use crate::args::{GlobalArgs, LsArgs};
 use crate::clock;
 use crate::config::open;
-use crate::output::exit::{self, CliError};
+use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::screen::{self, Size};
 use crate::output::stdout::{self, Delivery};
@@ -61,7 +61,7 @@ async fn print_json(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
         if io::stdout().is_terminal() {
             listing.hide_spinner();
         }
-        if stdout::print(&compact(&info.to_json())?)? == Delivery::NoReader {
+        if stdout::print_json_line(&info)? == Delivery::NoReader {
             return Ok(Delivery::NoReader);
         }
     }
@@ -151,12 +151,4 @@ async fn append_round(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
 fn terminal_width() -> Option<usize> {
     let size = screen::size(io::stdout())?;
     Some(format::columns_or_default(size.columns))
-}
-
-/// Puts the library's indented JSON on a single line, so that a script can read one record from
-/// each line of `--json`.
-fn compact(json: &str) -> Result<String, CliError> {
-    serde_json::from_str::<serde_json::Value>(json)
-        .map(|value| value.to_string())
-        .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))
 }
