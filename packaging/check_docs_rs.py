@@ -30,7 +30,6 @@ for target in metadata["targets"]:
     subprocess.run(command + options, cwd=ROOT, env={**os.environ, "DOCS_RS": "1"}, check=True)
 
     builder = (pages / "leaselock/struct.StoreBuilder.html").read_text()
-    for method in ["aws_credentials", "azure_credentials", "gcp_credentials"]:
-        if f'id="method.{method}"' not in builder:
-            sys.exit(f"packaging/check_docs_rs.py: docs.rs would not show StoreBuilder::{method}")
-print("docs.rs would show the methods of all three clouds")
+    if 'id="method.credentials"' not in builder:
+        sys.exit("packaging/check_docs_rs.py: docs.rs would not show StoreBuilder::credentials")
+print("docs.rs would show what needs a cloud")

@@ -162,6 +162,8 @@ pub use record::Payload;
 pub use record::escape::escape;
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
+#[cfg(feature = "__http")]
+pub use storage::credentials;
 pub use storage::{conditional_store, diagnosis};
 pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};

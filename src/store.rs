@@ -34,6 +34,8 @@ use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::storage::RecordStore;
+#[cfg(feature = "__http")]
+use crate::storage::credentials::{Callback, CallbackError, Credentials, Occasion};
 use crate::storage::diagnosis::Diagnosis;
 use crate::storage::open::{self, OpenOptions};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -432,52 +434,37 @@ impl StoreBuilder {
         self
     }
 
-    /// Gets the credentials of an `s3://` store from this provider, which must renew them at least
-    /// 5 minutes before they expire. It is asked at most every 5 seconds, and again when the store
-    /// refuses its credentials. Region and endpoint still come from the environment. Other stores
-    /// ignore it. This method needs the feature `aws`.
-    #[cfg(feature = "aws-base")]
-    pub fn aws_credentials(mut self, provider: object_store::aws::AwsCredentialProvider) -> Self {
-        self.options.credentials.aws = Some(provider);
-        self
-    }
-
-    /// As `aws_credentials`, for an `az://` store. This method needs the feature `azure`.
-    #[cfg(feature = "azure-base")]
-    pub fn azure_credentials(
-        mut self,
-        provider: object_store::azure::AzureCredentialProvider,
-    ) -> Self {
-        self.options.credentials.azure = Some(provider);
-        self
-    }
-
-    /// As `aws_credentials`, for a `gs://` store. This method needs the feature `gcp`.
-    #[cfg(feature = "gcp-base")]
-    pub fn gcp_credentials(mut self, provider: object_store::gcp::GcpCredentialProvider) -> Self {
-        self.options.credentials.gcp = Some(provider);
-        self
-    }
-
-    /// Calls `forget` when the store says that the credentials of your provider have expired or are
-    /// invalid, just before the provider is asked again. A provider that keeps its credentials in
-    /// memory should drop them then, or it would return the refused ones.
+    /// Gets the credentials of a cloud store from `callback`, and from nowhere else. Region and
+    /// endpoint still come from the environment. This method needs the feature of a cloud.
     ///
-    /// It is called at most every 2 seconds, possibly on the thread that renews leases, so it must
-    /// not block. Without a provider of your own, it is never called.
+    /// The library keeps the credentials, and fetches new ones in the background before they
+    /// [expire](Credentials::expires_at). It also calls back if the store refuses them, at most every
+    /// 2 seconds. The callback runs on the thread that renews leases, so it must not block, and it
+    /// has 60 seconds to answer. If it fails, the last credentials stay in use. Without any, requests
+    /// fail with [`MissingCredentials`](ErrorKind::MissingCredentials).
+    ///
+    /// Stores can only [share](Self::open) credentials if they get clones of the same `Arc`.
+    ///
+    /// ```
+    /// use std::sync::Arc;
+    /// use std::time::SystemTime;
+    ///
+    /// use leaselock::Store;
+    /// use leaselock::credentials::Credentials;
+    ///
+    /// # async fn ask_vault() -> std::io::Result<(String, SystemTime)> { Err(std::io::Error::other("sealed")) }
+    /// let builder = Store::builder("gs://bucket/locks").credentials(Arc::new(|_occasion| async {
+    ///     let (token, end) = ask_vault().await?;
+    ///     Ok(Credentials::bearer_token(token).expires_at(end))
+    /// }));
+    /// ```
     #[cfg(feature = "__http")]
-    pub fn on_refused_credentials(mut self, forget: impl Fn() + Send + Sync + 'static) -> Self {
-        let hook = open::RefusalHook::new(forget);
-        self.options.credentials.on_refusal = Some(hook);
-        self
-    }
-
-    /// Names the providers of credentials that this builder gets, for a binding to another language
-    /// that wraps one function in a new provider each time. Equal stores share their credentials if
-    /// their providers are the same objects, or else if they have the same name.
-    #[doc(hidden)]
-    pub fn credentials_name(mut self, name: impl Into<String>) -> Self {
-        self.options.credentials.name = Some(name.into());
+    pub fn credentials<F, A>(mut self, callback: Arc<F>) -> Self
+    where
+        F: Fn(Occasion) -> A + Send + Sync + ?Sized + 'static,
+        A: Future<Output = Result<Credentials, CallbackError>> + Send + 'static,
+    {
+        self.options.credentials = Some(Callback::new(callback));
         self
     }
 

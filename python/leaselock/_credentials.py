@@ -1,7 +1,7 @@
 """Calls the program's `credential_provider`, and brings its answer into one form.
 
 The function may have been written for boto3, polars or obstore, each of which has its own form. The
-native part calls `fetch` on a thread of its own, and caches the result for as long as we tell it.
+native part calls `fetch` on a thread of its own.
 """
 
 from __future__ import annotations
@@ -9,10 +9,6 @@ from __future__ import annotations
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
-
-#: New credentials are fetched this many seconds before the old ones expire, so that no request is
-#: signed with credentials that expire on its way. Without an expiry, they are fetched this often.
-MARGIN = 300
 
 #: Our name for each name that a function may return, as `_short_name` spells it.
 NAMES = {
@@ -29,13 +25,9 @@ NAMES = {
 }
 
 
-def fetch(provider: Any) -> tuple[dict[str, str], list[tuple[str, str]], float]:
-    """Call `provider`, and return three things for the native part.
-
-    They are the keys and tokens by our names, the query parameters of Azure's shared access
-    signature, and the number of seconds for which all of these may be used.
-    """
-    from urllib.parse import parse_qsl
+def fetch(provider: Any) -> tuple[dict[str, str], float | None]:
+    """Call `provider`, and return its keys and tokens by our names, and their expiry in seconds since 1970."""
+    from urllib.parse import quote, urlencode
 
     given, expires = _call(provider)
     values: dict[str, Any] = {"expires": expires}
@@ -43,14 +35,15 @@ def fetch(provider: Any) -> tuple[dict[str, str], list[tuple[str, str]], float]:
         short = _short_name(name)
         if short not in NAMES:
             raise ValueError(f"the credential provider returned {name!r}, which is unknown")
-        if value is not None:
+        if value is not None and value != "":
             values[NAMES[short]] = value
 
-    use_for = _seconds_to_use(values.pop("expires"))
-    signature = values.pop("sas_token", "")
-    if isinstance(signature, str):
-        signature = parse_qsl(signature.lstrip("?"))
-    return values, list(signature), use_for
+    # obstore has Azure's shared access signature as pairs of names and values.
+    signature = values.pop("sas_token", None)
+    if signature:
+        values["sas_token"] = signature if isinstance(signature, str) else urlencode(signature, quote_via=quote)
+    expiry = _timestamp(values.pop("expires"))
+    return values, expiry
 
 
 def _call(provider: Any) -> tuple[Any, Any]:
@@ -83,17 +76,15 @@ def _short_name(name: str) -> str:
     return short
 
 
-def _seconds_to_use(expires: Any) -> float:
+def _timestamp(expires: Any) -> float | None:
     """`expires` is None, seconds since 1970, a `datetime`, or its text in ISO 8601."""
-    import time
     from datetime import datetime
 
     if expires is None:
-        return MARGIN
+        return None
     if isinstance(expires, str):
         # Before Python 3.11, `fromisoformat` does not know the Z.
         expires = datetime.fromisoformat(expires.replace("Z", "+00:00"))
     if isinstance(expires, datetime):
-        expires = expires.timestamp()
-    seconds: float = max(0, expires - time.time() - MARGIN)
-    return seconds
+        return expires.timestamp()
+    return float(expires)

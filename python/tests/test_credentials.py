@@ -541,6 +541,46 @@ def test_refused_token_of_the_host_is_replaced(serve, export):
     assert proxy.seen[-1].headers["Authorization"] == "Bearer second"
 
 
+# ------------------------------------------------------------------------------------ credentials from a function
+
+AZURE = "az://lake?account_name=team"
+
+
+@pytest.mark.parametrize(
+    "url, given, sent",
+    [
+        ("gs://lake", {"token": "abc"}, "Bearer abc"),
+        (AZURE, {"bearer_token": "abc"}, "Bearer abc"),
+        (AZURE, {"account_key": "c2VjcmV0"}, "SharedKey team:"),
+        (AZURE, {"sas_token": "?sv=1&sig=a%2Bb%3D"}, "?sv=1&sig=a%2Bb%3D"),
+        (AZURE, {"sas_token": [("sv", "1"), ("sig", "a+b=")]}, "?sv=1&sig=a%2Bb%3D"),
+    ],
+)
+def test_function_serves_each_cloud(url, given, sent, serve):
+    proxy = serve(lambda _: ABSENT)
+    through(proxy, url, credential_provider=lambda: given).lock("x").inspect()
+    assert sent in proxy.seen[-1].headers.get("Authorization", proxy.seen[-1].url)
+
+
+@pytest.mark.parametrize(
+    "url, given, fault",
+    [
+        ("s3://lake", {"token": "HUSH"}, "needs a key id"),
+        ("gs://lake", {"access_key_id": "id", "secret_access_key": "HUSH"}, "needs a bearer token"),
+        ("gs://lake", {"token": "HUSH HUSH"}, "white space"),
+        ("gs://lake", {"token": "HUSH", "expires_at": -1}, "seconds since 1970"),
+        ("gs://lake", {}, "neither keys nor a token"),
+        (AZURE, {"account_key": "HUSH!"}, "Base64"),
+        (AZURE, {"sas_token": "HUSH"}, "shared access signature"),
+    ],
+)
+def test_unusable_answer_of_a_function_is_explained_and_not_quoted(url, given, fault, serve):
+    proxy = serve(lambda _: ABSENT)
+    with pytest.raises(leaselock.MissingCredentials, match=fault) as raised:
+        through(proxy, url, credential_provider=lambda: given).lock("x").inspect()
+    assert "HUSH" not in str(raised.value) and not proxy.seen
+
+
 # ---------------------------------------------------------------------------------------------------------- Google
 
 IMPERSONATION = (

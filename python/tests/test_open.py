@@ -207,7 +207,7 @@ def test_function_renews_credentials_that_expire(server):
     numbers = iter(range(100))
 
     def renew():
-        return {"access_key_id": f"id{next(numbers)}", "secret_access_key": "secret"}, time.time() + 60
+        return {"access_key_id": f"id{next(numbers)}", "secret_access_key": "secret"}, time.time() + 10
 
     store = leaselock.open("s3://locks", credential_provider=renew, **server.options)
 

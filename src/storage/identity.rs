@@ -36,10 +36,10 @@ impl StoreIdentity {
         Self { address: digest(address), access: digest(access) }
     }
 
-    /// The identity of the same bucket, when it is used with these providers of credentials.
+    /// The identity of the same bucket, when it is used with this source of credentials.
     #[cfg(feature = "__http")]
-    pub(super) fn with_providers(self, providers: impl Hash) -> Self {
-        Self { access: digest((self.access, providers)), ..self }
+    pub(super) fn with_credentials(self, source: impl Hash) -> Self {
+        Self { access: digest((self.access, source)), ..self }
     }
 }
 

@@ -39,6 +39,8 @@ mod codec;
 pub(crate) mod conditional_delete;
 pub mod conditional_store;
 mod conditional_write;
+#[cfg(feature = "__http")]
+pub mod credentials;
 pub(crate) mod deletion;
 pub(crate) mod deletion_check;
 pub mod diagnosis;

@@ -16,9 +16,9 @@ use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::capabilities::Capabilities;
 use crate::storage::conditional_delete::{Deleter, MemoryStore};
-pub(crate) use crate::storage::options::OpenOptions;
 #[cfg(feature = "__http")]
-pub(crate) use crate::storage::options::RefusalHook;
+use crate::storage::credentials::Callback;
+pub(crate) use crate::storage::options::OpenOptions;
 use crate::storage::transport::{Timers, Transport};
 pub(crate) use crate::storage::urls::redacted;
 use crate::storage::urls::{
@@ -152,7 +152,8 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     #[cfg(feature = "__http")]
     let identity = match backend {
         Backend::Directory(_) => identity,
-        _ => identity.map(|it| it.with_providers(options.credentials.identity())),
+        _ => identity
+            .map(|it| it.with_credentials(options.credentials.as_ref().map(Callback::identity))),
     };
     let transport = Transport::new(opened, options.clock, options.rng, Timers::Fire);
     RecordStore::new(transport, capabilities, identity)

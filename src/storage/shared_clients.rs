@@ -22,6 +22,7 @@ use crate::platform::{self, FileVersion};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 use crate::storage::backend::OpenedStore;
+use crate::storage::credentials::Callback;
 use crate::storage::options::OpenOptions;
 use crate::types::error::Result;
 
@@ -86,7 +87,7 @@ struct ClientKey {
     store_options: BTreeMap<String, String>,
     prefix: Option<String>,
     check: bool,
-    own_credentials: String,
+    own_credentials: Option<usize>,
     /// We compare all variables, because a profile can name a program that hands out credentials,
     /// and we cannot know which variables that reads.
     variables: BTreeMap<OsString, OsString>,
@@ -130,7 +131,7 @@ impl ClientKey {
             store_options: options.store_options.clone(),
             prefix: options.prefix.clone(),
             check: options.check,
-            own_credentials: options.credentials.identity(),
+            own_credentials: options.credentials.as_ref().map(Callback::identity),
             variables,
             directory: env::current_dir().ok(),
             files: paths.iter().map(|path| version_of(path)).collect(),

@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use leaselock::credentials::Credentials;
 use leaselock::{ErrorKind, Store};
 use leaselock_test_support::emulators::{Backend, TestUrl};
-use object_store::CredentialProvider;
-use object_store::aws::AwsCredential;
 
 async fn fails_to_open(url: &str) -> leaselock::Error {
     leaselock::open(url).await.expect_err("is no usable URL")
@@ -165,28 +163,6 @@ async fn plain_http_without_permission_is_refused_at_once() {
     }
 }
 
-/// Credentials of the program, which counts the calls.
-#[derive(Debug, Default)]
-struct Provider {
-    calls: AtomicU32,
-    fails: bool,
-}
-
-#[async_trait]
-impl CredentialProvider for Provider {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        self.calls.fetch_add(1, Ordering::Relaxed);
-        if self.fails {
-            let source = "the vault is sealed".into();
-            return Err(object_store::Error::Generic { store: "vault", source });
-        }
-        let [key_id, secret_key] = ["test", "test"].map(str::to_owned);
-        Ok(Arc::new(AwsCredential { key_id, secret_key, token: None }))
-    }
-}
-
 #[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn credentials_of_the_program_are_used() {
@@ -195,15 +171,19 @@ async fn credentials_of_the_program_are_used() {
         "s3://locks?aws_endpoint=http://127.0.0.1:{port}&aws_allow_http=true&aws_region=x\
          &aws_access_key_id=a&aws_secret_access_key=b"
     );
-    let provider = Arc::new(Provider::default());
-    let builder = leaselock::Store::builder(&url).aws_credentials(Arc::clone(&provider) as _);
+    let calls = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&calls);
+    let builder = leaselock::Store::builder(&url).credentials(Arc::new(move |_| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        async { Ok(Credentials::aws_keys("test", "test", None)) }
+    }));
     let store = builder.open().await.expect("opens");
     let error = store.lock("x").try_acquire().await.expect_err("no server listens");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-    assert!(provider.calls.load(Ordering::Relaxed) > 0);
+    assert!(calls.load(Ordering::Relaxed) > 0);
 
-    let sealed = Arc::new(Provider { fails: true, ..Provider::default() });
-    let builder = leaselock::Store::builder(&url).aws_credentials(sealed);
+    let sealed = Arc::new(|_| async { Err("the vault is sealed".into()) });
+    let builder = leaselock::Store::builder(&url).credentials(sealed);
     let store = builder.open().await.expect("opens");
     let error = store.lock("x").try_acquire().await.expect_err("has no credentials");
     assert_eq!(error.kind(), ErrorKind::MissingCredentials, "{error:?}");

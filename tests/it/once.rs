@@ -525,17 +525,15 @@ async fn work_that_calls_its_own_key_is_told_so() {
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn work_may_call_its_key_on_a_store_with_other_credentials() {
-    use object_store::StaticCredentialProvider;
-    use object_store::aws::{AwsCredential, AwsCredentialProvider};
+    use leaselock::credentials::Credentials;
 
     let test_store = TestStore::on(Backend::Ministack);
-    let provider = |key_id: &str| -> AwsCredentialProvider {
-        let keys = AwsCredential { key_id: key_id.into(), secret_key: "b".into(), token: None };
-        Arc::new(StaticCredentialProvider::new(keys))
+    let provider = |key_id: &'static str| {
+        Arc::new(move |_| std::future::ready(Ok(Credentials::aws_keys(key_id, "b", None))))
     };
     let open = async |provider| {
         let builder = Store::builder(test_store.url().expect("has one").as_str());
-        builder.check_preconditions(false).aws_credentials(provider).open().await.expect("opens")
+        builder.check_preconditions(false).credentials(provider).open().await.expect("opens")
     };
     let own = provider("one");
     let (store, reopened) = (open(Arc::clone(&own)).await, open(own).await);

@@ -4,13 +4,13 @@
 //! `python/tests/test_sharing.py` counts the fetches of credentials. Only there can a test control
 //! its environment, and so keep the credentials of this host out. It also has the case of a fork.
 
+use std::future::{Ready, ready};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use leaselock::credentials::{CallbackError, Credentials, Occasion};
 use leaselock::{Store, StoreBuilder, TaskRuntime};
-use object_store::StaticCredentialProvider;
-use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -64,9 +64,11 @@ async fn use_once(builder: StoreBuilder) {
     builder.open().await.expect("opens").lock("x").inspect().await.expect("reads");
 }
 
-fn provider(key_id: &str) -> AwsCredentialProvider {
-    let keys = AwsCredential { key_id: key_id.to_owned(), secret_key: "b".to_owned(), token: None };
-    Arc::new(StaticCredentialProvider::new(keys))
+type Answer = Ready<Result<Credentials, CallbackError>>;
+
+fn provider(key_id: &str) -> Arc<impl Fn(Occasion) -> Answer + use<>> {
+    let keys = Credentials::aws_keys(key_id, "b", None);
+    Arc::new(move |_| ready(Ok(keys.clone())))
 }
 
 #[tokio::test]
@@ -100,14 +102,14 @@ async fn stores_with_different_providers_share_nothing() {
 
     // The test drops each provider, so the next one could get its address.
     for number in 0..40 {
-        use_once(server.builder().aws_credentials(provider(&number.to_string()))).await;
+        use_once(server.builder().credentials(provider(&number.to_string()))).await;
     }
     assert!(server.connections() >= 40);
 
     let before = server.connections();
     let same = provider("same");
     for _ in 0..20 {
-        use_once(server.builder().aws_credentials(Arc::clone(&same))).await;
+        use_once(server.builder().credentials(Arc::clone(&same))).await;
     }
     assert!(server.connections() - before <= 10);
 }
@@ -140,7 +142,7 @@ async fn other_credentials_do_not_give_a_bucket_a_second_vote() {
     let mut stores = Vec::new();
     for key_id in ["one", "two", "three"] {
         let builder = Store::builder("s3://locks?aws_endpoint=https://127.0.0.1:9");
-        stores.push(builder.aws_credentials(provider(key_id)).open().await.expect("opens"));
+        stores.push(builder.credentials(provider(key_id)).open().await.expect("opens"));
     }
 
     let error = leaselock::quorum::Quorum::new(stores).expect_err("is one bucket");

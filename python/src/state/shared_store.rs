@@ -38,7 +38,7 @@ impl StoreConfig {
             builder = builder.prefix(prefix);
         }
         if let Some(provider) = &self.credential_provider {
-            builder = credentials::add_provider(py, builder, provider)?;
+            builder = builder.credentials(credentials::callback_of(py, provider)?);
         }
         Ok(builder)
     }

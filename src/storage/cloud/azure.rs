@@ -47,14 +47,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     // only fetched for the first request, so missing ones are usually no error here.
     let source = None::<ProviderSource<AzureCredential>>;
     let connector = CredentialConnector::new(options.clock.clone());
-    let built = build_store!(
-        builder,
-        options,
-        options.credentials.azure,
-        source,
-        connector,
-        CREDENTIAL_HELP
-    );
+    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
 
     // Only the emulator works without the name of an account.

@@ -46,12 +46,12 @@ pub(super) use configured_builder;
 
 /// Builds a store with our connector, and with credentials that are cached and renewed.
 ///
-/// They come from the first of these that there is: `$own`, the program's own provider; `$source`,
+/// They come from the first of these that there is: the program's callback; `$source`,
 /// a source of ours; and the provider that the builder chooses. The last two send their requests
 /// through `$connector`. `$help` is the hint for a user who has no credentials. It lists the
-/// provider's variables, which would be of no use with `$own`, so that case has its own hint.
+/// provider's variables, which would be of no use with a callback, so that case has its own hint.
 macro_rules! build_store {
-    ($builder:expr, $options:expr, $own:expr, $source:expr, $connector:expr, $help:expr) => {{
+    ($builder:expr, $options:expr, $source:expr, $connector:expr, $help:expr) => {{
         use std::sync::Arc;
 
         use $crate::storage::cloud::build::{BuiltStore, OWN_CREDENTIAL_HELP};
@@ -60,11 +60,10 @@ macro_rules! build_store {
         use $crate::storage::cloud::credentials::refusal::Reauthenticating;
         use $crate::storage::cloud::credentials::{ProviderSource, Source};
 
-        let help = if $own.is_some() { OWN_CREDENTIAL_HELP } else { $help };
-        let source: object_store::Result<Box<dyn Source<_>>> = match ($own.clone(), $source) {
-            (Some(own), _) => {
-                Ok(Box::new(ProviderSource::own(own, $options.credentials.on_refusal.clone())))
-            }
+        let own = $options.credentials.clone();
+        let help = if own.is_some() { OWN_CREDENTIAL_HELP } else { $help };
+        let source: object_store::Result<Box<dyn Source<_>>> = match (own, $source) {
+            (Some(own), _) => Ok(Box::new(own)),
             (None, Some(source)) => Ok(Box::new(source)),
             (None, None) => {
                 // A builder reveals which provider it has chosen only through a finished store, so

@@ -54,8 +54,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
             builder = builder.with_application_credentials(file);
         }
     }
-    let built =
-        build_store!(builder, options, options.credentials.gcp, source, connector, CREDENTIAL_HELP);
+    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {

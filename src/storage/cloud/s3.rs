@@ -54,7 +54,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         || settings.is_on("aws_skip_signature");
     // A mistyped profile may have been meant to choose the server. If it also has to provide the
     // credentials, their source reports it, before any request is sent.
-    if (settings_decide_signing || options.credentials.aws.is_some()) && !has_endpoint(&settings) {
+    if (settings_decide_signing || options.credentials.is_some()) && !has_endpoint(&settings) {
         choice.require(&profile).map_err(invalid_profile)?;
     }
 
@@ -72,8 +72,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     } else {
         Some(AwsSources::new(choice, &settings, &connector, &options.clock))
     };
-    let built =
-        build_store!(builder, options, options.credentials.aws, source, connector, CREDENTIAL_HELP);
+    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
     let skips_signature = settings.is_on("aws_skip_signature");
     let needs_whole_folders = location::s3::is_express(&address.bucket, &settings);

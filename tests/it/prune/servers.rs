@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::credentials::{Credentials, Occasion};
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PrunedKind};
 use leaselock::{ErrorKind, Store, StoreBuilder, block_on};
 use leaselock_test_support::clock::eventually_async;
@@ -16,8 +16,6 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
-use object_store::CredentialProvider;
-use object_store::aws::AwsCredential;
 
 use crate::prune::{DAY, HOUR, counts, options, use_lock};
 
@@ -214,42 +212,29 @@ async fn first_denial_ends_the_run_with_a_hint() {
     assert!(denied <= 16, "{denied} is more than were in flight together");
 }
 
-/// Credentials whose session token changes once they have been refused.
-#[derive(Debug, Default)]
-struct Login {
-    was_refused: AtomicBool,
-}
-
-#[async_trait]
-impl CredentialProvider for Login {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let token = if self.was_refused.load(Ordering::SeqCst) { "new" } else { "old" };
-        let [key_id, secret_key] = ["test", "test-secret"].map(str::to_owned);
-        Ok(Arc::new(AwsCredential { key_id, secret_key, token: Some(token.to_owned()) }))
-    }
-}
-
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
     let test_store = used_today(Backend::Ministack, 1).await;
-    let login = Arc::new(Login::default());
-    let refused = Arc::clone(&login);
+    let was_refused = Arc::new(AtomicBool::new(false));
+    let refused = Arc::clone(&was_refused);
     let (_proxy, builder) = builder_for_tomorrow(&test_store, move |request| {
         if deletes_a_record(request) && request.header("x-amz-security-token") != Some("new") {
-            refused.was_refused.store(true, Ordering::SeqCst);
+            refused.store(true, Ordering::SeqCst);
             return Some(Fault::Code(400, "ExpiredToken"));
         }
         None
     });
-    let store = builder.aws_credentials(Arc::clone(&login) as _).open().await.expect("opens");
+    let login = Arc::new(|occasion| async move {
+        let token = if occasion == Occasion::Refused { "new" } else { "old" };
+        Ok(Credentials::aws_keys("test", "test-secret", Some(token.to_owned())))
+    });
+    let store = builder.credentials(login).open().await.expect("opens");
 
     let report = store.prune("pay/", &options()).await.expect("prunes");
 
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]), "{report:?}");
-    assert!(login.was_refused.load(Ordering::SeqCst));
+    assert!(was_refused.load(Ordering::SeqCst));
 }
 
 /// LocalStack answers like this.

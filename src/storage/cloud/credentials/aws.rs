@@ -21,8 +21,9 @@ use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::storage::cloud::aws_profile::{Profile, ProfileChoice};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
-use crate::storage::cloud::credentials::{Fetched, Occasion, Source};
+use crate::storage::cloud::credentials::{Fetched, Source};
 use crate::storage::cloud::settings::Settings;
+use crate::storage::credentials::Occasion;
 use crate::types::error::chain;
 
 /// The hint for a person without credentials.

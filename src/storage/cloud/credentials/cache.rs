@@ -20,7 +20,8 @@ use object_store::CredentialProvider;
 use crate::runtime::clock::{BootTime, Clock, ClockReading, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::credentials::client::{CredentialConnector, Outcome};
-use crate::storage::cloud::credentials::{Expiry, Fetched, Occasion, Source, without_quoted_input};
+use crate::storage::cloud::credentials::{Expiry, Fetched, Source, without_quoted_input};
+use crate::storage::credentials::Occasion;
 use crate::types::error::{Error, ErrorKind};
 
 /// How long a source may take. It is long, because some sources are programs that ask a person for
@@ -288,6 +289,8 @@ impl<C: PartialEq> State<C> {
                 (Some(left), left.saturating_sub(EXPIRY_MARGIN).max(left / 2).max(PAUSE))
             }
             Expiry::Never => (None, REREAD_INTERVAL),
+            // Such credentials often come from an SDK that renews them 10 minutes before their end.
+            Expiry::Unknown => (Some(2 * EXPIRY_MARGIN), EXPIRY_MARGIN),
             Expiry::Hidden => (Some(ASSUMED_VALIDITY), PAUSE),
         };
 
@@ -341,6 +344,7 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     enum Next {
         Returns { key: u32, expiry_second: i64 },
+        ReturnsWithoutExpiry,
         Fails,
         Hangs,
     }
@@ -365,6 +369,9 @@ mod tests {
                 Next::Returns { key, expiry_second } => {
                     let expiry = Expiry::At(WallTime::from_micros(expiry_second * 1_000_000));
                     Ok(Fetched { credentials: Arc::new(key), expiry })
+                }
+                Next::ReturnsWithoutExpiry => {
+                    Ok(Fetched { credentials: Arc::new(1), expiry: Expiry::Unknown })
                 }
                 Next::Fails => Err("is down".to_owned()),
                 Next::Hangs => std::future::pending().await,
@@ -421,6 +428,15 @@ mod tests {
         }
         // At 0, 120, 180, 210 and 225 seconds.
         assert_eq!(world.fetches.load(SeqCst), 5);
+    }
+
+    #[tokio::test]
+    async fn credentials_of_unknown_expiry_are_fetched_every_five_minutes() {
+        let (world, cache) = cache(Next::ReturnsWithoutExpiry);
+        for second in 0..=600 {
+            assert_eq!(key_at(second, &world, &cache), Some(1));
+        }
+        assert_eq!(world.fetches.load(SeqCst), 3);
     }
 
     #[tokio::test]

@@ -13,8 +13,9 @@ use reqsign_google::FileCredentialProvider;
 
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
-use crate::storage::cloud::credentials::{Fetched, Occasion, Source};
+use crate::storage::cloud::credentials::{Fetched, Source};
 use crate::storage::cloud::settings::Settings;
+use crate::storage::credentials::Occasion;
 
 /// The values of `type` in the files that we read here.
 const TYPES: [&str; 2] = ["external_account", "impersonated_service_account"];

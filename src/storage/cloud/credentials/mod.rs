@@ -2,8 +2,8 @@
 //!
 //! A [`Source`] fetches credentials. Ours read what `object_store` does not: the files of the AWS
 //! tools (`aws.rs`) and Google's federated logins (`google.rs`), both with the library `reqsign`.
-//! All others are providers of `object_store` or of the program, behind a [`ProviderSource`]. The
-//! rest is the same for every cloud:
+//! The program may have a [`callback`] of its own. All others are providers of `object_store`, behind
+//! a [`ProviderSource`]. The rest is the same for every cloud:
 //!
 //! - [`client`] sends a source's requests, and tells an outage from a service that is not there.
 //! - [`cache`] decides when the source is asked, so that no request waits for it without need.
@@ -12,6 +12,7 @@
 #[cfg(feature = "aws-base")]
 pub(super) mod aws;
 pub(super) mod cache;
+mod callback;
 pub(super) mod client;
 #[cfg(feature = "gcp-base")]
 pub(super) mod google;
@@ -26,7 +27,7 @@ use object_store::CredentialProvider;
 
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
-use crate::storage::options::RefusalHook;
+use crate::storage::credentials::Occasion;
 use crate::types::error::with_causes;
 
 /// Where credentials of the type `C` come from. The cache never makes two calls at once.
@@ -34,15 +35,6 @@ use crate::types::error::with_causes;
 pub(super) trait Source<C>: Send + Sync {
     /// Gets credentials. The error is the reason why there are none, as text for a person.
     async fn fetch(&self, occasion: Occasion) -> Result<Fetched<C>, String>;
-}
-
-/// Why a source is asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Occasion {
-    /// There are no credentials yet, or it is time for new ones.
-    Due,
-    /// The store has refused the last ones, so the source must not answer from memory.
-    Refused,
 }
 
 /// What a source has returned.
@@ -58,13 +50,15 @@ pub(super) enum Expiry {
     At(WallTime),
     /// They have no end, like keys in a file. A login tool may still replace them.
     Never,
+    /// The source has not said, and each call of it may be costly.
+    Unknown,
     /// Only the source knows. It keeps them in memory, and renews them some minutes before the end.
     Hidden,
 }
 
 type Provider<C> = Arc<dyn CredentialProvider<Credential = C>>;
 
-/// A provider of `object_store` or of the program, as a source.
+/// A provider of `object_store`, as a source.
 pub(super) struct ProviderSource<C> {
     provider: Mutex<Provider<C>>,
     /// Returns a provider that remembers no credentials. The trait has no method to make it forget.
@@ -81,18 +75,6 @@ impl<C: 'static> ProviderSource<C> {
         make: impl Fn() -> object_store::Result<Provider<C>> + Send + Sync + 'static,
     ) -> object_store::Result<Self> {
         Ok(Self { provider: Mutex::new(make()?), renew: Box::new(make) })
-    }
-
-    /// The program's own provider. Only the program can make it forget, which `on_refusal` asks for.
-    pub(super) fn own(provider: Provider<C>, on_refusal: Option<RefusalHook>) -> Self {
-        let same = Arc::clone(&provider);
-        let renew = move || {
-            if let Some(hook) = &on_refusal {
-                hook.call();
-            }
-            Ok(Arc::clone(&same))
-        };
-        Self { provider: Mutex::new(provider), renew: Box::new(renew) }
     }
 }
 
@@ -113,7 +95,6 @@ impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
 fn describe(error: &object_store::Error) -> String {
     match error {
         object_store::Error::Generic { source, .. } => with_causes(&**source),
-        // The other variants, which a program's own provider may return, have no such prefix.
         other => with_causes(other),
     }
 }

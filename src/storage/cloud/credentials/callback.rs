@@ -1,0 +1,79 @@
+//! The program's own callback as a source, for whichever cloud the store is in.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::storage::cloud::credentials::{Expiry, Fetched, Source};
+use crate::storage::credentials::{Callback, Occasion, Secret};
+use crate::types::error::with_causes;
+
+#[async_trait]
+impl<C: FromSecret + Send + Sync + 'static> Source<C> for Callback {
+    async fn fetch(&self, occasion: Occasion) -> Result<Fetched<C>, String> {
+        let given = self.call(occasion).await.map_err(|error| with_causes(&*error))?;
+        let expiry = given.expires_at.map_or(Expiry::Unknown, |end| Expiry::At(end.into()));
+        Ok(Fetched { credentials: Arc::new(C::from_secret(given.secret)?), expiry })
+    }
+}
+
+/// The credentials with which `object_store` signs the requests to one cloud.
+pub(in crate::storage) trait FromSecret: Sized {
+    /// The error says why the cloud cannot use `secret`, and does not quote it.
+    fn from_secret(secret: Secret) -> Result<Self, String>;
+}
+
+#[cfg(feature = "aws-base")]
+impl FromSecret for object_store::aws::AwsCredential {
+    fn from_secret(secret: Secret) -> Result<Self, String> {
+        let Secret::AwsKeys { key_id, secret_key, session_token } = secret else {
+            return Err(for_another_cloud("a key id and a secret key"));
+        };
+        // An empty token means none, and must not be sent as a header.
+        let token = session_token.filter(|token| !token.is_empty()).map(for_header).transpose()?;
+        Ok(Self { key_id: for_header(key_id)?, secret_key, token })
+    }
+}
+
+#[cfg(feature = "azure-base")]
+impl FromSecret for object_store::azure::AzureCredential {
+    fn from_secret(secret: Secret) -> Result<Self, String> {
+        use object_store::azure::{AzureAccessKey, split_sas};
+
+        match secret {
+            Secret::BearerToken(token) => for_header(token).map(Self::BearerToken),
+            Secret::AzureAccountKey(key) => AzureAccessKey::try_new(&key)
+                .map(Self::AccessKey)
+                .map_err(|_| "the account key is not in Base64".to_owned()),
+            Secret::AzureSignature(query) => split_sas(&query)
+                .map(Self::SASToken)
+                .map_err(|_| "the shared access signature is not like sv=…&sig=…".to_owned()),
+            Secret::AwsKeys { .. } => Err(for_another_cloud(
+                "a bearer token, an account key or a shared access signature",
+            )),
+        }
+    }
+}
+
+#[cfg(feature = "gcp-base")]
+impl FromSecret for object_store::gcp::GcpCredential {
+    fn from_secret(secret: Secret) -> Result<Self, String> {
+        let Secret::BearerToken(token) = secret else {
+            return Err(for_another_cloud("a bearer token"));
+        };
+        Ok(Self { bearer: for_header(token)? })
+    }
+}
+
+fn for_another_cloud(needed: &str) -> String {
+    format!("the credential provider returned none for this kind of store, which needs {needed}")
+}
+
+/// Refuses a text that a header cannot hold, such as one with the line break of its file.
+fn for_header(text: String) -> Result<String, String> {
+    if text.chars().all(|letter| letter.is_ascii_graphic()) {
+        Ok(text)
+    } else {
+        Err("the key id or the token has white space or an unusual character".to_owned())
+    }
+}
