@@ -16,7 +16,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     loop {
-        let mut worker = match shards.join().await {
+        let worker = match shards.join().await {
             // A pause of this process was longer than its lease.
             Err(error) if error.kind() == ErrorKind::Lost => continue,
             joined => joined?,

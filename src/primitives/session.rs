@@ -9,8 +9,10 @@
 //! could revive locks that others have already taken over (hazard H25).
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt, Shared};
 
 use crate::driver::LockTarget;
 use crate::driver::client::Client;
@@ -69,7 +71,11 @@ impl fmt::Debug for SessionBuilder {
 pub struct Session {
     client: Arc<Client>,
     handle: Arc<SessionHandle>,
+    /// The first call of `close`, whose outcome all later ones share.
+    closing: Arc<OnceLock<Closing>>,
 }
+
+type Closing = Shared<BoxFuture<'static, Result<ReleaseOutcome>>>;
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,7 +102,7 @@ impl SessionBuilder {
     /// Cancel safe. A write that has begun is completed in the background, and undone.
     pub async fn open(self) -> Result<Session> {
         let handle = self.client.open_session(&self.options, Wait::Forever).await?;
-        Ok(Session { client: self.client, handle })
+        Ok(Session { client: self.client, handle, closing: Arc::default() })
     }
 }
 
@@ -153,23 +159,32 @@ impl Session {
     }
 
     /// Releases everything under the session, with one write each, and ends the session. All guards
-    /// are invalid at once. A second call returns [`Unconfirmed`](ReleaseOutcome::Unconfirmed): the
-    /// first has the outcome.
+    /// are invalid at once. Every call, on any clone, returns the outcome of the first.
     ///
     /// # Errors
     /// As [`LockGuard::release`](crate::LockGuard::release), for the lease of the session.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop it.
-    pub async fn close(self) -> Result<ReleaseOutcome> {
-        let Self { client, handle } = self;
+    pub async fn close(&self) -> Result<ReleaseOutcome> {
+        self.closing.get_or_init(|| self.new_closing()).clone().await
+    }
+
+    /// Whether [`close`](Self::close) has been called on any clone.
+    pub fn is_closed(&self) -> bool {
+        self.closing.get().is_some()
+    }
+
+    fn new_closing(&self) -> Closing {
+        let client = Arc::clone(&self.client);
         let task_client = Arc::clone(&client);
+        let handle = Arc::clone(&self.handle);
         let work = async move {
             // The locks come first. Once the session has ended they count as lost, and their
             // entries would stay until a contender removes them as expired.
             task_client.release_all(|_, state| state.is_under(&handle.state)).await;
             handle.guard.release_as(ReleaseKind::Release).await
         };
-        client.call(work).await
+        async move { client.call(work).await }.boxed().shared()
     }
 }

@@ -61,7 +61,7 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
             (leader.guard().watch(), Box::new(leader))
         }
         Kind::Shard => {
-            let mut worker = store.shards("x", 1).join().await.expect("joins");
+            let worker = store.shards("x", 1).join().await.expect("joins");
             let shard = worker.next().await.expect("is a member");
             (shard.guard().watch(), Box::new((shard, worker)))
         }
@@ -368,7 +368,7 @@ async fn broken_holder_that_stops_after_its_deadline_still_releases() {
 #[tokio::test]
 async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
     let world = World::new();
-    let mut worker = world.process().await.shards("x", 1).join().await.expect("joins");
+    let worker = world.process().await.shards("x", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("is a member");
     world.break_first().await;
     world.clock.pass(RENEWAL).await;
@@ -380,7 +380,7 @@ async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
     let group = world.process().await.shards("x", 1);
     assert_eq!(group.members().await.expect("reads").len(), 1, "its session was released");
 
-    let mut next = group.join().await.expect("joins");
+    let next = group.join().await.expect("joins");
     let moved = world.clock.passing(next.next()).await.expect("is a member");
     assert!(moved.guard().token() > shard.guard().token());
 }

@@ -56,7 +56,7 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
     let mut claimed = fence.claim("manifest").await.expect("claims");
     claimed.put("content ".repeat(100)).await.expect("writes");
     let session = store.session().open().await.expect("opens");
-    let mut worker = store.shards("group", 1).join().await.expect("joins");
+    let worker = store.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("is assigned");
     let Start::Run(run) = store.once("key").start().await.expect("starts") else {
         panic!("is new")

@@ -215,7 +215,7 @@ async fn h52_no_shard_is_delivered_and_no_lease_resumed_after_the_change() {
     let guard = lock.acquire().await.expect("acquires");
     let holder = guard.detach().await.expect("detaches").holder;
     // The only worker gets each shard back that it releases.
-    let mut worker = store.shards("group", 1).join().await.expect("joins");
+    let worker = store.shards("group", 1).join().await.expect("joins");
     worker.next().await.expect("has a shard").release().await.expect("releases");
     let shard = worker.next().await.expect("has it again");
 

@@ -497,7 +497,7 @@ async fn hold_that_may_have_had_work_is_never_released_as_unused() {
 
 #[tokio::test]
 async fn shard_that_another_task_has_released_is_revoked() {
-    let mut worker = World::new().process().await.shards("x", 1).join().await.expect("joins");
+    let worker = World::new().process().await.shards("x", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("has the shard");
 
     shard.guard().release_shared().await.expect("releases");

@@ -298,7 +298,7 @@ async fn run_of_once_names_the_type_of_its_error_and_is_interrupted_by_a_drop() 
 async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
     let store = memory().await;
     let group = store.shards("x", 2);
-    let mut worker = group.join().await.expect("joins");
+    let worker = group.join().await.expect("joins");
     let unaffected = worker.next().await.expect("is a member");
     let shard = worker.next().await.expect("is a member");
     let number = shard.number();
@@ -310,7 +310,7 @@ async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
     drop(unaffected);
     worker.leave().await.expect("leaves");
 
-    let mut worker = group.join().await.expect("joins");
+    let worker = group.join().await.expect("joins");
     let mut shards = Vec::new();
     for _ in 0..2 {
         let shard = worker.next().await.expect("is a member");
@@ -328,14 +328,14 @@ async fn next_worker_learns_that_a_shutdown_took_its_shard_away() {
     let objects = Arc::new(InMemory::new());
     let open = async || Store::from_object_store(objects.clone()).open().await.expect("opens");
     let (store, other) = (open().await, open().await);
-    let mut worker = store.shards("x", 1).join().await.expect("joins");
+    let worker = store.shards("x", 1).join().await.expect("joins");
     let _shard = worker.next().await.expect("is a member");
 
     store.shutdown().await;
     let group = other.shards("x", 1);
     eventually_async("has left", async || group.members().await.expect("reads").is_empty()).await;
 
-    let mut next = group.join().await.expect("joins");
+    let next = group.join().await.expect("joins");
     let previous = next.next().await.expect("is a member").guard().previous().expect("was held");
     assert_eq!((previous.ended, previous.shards), (EndReason::Interrupted, vec![0]));
 }

@@ -99,7 +99,7 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held
     let (world, patient) = holding(true).await;
     let dropped = world.session.lock("dropped").acquire().await.expect("acquires");
     let released = world.session.lock("released").acquire().await.expect("acquires");
-    let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
+    let worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
     let token = shard.guard().token();
     world.clock.pass(MINUTE / 2).await;
@@ -125,7 +125,7 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held
 #[tokio::test]
 async fn shard_continues_after_a_sleep() {
     let (world, _guard) = holding(false).await;
-    let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
+    let worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
     let pass = |time| world.clock.sleep_until(world.clock.now().boot.plus(time));
     // The worker's ticket has to be renewed once in time.
@@ -144,7 +144,7 @@ async fn shard_continues_after_a_sleep() {
 #[tokio::test]
 async fn shard_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     let (world, _guard) = holding(false).await;
-    let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
+    let worker = world.holder.shards("group", 1).join().await.expect("joins");
     let shard = worker.next().await.expect("gets the shard");
     world.clock.advance(MINUTE * 600);
     assert!(!world.clock.passing(is_held_after_pause(shard.guard())).await);

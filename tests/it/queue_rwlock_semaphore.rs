@@ -418,7 +418,10 @@ async fn closed_session_releases_everything(test_store: TestStore) {
     .await;
     let watch = session.watch();
     assert_eq!(watch.status().phase, LeasePhase::Held);
+    assert!(!session.is_closed());
     assert_eq!(session.clone().close().await.expect("closes"), ReleaseOutcome::Released);
+    assert!(session.is_closed());
+    assert_eq!(session.close().await.expect("has the same outcome"), ReleaseOutcome::Released);
     assert_eq!(watch.status().phase, LeasePhase::Released);
     assert!(!session.is_held() && guards.iter().all(|guard| !guard.is_held()));
     for number in 0..5 {

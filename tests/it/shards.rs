@@ -31,13 +31,13 @@ async fn shards_move_to_a_new_worker_and_back(test_store: TestStore) {
         let store = test_store.open().await;
         store.shards("ingest", 5).ttl(PATIENT_TTL).owner(label).join().await.expect("joins")
     };
-    let mut first = join("first").await;
+    let first = join("first").await;
     let mut own = BTreeMap::new();
     for _ in 0..5 {
         let shard = first.next().await.expect("is a member");
         own.insert(shard.number(), shard);
     }
-    let mut second = join("second").await;
+    let second = join("second").await;
     second
         .set_payload(Payload::from_json_str("\"10.0.3.7\"").expect("is small"))
         .await
@@ -222,7 +222,7 @@ fn kill(worker: &CountingStore) {
 
 async fn work(
     store: Store,
-    mut worker: ShardWorker,
+    worker: ShardWorker,
     number: usize,
     at_work: Arc<Mutex<BTreeMap<u32, (usize, u64)>>>,
     highest: Arc<Mutex<BTreeMap<u32, u64>>>,
@@ -324,7 +324,7 @@ async fn crowd_gets_its_shards_although_its_newest_member_is_dead() {
 async fn each_worker_has_one_ticket_until_its_guards_have_ended() {
     let group = Group::new(1);
     let shards = group.process().await.shards("x", 1);
-    let mut first = group.clock.passing(shards.join()).await.expect("joins");
+    let first = group.clock.passing(shards.join()).await.expect("joins");
     let shard = first.next().await.expect("is a member");
     let second = group.clock.passing(shards.join()).await.expect("joins");
     group.clock.pass(TTL * 2).await;
@@ -333,7 +333,7 @@ async fn each_worker_has_one_ticket_until_its_guards_have_ended() {
     second.leave().await.expect("leaves");
     assert_eq!(group.tickets().await, 1);
 
-    let leaving = tokio::spawn(first.leave());
+    let leaving = tokio::spawn(async move { first.leave().await });
     group.clock.pass(TTL * 2).await;
     assert!(shard.is_revoked() && shard.guard().is_held());
     assert_eq!(group.tickets().await, 1);
@@ -343,12 +343,66 @@ async fn each_worker_has_one_ticket_until_its_guards_have_ended() {
     assert_eq!(group.tickets().await, 0);
 }
 
+#[tokio::test]
+async fn one_task_waits_for_shards_while_others_make_the_worker_leave() {
+    let group = Group::new(1);
+    let shards = group.process().await.shards("x", 1);
+    let worker = Arc::new(group.clock.passing(shards.join()).await.expect("joins"));
+    let shard = worker.next().await.expect("is a member");
+    let shared = Arc::clone(&worker);
+    let waiting = tokio::spawn(async move { shared.next().await.is_none() });
+    group.clock.pass(STEP).await;
+    assert!(!waiting.is_finished() && !worker.is_leaving());
+
+    let leaving = [Arc::clone(&worker), Arc::clone(&worker)]
+        .map(|worker| tokio::spawn(async move { worker.leave().await }));
+    group.clock.pass(TTL).await;
+    assert!(waiting.await.expect("no panic") && worker.is_leaving());
+    assert!(!leaving.iter().any(|task| task.is_finished()), "both wait for the shard");
+
+    drop(shard);
+    for task in leaving {
+        task.await.expect("no panic").expect("leaves");
+    }
+    assert_eq!(group.tickets().await, 0);
+    worker.leave().await.expect("has left");
+}
+
+#[tokio::test]
+async fn every_call_of_leave_reports_that_the_worker_was_lost() {
+    let group = Group::new(1);
+    let shards = group.process().await.shards("x", 1);
+    let worker = group.clock.passing(shards.join()).await.expect("joins");
+    group.clock.advance(TTL * 2);
+    group.clock.pass(TTL).await;
+
+    for _ in 0..2 {
+        let error = group.clock.passing(worker.leave()).await.expect_err("was lost");
+        assert_eq!(error.kind(), ErrorKind::Lost, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn shard_that_is_revoked_before_it_is_taken_goes_straight_to_the_next_worker() {
+    let group = Group::new(2);
+    let shards = group.process().await.shards("x", 2);
+    let first = group.clock.passing(shards.join()).await.expect("joins");
+    let second = group.clock.passing(shards.join()).await.expect("joins");
+    group.clock.pass(TTL).await;
+
+    let taken: Vec<_> = std::iter::from_fn(|| first.try_next()).collect();
+
+    assert_eq!(taken.len(), 1);
+    let moved = group.clock.passing(second.next()).await.expect("is a member");
+    assert_ne!(moved.number(), taken[0].number());
+}
+
 /// The worker learns of the break from the group's record here, and not from its ticket.
 #[tokio::test]
 async fn h47_broken_worker_keeps_its_entry_and_ticket_until_its_guards_have_ended() {
     let group = Group::new(1);
     let shards = group.process().await.shards("x", 1);
-    let mut worker = group.clock.passing(shards.join()).await.expect("joins");
+    let worker = group.clock.passing(shards.join()).await.expect("joins");
     let shard = worker.next().await.expect("is a member");
     let order = Break::expecting(group.record().await.holders[0].token);
     group.process().await.lock("x").break_lease(order).await.expect("breaks");
@@ -386,7 +440,7 @@ async fn worker_that_is_shut_down_in_a_crowd_does_not_count_as_crashed() {
     group.start_all(5).await;
     let store = group.process().await;
     let shards = store.shards("x", 6).owner("5");
-    let mut worker = group.clock.passing(shards.join()).await.expect("joins");
+    let worker = group.clock.passing(shards.join()).await.expect("joins");
     let _shard = group.clock.passing(worker.next()).await.expect("is a member");
 
     group.clock.passing(store.shutdown()).await;
@@ -400,7 +454,7 @@ async fn worker_that_is_shut_down_in_a_crowd_does_not_count_as_crashed() {
 async fn shutdown_ends_the_shards_before_it_gives_up_the_membership() {
     let group = Group::new(1);
     let store = group.process().await;
-    let mut worker = group.clock.passing(store.shards("x", 1).join()).await.expect("joins");
+    let worker = group.clock.passing(store.shards("x", 1).join()).await.expect("joins");
     let shard = group.clock.passing(worker.next()).await.expect("is a member");
 
     let held_at_writes = Arc::new(Mutex::new(Vec::new()));
@@ -450,7 +504,7 @@ async fn worker_that_may_not_list_or_delete_is_refused() {
 async fn confirmations_delay_no_update() {
     let group = Group::new(2);
     let store = group.clock.process(group.objects.as_store()).open().await.expect("opens");
-    let mut worker = group.clock.passing(store.shards("x", 2).join()).await.expect("joins");
+    let worker = group.clock.passing(store.shards("x", 2).join()).await.expect("joins");
     let shards =
         [worker.next().await, worker.next().await].map(|shard| shard.expect("is a member"));
     let _other = group.start(1).await;

@@ -112,6 +112,7 @@ impl Process {
     }
 
     async fn work_on_shards(&self, store: &Store) -> Result<()> {
+        #[allow(unused_mut, reason = "the libraries of older commits need it")]
         let mut worker = store.shards(NAME, SHARDS).owner(self.label()).join().await?;
         self.observer.borrow_mut().on_worker_joined(self.number);
         while let Some(shard) = worker.next().await {

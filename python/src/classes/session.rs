@@ -47,14 +47,16 @@ impl Session {
         Lock::new(spec.with_session(Arc::clone(&self.shared)))
     }
 
-    /// A call that closes the session. A second call, or one in a forked child, does nothing.
+    /// A call that closes the session. In a forked child, it does nothing.
     fn close_after(&self, work: WorkOutcome) -> Call {
         held_locks::mark_at_close(&self.shared, None);
-        let session = self.shared.take();
+        let session = self.shared.in_this_process().cloned();
         let lease = Arc::clone(self.shared.lease());
         // If the lease is released although the program had not closed the session, a shutdown has
         // done that, and the program's work went on without its locks.
-        let has_ended_early = session.is_some() && lease.is_released();
+        let has_ended_early =
+            session.as_ref().is_some_and(|it| !it.is_closed()) && lease.is_released();
+        lease.give_up();
 
         let close = async move {
             match session {

@@ -5,8 +5,10 @@
 //! should move to another worker is *revoked*, but stays held until the program releases it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{self, FutureExt};
+use leaselock::clock::{Clock as _, SystemClock};
 use pyo3::exceptions::{PyStopAsyncIteration, PyStopIteration};
 use pyo3::prelude::*;
 
@@ -19,9 +21,12 @@ use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::Json;
 use crate::convert::{errors, values};
 use crate::interpreter::forks::ForkLocal;
+use crate::interpreter::threads;
 use crate::state::lease_view::LeaseView;
 use crate::state::shared_store::SharedStore;
-use crate::state::shared_worker::{LeaveWait, SharedWorker};
+
+/// How long the end of a block that has raised waits for the program to release its shards.
+const WAIT_AFTER_EXCEPTION: Duration = Duration::from_secs(2);
 
 /// Divides numbered pieces of some work, the shards, evenly among a group
 /// of workers. `Store.shards` makes it, and a process becomes a worker by
@@ -102,7 +107,7 @@ impl Shards {
 pub(crate) struct ShardWorker {
     store: Arc<SharedStore>,
     lease: Arc<LeaseView>,
-    worker: ForkLocal<Arc<SharedWorker>>,
+    worker: ForkLocal<Arc<leaselock::shards::ShardWorker>>,
 }
 
 impl ShardWorker {
@@ -112,20 +117,21 @@ impl ShardWorker {
         worker: leaselock::shards::ShardWorker,
     ) -> PyResult<Py<Self>> {
         let lease = LeaseView::new("the worker".to_owned(), worker.watch());
-        let worker = ForkLocal::new(SharedWorker::new(worker));
+        let worker = ForkLocal::new(Arc::new(worker));
         Py::new(py, Leased::with_subclass(Arc::clone(&lease), Self { store, lease, worker }))
     }
 
     /// # Errors
     /// `Forked` in a forked child.
-    fn worker(&self) -> PyResult<Arc<SharedWorker>> {
+    fn worker(&self) -> PyResult<Arc<leaselock::shards::ShardWorker>> {
         self.worker.get().cloned().ok_or_else(|| self.lease.not_held_error())
     }
 
     /// A call that returns the next shard. After the worker has left, it raises what `stop`
     /// returns.
     fn next_shard(&self, stop: fn() -> PyErr) -> PyResult<Call> {
-        let next = self.lease.while_held(self.worker()?.next_shard())?;
+        let worker = self.worker()?;
+        let next = self.lease.while_held(async move { worker.next().await })?;
         let store = Arc::clone(&self.store);
         let lease = Arc::clone(&self.lease);
 
@@ -149,13 +155,16 @@ impl ShardWorker {
         let has_ended_early = !worker.is_leaving() && lease.is_released();
         lease.give_up();
 
-        let wait = match work {
-            WorkOutcome::Returned => LeaveWait::UntilReleased,
-            // The traceback can keep a shard alive until the exception has left the block. If we
-            // waited for that shard, it never would.
-            WorkOutcome::Raised => LeaveWait::Briefly,
+        let leave = async move {
+            tokio::select! {
+                biased;
+                left = worker.leave() => left,
+                // The traceback can keep a shard alive until the exception has left the block. If we
+                // waited for that shard, it never would. The worker goes on leaving without us.
+                () = sleep(WAIT_AFTER_EXCEPTION), if work == WorkOutcome::Raised => Ok(()),
+            }
         };
-        Ok(Call::map_output(worker.leave(wait), move |py, left| {
+        Ok(Call::map_output(leave, move |py, left| {
             // An error of ours would replace the exception of the block.
             if work == WorkOutcome::Raised {
                 return Ok(py.None());
@@ -171,6 +180,12 @@ impl ShardWorker {
             Ok(py.None())
         }))
     }
+}
+
+/// Sleeps on another thread, because the one that polls a call may have no timers.
+async fn sleep(time: Duration) {
+    let end = SystemClock.now().boot.plus(time);
+    threads::on_own_thread(async move { SystemClock.sleep_until(end).await }).await;
 }
 
 #[pymethods]
@@ -192,10 +207,9 @@ impl ShardWorker {
     /// Publishes a JSON value about this worker, such as its address. Other
     /// processes find it as `payload` in the result of `Shards.members`.
     fn set_payload(&self, payload: Json) -> PyResult<Call> {
-        match self.worker()?.set_payload(payload.into()) {
-            Some(write) => Ok(Call::returning_none(write)),
-            None => Err(self.lease.not_held_error()),
-        }
+        let worker = self.worker()?;
+        self.check()?;
+        Ok(Call::returning_none(worker.set_payload(payload.into())))
     }
 
     /// Leaves the group, so that other workers get this worker's shards. It

@@ -13,4 +13,3 @@ pub(crate) mod lock_spec;
 pub(crate) mod recordings;
 pub(crate) mod shared_session;
 pub(crate) mod shared_store;
-pub(crate) mod shared_worker;

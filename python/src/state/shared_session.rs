@@ -8,20 +8,19 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
-use crate::interpreter::forks::ForkLocalSlot;
+use crate::interpreter::forks::ForkLocal;
 use crate::state::lease_view::LeaseView;
 
 #[derive(Debug)]
 pub(crate) struct SharedSession {
     lease: Arc<LeaseView>,
-    /// Empty once the program has closed the session, and in a forked child.
-    session: ForkLocalSlot<leaselock::Session>,
+    session: ForkLocal<leaselock::Session>,
 }
 
 impl SharedSession {
     pub(crate) fn new(session: leaselock::Session) -> Arc<Self> {
         let lease = LeaseView::new("the session".to_owned(), session.watch());
-        Arc::new(Self { lease, session: ForkLocalSlot::new(session) })
+        Arc::new(Self { lease, session: ForkLocal::new(session) })
     }
 
     pub(crate) fn lease(&self) -> &Arc<LeaseView> {
@@ -30,19 +29,19 @@ impl SharedSession {
 
     /// The time until the lease expires if nothing renews it. Zero after it has ended.
     pub(crate) fn remaining(&self) -> Duration {
-        self.session.read(leaselock::Session::remaining).unwrap_or_default()
+        self.session.get().map(leaselock::Session::remaining).unwrap_or_default()
     }
 
     /// # Errors
     /// The program has closed the session, or this process is a forked child.
     pub(super) fn get(&self) -> PyResult<leaselock::Session> {
-        self.session.cloned().ok_or_else(|| self.lease.not_held_error())
+        let open = self.in_this_process().filter(|session| !session.is_closed());
+        open.cloned().ok_or_else(|| self.lease.not_held_error())
     }
 
-    /// Moves the session out in order to close it. Only the first caller gets it.
-    pub(crate) fn take(&self) -> Option<leaselock::Session> {
-        self.lease.give_up();
-        self.session.take()
+    /// The session, even if it is closed. `None` in a forked child.
+    pub(crate) fn in_this_process(&self) -> Option<&leaselock::Session> {
+        self.session.get()
     }
 }
 

@@ -32,10 +32,8 @@ pub(super) enum WorkerCommand {
         reply: ReleaseReply,
     },
     Confirm(ConfirmRequest),
-    /// The worker should leave the group. `reply` is `None` if its handle was just dropped.
-    Leave {
-        reply: Option<oneshot::Sender<Result<()>>>,
-    },
+    /// The worker should leave the group.
+    Leave,
 }
 
 /// A guard asks for proof that it still has its shard.

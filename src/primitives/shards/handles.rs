@@ -6,23 +6,30 @@
 use std::fmt;
 use std::sync::Arc;
 
+use futures::future::{FutureExt, Shared};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::sessions::SessionHandle;
-use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome};
-use crate::lease::state::LeaseWatch;
+use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome, lost};
+use crate::lease::state::{LeaseWatch, LossReason};
 use crate::primitives::shards::commands::WorkerCommand;
 use crate::record::Payload;
+use crate::runtime::mutex::Mutex;
 use crate::types::error::Result;
 
 /// A worker of a group. Dropping it leaves the group in the background, once all its shards are
-/// dropped.
+/// dropped. Tasks can share it, so that one waits for shards while another makes it leave.
 #[must_use = "the worker leaves the group when it is dropped"]
 pub struct ShardWorker {
-    shards: mpsc::UnboundedReceiver<Shard>,
+    /// `None` once the worker is leaving.
+    shards: Mutex<Option<mpsc::UnboundedReceiver<Undelivered>>>,
     commands: mpsc::UnboundedSender<WorkerCommand>,
     session: Arc<SessionHandle>,
     changed: watch::Receiver<()>,
+    /// Whether the user has asked the worker to leave. The task may be too busy to say so at once.
+    leaving: watch::Sender<bool>,
+    /// How the worker has left its group, whether or not it was asked to.
+    departure: Shared<oneshot::Receiver<Result<()>>>,
 }
 
 impl fmt::Debug for ShardWorker {
@@ -36,25 +43,57 @@ impl fmt::Debug for ShardWorker {
 
 impl ShardWorker {
     pub(super) fn new(
-        shards: mpsc::UnboundedReceiver<Shard>,
+        shards: mpsc::UnboundedReceiver<Undelivered>,
         commands: mpsc::UnboundedSender<WorkerCommand>,
         session: Arc<SessionHandle>,
         changed: watch::Receiver<()>,
+        departure: oneshot::Receiver<Result<()>>,
     ) -> Self {
-        Self { shards, commands, session, changed }
+        Self {
+            shards: Mutex::new(Some(shards)),
+            commands,
+            session,
+            changed,
+            leaving: watch::Sender::new(false),
+            departure: departure.shared(),
+        }
     }
 
-    /// The next shard for this worker. `None` after the worker has left, or has lost its lease.
+    /// The next shard for this worker. `None` once the worker is leaving, or has lost its lease.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn next(&mut self) -> Option<Shard> {
-        self.shards.recv().await
+    pub async fn next(&self) -> Option<Shard> {
+        let mut changed = self.changed.clone();
+        let mut leaving = self.leaving.subscribe();
+        loop {
+            // This comes before we look, or we could miss a shard that arrives in between.
+            changed.mark_unchanged();
+            if let Some(shard) = self.try_next() {
+                return Some(shard);
+            }
+
+            let has_ended = tokio::select! {
+                biased;
+                _ = leaving.wait_for(|is_leaving| *is_leaving) => true,
+                change = changed.changed() => change.is_err(),
+            };
+            if has_ended {
+                return None;
+            }
+        }
     }
 
     /// A new shard, if one is there without a wait.
-    pub fn try_next(&mut self) -> Option<Shard> {
-        self.shards.try_recv().ok()
+    pub fn try_next(&self) -> Option<Shard> {
+        loop {
+            let waiting = self.shards.lock().as_mut()?.try_recv().ok()?;
+            // A shard can be revoked before the user asks for it. No work has begun on it, so we drop
+            // it, which passes it on to the worker that should have it.
+            if let Some(shard) = waiting.deliver_unless_revoked() {
+                return Some(shard);
+            }
+        }
     }
 
     /// Completes when a shard is new or revoked after this call, or when the worker has left.
@@ -94,34 +133,65 @@ impl ShardWorker {
         self.session.guard.execute(LeaseOp::Renew(Some(Box::new(payload))))
     }
 
-    /// Revokes all shards, waits until their guards are dropped, and leaves the group.
+    /// Whether [`leave`](Self::leave) has been called. The worker stays a member until all its shards
+    /// are dropped.
+    pub fn is_leaving(&self) -> bool {
+        *self.leaving.borrow()
+    }
+
+    /// Revokes all shards, waits until they are dropped, and leaves the group. If that takes more
+    /// than 2 s, a warning names the shards that are still held. Every call returns the same outcome.
     ///
     /// # Errors
-    /// The store did not confirm it. The worker's lease expires.
+    /// - [`Lost`](crate::ErrorKind::Lost): the worker had lost its lease.
+    /// - Others: the store did not confirm it. The worker's lease expires.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop it.
-    pub async fn leave(mut self) -> Result<()> {
-        let (reply, left) = oneshot::channel();
-        let _ = self.commands.send(WorkerCommand::Leave { reply: Some(reply) });
+    pub async fn leave(&self) -> Result<()> {
+        self.begin_leaving();
+        let departure = self.departure.clone().await;
+        departure.unwrap_or_else(|_| Err(lost(&LossReason::DriverStopped)))
+    }
+
+    fn begin_leaving(&self) {
+        let was_leaving = self.leaving.send_replace(true);
+        if was_leaving {
+            return;
+        }
+        let _ = self.commands.send(WorkerCommand::Leave);
 
         // The task waits until all guards have ended. That includes those which the user has not
-        // taken yet, so we have to end them here.
-        while let Some(shard) = self.shards.recv().await {
-            shard.abandon();
-        }
-
-        // There is no reply if the task had ended before, and then there is nothing left to do.
-        left.await.unwrap_or(Ok(()))
+        // taken yet, and dropping the channel ends them.
+        let undelivered = self.shards.lock().take();
+        drop(undelivered);
     }
 }
 
 impl Drop for ShardWorker {
     fn drop(&mut self) {
-        let _ = self.commands.send(WorkerCommand::Leave { reply: None });
-        self.shards.close();
-        while let Ok(shard) = self.shards.try_recv() {
-            shard.abandon();
+        self.begin_leaving();
+    }
+}
+
+/// A shard on its way to the user. If it is dropped there, it is given up as one that nobody has
+/// seen. An ordinary release would tell its next holder that the last work on it had ended well.
+pub(super) struct Undelivered(Option<Shard>);
+
+impl Undelivered {
+    pub(super) fn new(shard: Shard) -> Self {
+        Self(Some(shard))
+    }
+
+    fn deliver_unless_revoked(mut self) -> Option<Shard> {
+        self.0.take_if(|shard| !shard.is_revoked())
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        if let Some(shard) = self.0.take() {
+            drop(shard.guard.abandon());
         }
     }
 }
@@ -150,12 +220,6 @@ impl fmt::Debug for Shard {
 impl Shard {
     pub(super) fn new(guard: LockGuard, number: u32, revoked: watch::Receiver<bool>) -> Self {
         Self { guard, number, revoked }
-    }
-
-    /// Gives up a shard that the user has never seen. An ordinary release would tell its next
-    /// holder that the last work on it had ended well.
-    pub(super) fn abandon(self) {
-        drop(self.guard.abandon());
     }
 
     /// The number of the shard, from 0.

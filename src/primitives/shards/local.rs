@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::shards::commands::{GuardId, ReleaseReply};
-use crate::primitives::shards::handles::Shard;
+use crate::primitives::shards::handles::{Shard, Undelivered};
 use crate::protocol::shards::ShardHold;
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -30,7 +30,7 @@ pub(super) struct LocalShards {
     /// How the work on the finished shards has ended, as far as any was begun.
     finished_holds: Vec<ShardHold>,
     /// Delivers new shards to the user. `None` once there will be no more.
-    deliveries: Option<mpsc::UnboundedSender<Shard>>,
+    deliveries: Option<mpsc::UnboundedSender<Undelivered>>,
     /// Tells the user that a shard is new or revoked.
     changes: watch::Sender<()>,
 }
@@ -43,7 +43,7 @@ struct HeldShard {
 
 impl LocalShards {
     pub(super) fn new(
-        deliveries: mpsc::UnboundedSender<Shard>,
+        deliveries: mpsc::UnboundedSender<Undelivered>,
         changes: watch::Sender<()>,
     ) -> Self {
         Self {
@@ -58,6 +58,11 @@ impl LocalShards {
     /// Whether the user may still be working on some shard.
     pub(super) fn holds_any(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    /// The numbers of the shards that the user may still be working on.
+    pub(super) fn held_numbers(&self) -> impl Iterator<Item = u32> {
+        self.held.keys().copied()
     }
 
     pub(super) fn holds(&self, shard: u32) -> bool {
@@ -89,14 +94,10 @@ impl LocalShards {
         self.held
             .insert(number, HeldShard { state: Arc::clone(&guard.state), since: now, revoked });
 
-        // If nobody receives the shard, we give it up again.
-        let shard = Shard::new(guard, number, receiver);
-        let undelivered = match &self.deliveries {
-            Some(deliveries) => deliveries.send(shard).err().map(|refused| refused.0),
-            None => Some(shard),
-        };
-        if let Some(shard) = undelivered {
-            shard.abandon();
+        // If nobody receives the shard, it is dropped, which gives it up again.
+        let shard = Undelivered::new(Shard::new(guard, number, receiver));
+        if let Some(deliveries) = &self.deliveries {
+            let _ = deliveries.send(shard);
         }
         self.changes.send_replace(());
     }

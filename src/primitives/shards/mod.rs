@@ -60,7 +60,7 @@ use crate::types::holder::{HolderId, Owner};
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
 /// # async fn work_on(shard: u32, token: u64) {}
-/// let mut worker = store.shards("ingest", 4).join().await?;
+/// let worker = store.shards("ingest", 4).join().await?;
 /// for _ in 0..4 {
 ///     let shard = worker.next().await.expect("the worker has not left");
 ///     tokio::spawn(async move {

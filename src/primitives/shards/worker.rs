@@ -49,6 +49,8 @@ use crate::types::token::FencingToken;
 
 /// When nobody has joined a group for this long, we take it that all who started together are in.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
+/// How long a leaving worker waits for the user's shards before it warns.
+const LEAVE_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 type Commands = mpsc::UnboundedReceiver<WorkerCommand>;
 
@@ -78,9 +80,10 @@ pub(super) struct WorkerTask {
 
 enum Stage {
     Working,
-    /// The worker takes no more shards. `reply` is told when it has left.
+    /// The worker takes no more shards.
     Leaving {
-        reply: Option<oneshot::Sender<Result<()>>>,
+        /// When to warn of shards that the user still has. `None` if that is done, or of no use.
+        warn_at: Option<BootTime>,
     },
 }
 
@@ -89,11 +92,10 @@ impl Stage {
         matches!(self, Self::Leaving { .. })
     }
 
-    /// Begins to leave. An earlier `reply` is kept, because `ShardWorker::leave` is followed by the
-    /// drop of the handle, which asks again without one.
-    fn leave(&mut self, reply: Option<oneshot::Sender<Result<()>>>) {
-        if !matches!(self, Self::Leaving { reply: Some(_) }) {
-            *self = Self::Leaving { reply };
+    fn warn_at(&self) -> Option<BootTime> {
+        match self {
+            Self::Working => None,
+            Self::Leaving { warn_at } => *warn_at,
         }
     }
 }
@@ -146,16 +148,23 @@ impl WorkerTask {
             shards: LocalShards::new(deliveries, changes),
         };
         let (joined, first_update) = oneshot::channel();
-        client.spawn(task.run(commands, joined));
+        let (departed, departure) = oneshot::channel();
+        client.spawn(task.run(commands, joined, departed));
 
         // The handle exists before we wait, so that cancelling this future makes the worker leave.
-        let worker = ShardWorker::new(shards, command_sender, session, changed);
+        let worker = ShardWorker::new(shards, command_sender, session, changed, departure);
         first_update.await.unwrap_or_else(|_| Err(lost(&LossReason::DriverStopped)))?;
         Ok(worker)
     }
 
-    /// The whole life of the worker. `joined` is told the result of the first update.
-    async fn run(mut self, mut commands: Commands, joined: oneshot::Sender<Result<()>>) {
+    /// The whole life of the worker. `joined` is told the result of the first update, and
+    /// `departed` that of the departure.
+    async fn run(
+        mut self,
+        mut commands: Commands,
+        joined: oneshot::Sender<Result<()>>,
+        departed: oneshot::Sender<Result<()>>,
+    ) {
         // A break names our entry, but the shards' guards only follow the session. So a break, or
         // any other loss of the entry, has to end the session.
         self.session.state.end_with_entry(self.member());
@@ -180,7 +189,7 @@ impl WorkerTask {
             self.shards.disconnect();
             self.await_guards_after_break(&mut commands).await;
         }
-        self.depart().await;
+        let _ = departed.send(self.depart().await);
     }
 
     /// Gets the first assignment that takes account of us.
@@ -231,6 +240,7 @@ impl WorkerTask {
 
         while renewals.status().phase.is_live() {
             let next_check = self.watcher.next_check().unwrap_or(self.next_read);
+            let warn_at = self.stage.warn_at().unwrap_or(self.next_read);
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => return,
@@ -243,7 +253,7 @@ impl WorkerTask {
                 }
                 // A renewal may have brought a nudge, or ended the session.
                 _ = renewals.changed() => {}
-                () = clock.sleep_until(self.next_read.min(next_check)) => {}
+                () = clock.sleep_until(self.next_read.min(next_check).min(warn_at)) => {}
             }
 
             let mut confirmations = Vec::new();
@@ -253,10 +263,11 @@ impl WorkerTask {
                         self.shards.on_guard_ended(guard, kind, reply)
                     }
                     WorkerCommand::Confirm(request) => confirmations.push(request),
-                    WorkerCommand::Leave { reply } => {
+                    WorkerCommand::Leave => {
                         // The record should say soon that we leave, or others would keep assigning
                         // shards to us.
-                        self.stage.leave(reply);
+                        self.stage =
+                            Stage::Leaving { warn_at: Some(self.now().plus(LEAVE_WARNING_DELAY)) };
                         self.next_read = clock.now().boot;
                         self.shards.revoke_all();
                     }
@@ -268,6 +279,8 @@ impl WorkerTask {
             if self.stage.is_leaving() && !self.shards.holds_any() {
                 return;
             }
+            self.warn_of_held_shards();
+
             // A lost holder must not write, not even to give up the shards whose guards have ended.
             if !self.session.state.is_live() {
                 return;
@@ -279,6 +292,22 @@ impl WorkerTask {
                 self.next_read = clock.now().boot.plus(self.jittered_interval());
             }
         }
+    }
+
+    /// Names the shards that keep the worker from leaving, if that is due. A program that has
+    /// forgotten to drop one would otherwise hang without a hint.
+    fn warn_of_held_shards(&mut self) {
+        if self.stage.warn_at().is_none_or(|warn_at| self.now() < warn_at) {
+            return;
+        }
+        self.stage = Stage::Leaving { warn_at: None };
+
+        let held: Vec<_> = self.shards.held_numbers().map(|number| number.to_string()).collect();
+        tracing::warn!(
+            group = %self.membership.name(),
+            "the worker leaves when the program has released its shards: it still has {}",
+            held.join(", ")
+        );
     }
 
     /// After a break, waits until the user has ended the guards of all shards.
@@ -297,16 +326,15 @@ impl WorkerTask {
             // Guards need no reply: they know of the loss, and report that.
             match command {
                 WorkerCommand::Release { guard, .. } => self.shards.forget_guard(guard.id),
-                WorkerCommand::Confirm(_) => {}
-                WorkerCommand::Leave { reply } => self.stage.leave(reply),
+                WorkerCommand::Confirm(_) | WorkerCommand::Leave => {}
             }
         }
     }
 
     /// Leaves the group. If possible, one write removes our entry and gives our shards to the
     /// others.
-    async fn depart(mut self) {
-        self.stage.leave(None);
+    async fn depart(mut self) -> Result<()> {
+        self.stage = Stage::Leaving { warn_at: None };
 
         // End the membership's guard first, or it would take our removal of its entry for a loss.
         // We also acknowledge a break here. Releasing the guard below would otherwise remove the
@@ -351,9 +379,7 @@ impl WorkerTask {
         if result.is_ok() {
             self.record.flush().await;
         }
-        if let Stage::Leaving { reply: Some(reply) } = self.stage {
-            let _ = reply.send(result);
-        }
+        result
     }
 
     /// Our id among the members.

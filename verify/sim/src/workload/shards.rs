@@ -71,7 +71,7 @@ impl User {
 
     /// Works on shards until `until` and the end of faults, or without it until each shard has a worker. Returns
     /// whether that came before the worker lost its lease.
-    async fn work(&mut self, mut worker: ShardWorker, until: Option<BootTime>) -> bool {
+    async fn work(&mut self, worker: ShardWorker, until: Option<BootTime>) -> bool {
         let mut held: Vec<HeldShard> = Vec::new();
         let longest = self.habits().check_interval / 2;
         let is_done = loop {
