@@ -1,12 +1,14 @@
 //! Two candidates, one leader at a time, and an observer: `cargo run --example leader_loop`.
+//! An operator removes the first leader, and later shuts both candidates down gracefully.
 
 use std::time::Duration;
 
 use futures::StreamExt;
 use leaselock::election::{Election, Leadership};
 use leaselock::{Break, FencingToken, Payload};
+use tokio::sync::watch;
 
-const WORK: Duration = Duration::from_millis(1000);
+const BATCH: Duration = Duration::from_millis(400);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -29,17 +31,28 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     });
 
-    let ada = tokio::spawn(lead(candidate(&url, "ada").await?));
-    let grace = tokio::spawn(lead(candidate(&url, "grace").await?));
-    pause(WORK / 4).await;
+    // A service would stop on a signal instead, such as `tokio::signal::ctrl_c()`.
+    let (stop, stopped) = watch::channel(());
+    let ada = tokio::spawn(serve(candidate(&url, "ada").await?, stopped.clone()));
+    let grace = tokio::spawn(serve(candidate(&url, "grace").await?, stopped));
+    let operator = leaselock::open(&url).await?;
+    let election = operator.election("orders");
+    let first = leader_after(&election, None).await?;
+
     // An operator removes the leader. It notices that at its next renewal, and campaigns again. The next
     // leader begins only after that.
     let options = Break::force().reason("to show what happens");
-    leaselock::open(&url).await?.lock("orders").break_lease(options).await?;
+    operator.lock("orders").break_lease(options).await?;
     println!("operator: removed the leader");
+    leader_after(&election, Some(first)).await?;
+    pause(BATCH * 3 / 2).await;
+
+    // The standby returns at once. The leader finishes its batch, and resigns.
+    println!("operator: stops both candidates");
+    stop.send(())?;
     let (ada, grace) = (ada.await??, grace.await??);
-    println!("done: terms {ada} and {grace}");
-    assert_ne!(ada, grace);
+    println!("done: batches in the last term of ada: {ada:?}, of grace: {grace:?}");
+    assert_eq!(election.leader().await?, None);
     watching.abort();
     Ok(())
 }
@@ -53,16 +66,38 @@ async fn candidate(url: &str, name: &'static str) -> leaselock::Result<Election>
     Ok(store.election("orders").ttl(ttl).owner(name).payload(address))
 }
 
-/// Campaigns until the work was done in one term, and returns that term.
-async fn lead(election: Election) -> leaselock::Result<u64> {
+/// Works whenever this candidate leads, until it is stopped. Returns the number of batches in its last
+/// term, or `None` if it was a standby by then.
+async fn serve(
+    election: Election,
+    mut stopped: watch::Receiver<()>,
+) -> leaselock::Result<Option<u32>> {
     let work = async |leadership: &Leadership| {
         let _end = ReportEnd(leadership.term());
         println!("term {} begins", leadership.term());
-        pause(WORK).await;
-        println!("term {}: the work is done", leadership.term());
-        leadership.term().get()
+        let mut batches = 0;
+        while !leadership.is_stopping() {
+            pause(BATCH).await;
+            batches += 1;
+            println!("term {}: batch {batches} is done", leadership.term());
+        }
+        batches
     };
-    election.lead(work).await
+    election.lead_until(stopped.changed(), work).await
+}
+
+/// Waits for a leader whose term is later than `former`, and returns its term.
+async fn leader_after(
+    election: &Election,
+    former: Option<FencingToken>,
+) -> leaselock::Result<FencingToken> {
+    let mut changes = election.observe();
+    loop {
+        let leader = changes.next().await.expect("the store is not shut down")?;
+        if let Some(leader) = leader.filter(|leader| Some(leader.term) > former) {
+            return Ok(leader.term);
+        }
+    }
 }
 
 /// Prints a line when the work ends, also if the library stops it after a loss.

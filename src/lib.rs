@@ -59,6 +59,7 @@
 //! - [`quorum`]: a lock over several independent stores, which survives the failure of a minority.
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
+//!   [`lead_until`](election::Election::lead_until) runs a service that can shut down gracefully.
 //! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
 //! - [`Store::barrier`]: a latch for each round.

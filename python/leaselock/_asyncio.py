@@ -278,13 +278,19 @@ async def _cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellat
 
 
 async def lead_async(
-    self: _leaselock.Election, work: Callable[[_leaselock.Guard], Awaitable[T]]
-) -> T:
+    self: _leaselock.Election, work: Callable[[_leaselock.Guard], Awaitable[T]], *, stop: asyncio.Event | None = None
+) -> T | None:
     """Become the leader, await `work(guard)`, and return its result.
 
     If this process loses the leadership, `work` is cancelled. The call then
     waits to be elected again, and starts `work` anew. The wait to be
     elected has no time limit, whatever the election's `timeout` is.
+
+    To shut down gracefully, pass an `asyncio.Event` as `stop`, and set it.
+    A call that waits to be elected then returns None. A leader's `work` is
+    not cancelled: it should look at the event, finish what it has begun and
+    return. The call then resigns. If the leadership is lost meanwhile, it
+    raises `Lost`.
 
     If the store goes down while the call waits to be elected, the call
     keeps waiting. It logs a warning every 30 to 45 s, depending on `ttl`.
@@ -292,9 +298,9 @@ async def lead_async(
     In that case the call raises `Unavailable` instead of the first warning.
     """
     while True:
-        guard: _leaselock.Guard = await await_acquisition(
-            self, self._acquire(timeout=-1), Acquirer.current()
-        )
+        guard = await _campaign(self, stop)
+        if guard is None:
+            return None
         try:
             result = await run_async(guard, work(guard))
         except BaseException as error:
@@ -304,8 +310,9 @@ async def lead_async(
                 raise
             await guard._exit_block(raised=True).start()
             # The work can also raise `Lost` for another lock. That is its own error, and must not
-            # start a new term. Nor can there be one after a shutdown.
-            if isinstance(error, Lost) and error.reason != "released" and guard.loss is not None:
+            # start a new term. Nor can there be one after a shutdown or a stop.
+            is_own_loss = isinstance(error, Lost) and error.reason != "released" and guard.loss is not None
+            if is_own_loss and not (stop and stop.is_set()):
                 continue
             raise
 
@@ -313,3 +320,34 @@ async def lead_async(
         # `raised=True` suppresses that error.
         await guard._exit_block(raised=True).start()
         return result
+
+
+async def _campaign(election: _leaselock.Election, stop: asyncio.Event | None) -> _leaselock.Guard | None:
+    """Wait until this process is elected. Return None if `stop` is set first."""
+    import asyncio
+
+    if stop and stop.is_set():
+        return None
+    acquisition = await_acquisition(election, election._acquire(timeout=-1), Acquirer.current())
+    if not stop:
+        guard: _leaselock.Guard = await acquisition
+        return guard
+
+    campaign = asyncio.ensure_future(acquisition)
+    stopped = asyncio.ensure_future(stop.wait())
+    try:
+        try:
+            await asyncio.wait({campaign, stopped}, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            await _cancel_and_wait(campaign, Cancellation())
+            raise
+        # A cancelled campaign undoes what it has written, so the process can exit afterwards.
+        await _cancel_and_wait(campaign, Cancellation())
+    except BaseException:
+        # The campaign may have won just then. Nobody gets its guard, so nothing else would release it.
+        if not campaign.cancel() and not campaign.cancelled() and campaign.exception() is None:
+            election._abandon(campaign.result())
+        raise
+    finally:
+        stopped.cancel()
+    return None if campaign.cancelled() else campaign.result()

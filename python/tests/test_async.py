@@ -492,6 +492,49 @@ def test_leader_starts_again_in_each_term(store):
     run(main())
 
 
+def test_stop_ends_a_standby_and_lets_a_leader_finish(store):
+    async def main():
+        stop, leads, batch_ends = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+        async def work(guard):
+            leads.set()
+            await batch_ends.wait()
+            return "finished"
+
+        leader = asyncio.ensure_future(store.election("x").lead_async(work, stop=stop))
+        await leads.wait()
+        standby, cancelled = (asyncio.ensure_future(store.election("x").lead_async(work, stop=stop)) for _ in range(2))
+        await store.election("x").leader_async()
+        cancelled.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await cancelled
+
+        stop.set()
+        assert await standby is None and not leader.done()
+        batch_ends.set()
+        assert await leader == "finished"
+        info = store.lock("x").inspect()
+        assert info["state"] == "free" and [term["ended"] for term in info["history"]] == ["released"]
+        assert await store.election("x").lead_async(work, stop=stop) is None
+
+    run(main())
+
+
+def test_loss_after_the_stop_starts_no_new_term(store):
+    async def main():
+        stop = asyncio.Event()
+
+        async def work(guard):
+            stop.set()
+            await store.lock("x").break_lease_async(force=True)
+            await asyncio.sleep(PATIENCE)
+
+        with pytest.raises(leaselock.Lost):
+            await store.election("x", renew_every=FAST_RENEWAL).lead_async(work, stop=stop)
+
+    run(main())
+
+
 def test_observe_follows_the_leader(store):
     async def main():
         election = store.election("x", owner="me", payload={"at": "here"})

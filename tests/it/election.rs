@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
+use leaselock::clock::Clock;
 use leaselock::election::{CandidateHealth, Election, Leader, Leadership};
 use leaselock::inspect::LockState;
 use leaselock::{
@@ -20,7 +21,7 @@ use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for a slow and busy host.
@@ -325,7 +326,7 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
     for _ in 0..500 {
         let store = leaselock::open("memory:///").await.expect("opens");
         let election = store.election("x");
-        let (elected, is_elected) = tokio::sync::oneshot::channel();
+        let (elected, is_elected) = oneshot::channel();
         let leading = tokio::spawn(async move {
             let leadership = election.campaign().await.expect("is elected");
             elected.send(()).expect("the test waits");
@@ -451,6 +452,150 @@ async fn output_is_returned_even_if_the_resignation_fails() {
         assert_eq!(election.health(), CandidateHealth::Following);
         assert_eq!(state(&election).await, LockState::Held, "{kind:?}");
     }
+}
+
+/// A candidate in a task of its own, whose work is a series of batches of 20 s.
+struct Service {
+    stop: Option<oneshot::Sender<()>>,
+    /// Its output is the number of finished batches.
+    task: tokio::task::JoinHandle<Result<Option<u32>>>,
+    begun: Arc<AtomicU32>,
+}
+
+impl Service {
+    async fn start(world: &World) -> Self {
+        let election = world.election().await;
+        let (stop, stopped) = oneshot::channel();
+        let begun = Arc::new(AtomicU32::new(0));
+        let (clock, counter) = (world.clock.clone(), Arc::clone(&begun));
+        let work = async move |leadership: &Leadership| {
+            let mut finished = 0;
+            while !leadership.is_stopping() {
+                counter.fetch_add(1, Ordering::SeqCst);
+                clock.sleep_until(clock.now().boot.plus(SECOND * 20)).await;
+                finished += 1;
+            }
+            finished
+        };
+        let task = tokio::spawn(async move { election.lead_until(stopped, work).await });
+        world.pass(SECOND).await;
+        Self { stop: Some(stop), task, begun }
+    }
+
+    /// Stops it, and lets no time pass.
+    async fn stop(&mut self) {
+        self.stop.take().expect("runs").send(()).expect("listens");
+        run_ready_tasks().await;
+    }
+
+    fn batches_begun(&self) -> u32 {
+        self.begun.load(Ordering::SeqCst)
+    }
+
+    fn output(self) -> Result<Option<u32>> {
+        self.task.now_or_never().expect("has ended").expect("no panic")
+    }
+}
+
+#[tokio::test]
+async fn stopped_standby_returns_at_once_even_in_an_outage() {
+    for is_available in [true, false] {
+        let world = World::new();
+        let _leader = Service::start(&world).await;
+        let mut standby = Service::start(&world).await;
+        world.set_store_available(is_available);
+        world.pass(SECOND * 10).await;
+
+        standby.stop().await;
+
+        assert_eq!(standby.batches_begun(), 0);
+        assert_eq!(standby.output().expect("stops"), None);
+    }
+}
+
+#[tokio::test]
+async fn stopped_leader_finishes_its_batch_and_the_next_needs_no_ttl() {
+    let world = World::new();
+    let mut leader = Service::start(&world).await;
+    let standby = Service::start(&world).await;
+
+    leader.stop().await;
+    world.pass(SECOND * 15).await;
+    assert!(!leader.task.is_finished() && standby.batches_begun() == 0, "the batch goes on");
+
+    // The batch ends within 4 s, and a standby polls at least every 5 s.
+    world.pass(SECOND * 10).await;
+    assert_eq!(leader.output().expect("stops"), Some(1));
+    assert_eq!(standby.batches_begun(), 1);
+    let history = world.election().await.inspect().await.expect("reads").history;
+    assert_eq!(history[0].ended.as_str(), "released");
+}
+
+/// The process may exit as soon as the call returns, so nothing must be left to the background.
+#[tokio::test]
+async fn stopped_leader_returns_only_when_it_has_resigned() {
+    let world = World::new();
+    let election = world.election().await;
+    world.objects.answer_after(&world.clock, SECOND / 2);
+    let (stop, stopped) = oneshot::channel();
+    let mut stop = Some(stop);
+    let mut stopped_at = None;
+    let work = async |leadership: &Leadership| {
+        stop.take().expect("has one term").send(()).expect("listens");
+        leadership.stopping().await;
+        stopped_at = Some(world.clock.now().boot);
+    };
+
+    let output = world.passing(election.lead_until(stopped, work)).await;
+
+    assert_eq!(output.expect("leads"), Some(()));
+    assert!(world.clock.now().boot.since(stopped_at.expect("was asked")) >= SECOND / 2);
+    assert_eq!(world.passing(state(&election)).await, LockState::Free);
+}
+
+#[tokio::test]
+async fn candidate_that_is_stopped_while_it_is_elected_undoes_that_before_it_returns() {
+    let world = World::new();
+    world.election().await.lead(async |_| ()).await.expect("creates the record");
+    let election = world.election().await;
+    world.passing(state(&election)).await;
+    let (written, mut is_written) = mpsc::unbounded_channel();
+    world.objects.on_put(move |_, _, _| {
+        let _ = written.send(());
+    });
+    world.objects.answer_after(&world.clock, SECOND / 4);
+    world.objects.reset();
+
+    let output = world.passing(election.lead_until(is_written.recv(), async |_| ())).await;
+
+    assert_eq!(output.expect("stops"), None);
+    assert_eq!(world.objects.counts().writes(), 2, "it has entered the record, and left it");
+    assert_eq!(world.passing(state(&election)).await, LockState::Free);
+}
+
+#[tokio::test]
+async fn candidate_that_is_stopped_beforehand_sends_nothing() {
+    let world = World::new();
+    let election = world.election().await;
+
+    let output = election.lead_until(async {}, async |_| ()).await;
+
+    assert_eq!(output.expect("stops"), None);
+    assert_eq!(world.objects.counts().total(), 0);
+}
+
+#[tokio::test]
+async fn loss_after_the_stop_is_an_error_and_starts_no_new_term() {
+    let world = World::new();
+    let mut leader = Service::start(&world).await;
+    leader.stop().await;
+
+    // The host sleeps through the lease.
+    world.clock.advance(SECOND * 60);
+    world.pass(SECOND * 3).await;
+
+    assert_eq!(leader.batches_begun(), 1);
+    assert_eq!(leader.output().expect_err("was cut off").kind(), ErrorKind::Lost);
 }
 
 #[tokio::test]

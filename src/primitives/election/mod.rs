@@ -3,11 +3,23 @@
 //! To *campaign* is to acquire the lock, to *resign* is to release it, and the *term* is its
 //! fencing token. Unlike in Raft, candidates do not vote or talk to each other: the store's
 //! compare-and-swap decides.
+//!
+//! [`Store::election`](crate::Store::election) makes an [`Election`]. Then choose how to lead:
+//!
+//! - [`lead_until`](Election::lead_until) is for a service. It also shuts down gracefully, for
+//!   example on SIGTERM.
+//! - [`lead`](Election::lead) is for work that ends by itself.
+//! - [`campaign`](Election::campaign) wins a single term, and leaves the rest to you.
 
+use std::convert::Infallible;
 use std::fmt;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::Stream;
+use tokio::sync::watch;
 
 use crate::driver::{LockTarget, waiting_methods};
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
@@ -27,6 +39,10 @@ mod observe;
 pub use crate::primitives::election::health::CandidateHealth;
 use crate::primitives::election::health::{ActiveTerm, ActiveTerms};
 pub use crate::primitives::election::observe::Leader;
+
+/// How long a stopped standby waits for the store to undo its campaign. That takes a few requests, and
+/// an outage must not hold up a shutdown.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone.
 /// Nothing is sent before the first campaign.
@@ -54,6 +70,8 @@ pub use crate::primitives::election::observe::Leader;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// A service that should stop gracefully uses [`lead_until`](Self::lead_until) instead.
 #[derive(Clone)]
 pub struct Election {
     target: LockTarget,
@@ -113,6 +131,10 @@ impl Election {
     /// Then this candidate campaigns again, and starts the work anew in its next term. When the
     /// work is done, it resigns and returns the output.
     ///
+    /// **To shut down gracefully, use [`lead_until`](Self::lead_until).** A standby never runs the
+    /// work, so it would not see a request to stop in there. And a `select!` with the signal would
+    /// cut the leader's work off, and could exit before the resignation.
+    ///
     /// Work is only dropped where it awaits. Work that blocks its thread runs on, and its late
     /// output is discarded; [`health`](Self::health) shows this.
     ///
@@ -126,20 +148,109 @@ impl Election {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and resigns in the background.
-    pub async fn lead<T>(&self, mut work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
+    pub async fn lead<T>(&self, work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
+        let output = self.lead_until(pending::<()>(), work).await?;
+        Ok(output.expect("only a stop ends a campaign without an error"))
+    }
+
+    /// As [`lead`](Self::lead), and shuts down gracefully when `stop` completes, whatever its output.
+    ///
+    /// - A standby gives up its campaign, and returns `None` at once. If a write of that campaign is
+    ///   on its way, it first waits up to 2 s to undo it.
+    /// - A leader's work is *asked* to stop: [`Leadership::is_stopping`] turns true. The work keeps
+    ///   its leadership for as long as it needs to finish. Then the leader resigns and returns the
+    ///   output.
+    ///
+    /// The process can exit right afterwards, and the next candidate need not wait for the TTL.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let sent = tokio::sync::Notify::new();
+    /// # let send_reminders = async |_term| sent.notify_one();
+    /// # let shutdown_signal = || sent.notified();
+    /// let stop = shutdown_signal(); // such as `tokio::signal::ctrl_c()`, or `token.cancelled()`
+    /// let election = store.election("reminders");
+    /// election
+    ///     .lead_until(stop, async |leadership| {
+    ///         while !leadership.is_stopping() {
+    ///             send_reminders(leadership.term()).await; // a stop does not cut this off
+    ///             tokio::select! {
+    ///                 () = tokio::time::sleep(Duration::from_secs(60)) => {}
+    ///                 () = leadership.stopping() => {}
+    ///             }
+    ///         }
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Lost`](ErrorKind::Lost): the leadership was lost after the stop, so the work was dropped
+    /// before it had finished. Others as [`lead`](Self::lead).
+    ///
+    /// # Cancel safety
+    /// As [`lead`](Self::lead).
+    pub async fn lead_until<T>(
+        &self,
+        stop: impl Future,
+        mut work: impl AsyncFnMut(&Leadership) -> T,
+    ) -> Result<Option<T>> {
+        let mut stop = pin!(async {
+            stop.await;
+        });
         loop {
-            let leadership = self.campaign().await?;
-            match leadership.guard.run(work(&leadership)).await {
+            let elected = tokio::select! {
+                biased;
+                () = &mut stop => None,
+                elected = self.campaign() => Some(elected?),
+            };
+            let Some(leadership) = elected else {
+                self.wait_for_withdrawal().await;
+                return Ok(None);
+            };
+
+            let ended = tokio::select! {
+                biased;
+                never = leadership.ask_to_stop_after(&mut stop) => match never {},
+                ended = leadership.guard.run(work(&leadership)) => ended,
+            };
+            match ended {
                 Ok(output) => {
                     // The work is done, so its output matters more than a failed resignation. The
                     // lease then expires by itself.
                     let _ = leadership.resign().await;
-                    return Ok(output);
+                    return Ok(Some(output));
                 }
                 // Dropping the leadership ends this term, and we campaign again.
-                Err(error) if error.kind() == ErrorKind::Lost => {}
-                Err(error) => return Err(error),
+                Err(error) if error.kind() == ErrorKind::Lost && !leadership.is_stopping() => {}
+                Err(error) => {
+                    drop(leadership);
+                    self.wait_for_withdrawal().await;
+                    return Err(error);
+                }
             }
+        }
+    }
+
+    /// Waits until a dropped campaign or leadership has left the record. If the process exited before
+    /// that, its entry could keep the other candidates waiting for a TTL.
+    async fn wait_for_withdrawal(&self) {
+        let clock = Arc::clone(self.clock());
+        let deadline = clock.now().boot.plus(WITHDRAWAL_TIMEOUT);
+        let timeout = async move {
+            clock.sleep_until(deadline).await;
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = self.flush() => {}
+            // The caller may have no timers, so the library sleeps for us.
+            _ = async { self.target.client.call_cancellable(timeout).await } => {}
         }
     }
 
@@ -201,7 +312,11 @@ impl Election {
             Wait::Forever => self.acquire_through_outages().await?,
             Wait::Try | Wait::Until(_) => self.target.guard(&self.options, wait).await?,
         };
-        Ok(Leadership { _active: self.terms.add(&guard), guard })
+        Ok(Leadership {
+            _active: self.terms.add(&guard),
+            guard,
+            stopping: watch::Sender::new(false),
+        })
     }
 
     /// Acquires the lock, and starts again whenever an acquisition has given up on an outage.
@@ -245,6 +360,8 @@ impl Election {
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
     guard: LockGuard,
+    /// Whether the work has been asked to stop.
+    stopping: watch::Sender<bool>,
     /// Keeps the term in [`Election::health`] for as long as this value exists.
     _active: Arc<ActiveTerm>,
 }
@@ -273,6 +390,29 @@ impl Leadership {
     /// Once false, it stays false, except with [late renewals](crate::StoreBuilder::late_renewals).
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
+    }
+
+    /// Whether the work should finish what it has begun and return, because the `stop` of
+    /// [`Election::lead_until`] has completed. It is always false otherwise.
+    pub fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Completes when [`is_stopping`](Self::is_stopping) is true. Use it to cut short a wait between
+    /// two pieces of work.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn stopping(&self) {
+        // It cannot fail, because we have the sender.
+        let _ = self.stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    }
+
+    /// Asks the work to stop once `stop` has completed. It never returns, because the work goes on.
+    async fn ask_to_stop_after(&self, stop: impl Future<Output = ()>) -> Infallible {
+        stop.await;
+        self.stopping.send_replace(true);
+        pending().await
     }
 
     /// Resigns, with one write. The next candidate that polls is elected.
