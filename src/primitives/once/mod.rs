@@ -138,6 +138,17 @@ impl Once {
     }
 
     /// The key.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("payments/42");
+    /// assert_eq!(once.key(), "payments/42");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn key(&self) -> &str {
         &self.target.name
     }
@@ -152,6 +163,21 @@ impl Once {
     /// agree. If the store's time is unknown, results stay forever. An expired result stays in the
     /// store until the next run replaces it, you [`forget`](Self::forget) it, or
     /// [`Store::prune`](crate::Store::prune) deletes its record.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// // Those who ask within an hour get the same rate. The first caller after that fetches a new one.
+    /// let once = store.once("rates/eur").retention(Duration::from_secs(3600));
+    /// let rate = once.run(async |_guard| Ok::<_, std::io::Error>(108)).await?;
+    /// # assert!(matches!(rate, leaselock::once::Outcome::Ran(108)));
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
@@ -163,6 +189,21 @@ impl Once {
     ///
     /// After that, the call fails with [`Unconfirmed`](ErrorKind::Unconfirmed). To stop waiting
     /// sooner, drop the call instead of lowering this: the attempts then go on in the background.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// // A repeated payment is costly, so its success should outlast an outage of an hour.
+    /// let once = store.once("payments/42").record_timeout(Duration::from_secs(3600));
+    /// let outcome = once.run(async |_guard| charge(once.key()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn record_timeout(mut self, time: Duration) -> Self {
         self.record_timeout = time;
@@ -179,6 +220,24 @@ impl Once {
     ///
     /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails
     /// records none, so the key can then be used for a corrected request.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42").fingerprint("999 cents");
+    /// let paid = once.run(async |_guard| charge(once.key()).await).await?;
+    ///
+    /// let another = store.once("payments/42").fingerprint("5 cents");
+    /// let refused = another.run(async |_guard| charge(another.key()).await).await;
+    /// assert_eq!(refused.unwrap_err().kind(), ErrorKind::FingerprintMismatch);
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use = "it returns the changed value"]
     pub fn fingerprint(mut self, request: impl AsRef<[u8]>) -> Self {
         self.fingerprint = Some(fingerprint::of_text(request.as_ref()));
@@ -193,6 +252,24 @@ impl Once {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be written as JSON, for
     /// example because it has a map whose keys are tuples.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// #[derive(serde::Serialize)]
+    /// struct Payment {
+    ///     customer: u64,
+    ///     cents: u64,
+    /// }
+    ///
+    /// let once = store.once("payments/42").fingerprint_json(&Payment { customer: 7, cents: 999 })?;
+    /// let outcome = once.run(async |_guard| charge(once.key()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn fingerprint_json<T: Serialize + ?Sized>(mut self, request: &T) -> Result<Self> {
         let digest = fingerprint::of_value(request).map_err(|error| {
             let message = format!("the fingerprint of {:?} cannot be written as JSON", self.key());
@@ -205,6 +282,20 @@ impl Once {
     /// Accepts a key with a word such as `null` or `None`, as in `migrations/7-not-null`. By
     /// default such a key is [refused](check_key), because it was probably made from a missing
     /// value, and unrelated requests would share its result.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("migrations/7-not-null");
+    /// assert_eq!(once.start().await.unwrap_err().kind(), ErrorKind::InvalidName);
+    /// assert!(once.trust_key(true).start().await.is_ok());
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use = "it returns the changed value"]
     pub fn trust_key(mut self, is_trusted: bool) -> Self {
         self.is_key_trusted = is_trusted;
@@ -240,6 +331,26 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future drops the work and releases the lease in the background. If the work has
     /// returned, its success is recorded all the same.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::Outcome;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42");
+    ///
+    /// let first = once.run(async |_guard| charge(once.key()).await).await?;
+    /// assert!(matches!(first, Outcome::Ran(7)));
+    ///
+    /// // This call, in any process, gets the same receipt and charges nothing.
+    /// let second = once.run(async |_guard| charge(once.key()).await).await?;
+    /// assert!(matches!(second, Outcome::AlreadyDone(7)));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
@@ -255,6 +366,24 @@ impl Once {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42");
+    /// match once.try_run(async |_guard| charge(once.key()).await).await {
+    ///     Ok(outcome) => println!("{outcome:?}"),
+    ///     Err(error) if error.kind() == ErrorKind::Busy => println!("in progress, ask again later"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
@@ -271,6 +400,27 @@ impl Once {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42");
+    /// let limit = Duration::from_secs(5);
+    /// match once.run_timeout(limit, async |_guard| charge(once.key()).await).await {
+    ///     Ok(outcome) => println!("{outcome:?}"),
+    ///     Err(error) if error.kind() == ErrorKind::Busy => println!("still in progress after 5 s"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn run_timeout<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         limit: impl Into<Option<Duration>>,
@@ -293,6 +443,28 @@ impl Once {
     ///
     /// # Cancel safety
     /// As [`Lock::acquire`](crate::Lock::acquire).
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::Start;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42");
+    /// match once.start().await? {
+    ///     Start::Run(run) => match run.guard().run(charge(once.key())).await? {
+    ///         Ok(receipt) => run.finish(&receipt).await?,
+    ///         Err(error) => {
+    ///             run.fail(error.to_string()).await?; // the next caller tries again
+    ///         }
+    ///     },
+    ///     Start::Done(done) => println!("paid before, by {}", done.owner),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn start(&self) -> Result<Start> {
         self.contend(Wait::Forever).await
     }
@@ -305,6 +477,23 @@ impl Once {
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::ErrorKind;
+    /// use leaselock::once::Start;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("payments/42");
+    /// let running = once.try_start().await?;
+    /// assert!(matches!(running, Start::Run(_)));
+    ///
+    /// assert_eq!(once.try_start().await.unwrap_err().kind(), ErrorKind::Busy);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn try_start(&self) -> Result<Start> {
         self.contend(Wait::Try).await
     }
@@ -318,6 +507,24 @@ impl Once {
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("payments/42");
+    /// let running = once.start().await?;
+    ///
+    /// let waited = once.start_timeout(Duration::from_millis(10)).await;
+    /// assert_eq!(waited.unwrap_err().kind(), ErrorKind::Busy);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
         self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
     }
@@ -331,6 +538,23 @@ impl Once {
     ///
     /// # Cancel safety
     /// Cancel safe.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::inspect::LockState;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// let once = store.once("payments/42");
+    /// assert_eq!(once.inspect().await?.state, LockState::Absent);
+    ///
+    /// let paid = once.run(async |_guard| charge(once.key()).await).await?;
+    /// assert_eq!(once.inspect().await?.state, LockState::Done);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn inspect(&self) -> Result<LockInfo> {
         self.target.client.inspect(Kind::Once, self.key()).await
     }
@@ -355,6 +579,22 @@ impl Once {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::Break;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("imports/2026-11");
+    /// # let _hanging = once.start().await?;
+    /// if let Some(runner) = once.inspect().await?.holders.first() {
+    ///     once.break_lease(Break::expecting(runner.token).reason("hangs since noon")).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
         break_lease::run(&self.target, order, &self.options).await
     }
@@ -375,6 +615,24 @@ impl Once {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::{Forget, Outcome};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("reports/2026-11");
+    /// # let _ = once.run(async |_guard| Ok::<_, ()>(1)).await?;
+    /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
+    /// println!("erased the result of {}", erased.owner);
+    ///
+    /// let again = once.run(async |_guard| Ok::<_, std::io::Error>(2)).await?;
+    /// assert!(matches!(again, Outcome::Ran(2)));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn forget(&self, order: Forget) -> Result<Completed> {
         forget::run(&self.target, order).await
     }
@@ -393,6 +651,22 @@ impl Once {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # fn has_exited(_: &leaselock::inspect::Owner) -> bool { false }
+    /// let once = store.once("imports/2026-11");
+    /// if let Some(runner) = once.inspect().await?.holders.first()
+    ///     && has_exited(&runner.owner) // for example, because this process has reaped it
+    /// {
+    ///     once.expire(&[runner.id]).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
         expire(&self.target, holders).await
     }
