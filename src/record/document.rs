@@ -429,7 +429,7 @@ impl Record {
     }
 
     /// Decodes a record of the kind `expected`, or of one that
-    /// [shares its keys](Kind::shares_keys_with).
+    /// shares its keys.
     ///
     /// # Errors
     /// The first fault, with its path in the document. Any other kind is a fault.

@@ -511,9 +511,9 @@ impl Guard {
     /// the meantime.
     ///
     /// Returns a dict. `holder` is the id that you pass to `resume`. `name` is
-    /// the lock's name, `token` its fencing token, and `ttl_ms` the lease's time
-    /// to live in milliseconds. `expires_at` is when the lease ends by this
-    /// host's clock, as text in RFC 3339.
+    /// the lock's name, `token` its fencing token, and `ttl_ms` the lease's
+    /// time to live in milliseconds. `expires_at` is when the lease ends by
+    /// this host's clock, as text in RFC 3339.
     fn detach(&self, py: Python<'_>) -> PyResult<Call> {
         let place = Place::current(py)?;
         // All checks come before we take the guard. A refusal after that would drop it, and so
