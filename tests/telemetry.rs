@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::{Break, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
@@ -26,7 +26,7 @@ async fn every_step_of_a_lock_is_counted() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     recorder.install().expect("is the first");
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     let lock = store.lock("x").renew_every(FAST_RENEWAL).store_clock(false);
 

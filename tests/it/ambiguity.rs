@@ -10,9 +10,9 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::once::{Outcome, Start};
 use leaselock::{ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually;
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_http_store;
@@ -423,7 +423,7 @@ async fn store_that_ignores_conditions_is_refused_before_any_write() {
 
 #[tokio::test]
 async fn store_without_atomic_conditions_is_refused() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     objects.configure(|profile| profile.has_racy_writes = true);
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("unfit");
@@ -432,7 +432,7 @@ async fn store_without_atomic_conditions_is_refused() {
 
 #[tokio::test]
 async fn supported_store_is_checked_once_and_left_clean() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     drop(store.lock("x").acquire().await.expect("acquires"));
     let counts = objects.counts();

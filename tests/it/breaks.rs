@@ -7,9 +7,9 @@ use leaselock::clock::Clock as _;
 use leaselock::inspect::LockInfo;
 use leaselock::quorum::Quorum;
 use leaselock::{Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LossReason, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::loss::loss_of;
 use tokio::task::JoinHandle;
 
@@ -70,12 +70,12 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
 
 struct World {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
 }
 
 impl World {
     fn new() -> Self {
-        Self { clock: ManualClock::new(), objects: CountingStore::in_memory() }
+        Self { clock: ManualClock::new(), objects: Bucket::in_memory() }
     }
 
     async fn process(&self) -> Store {
@@ -95,11 +95,11 @@ impl World {
     async fn start_slow_break<F>(
         &self,
         order: impl FnOnce(Store) -> F,
-    ) -> (CountingStore, JoinHandle<leaselock::Result<BreakOutcome>>)
+    ) -> (Bucket, JoinHandle<leaselock::Result<BreakOutcome>>)
     where
         F: Future<Output = leaselock::Result<BreakOutcome>> + Send + 'static,
     {
-        let line = CountingStore::new(self.objects.as_store()).ignoring(".leaselock");
+        let line = Bucket::new(self.objects.as_store()).ignoring(".leaselock");
         let operator = self.clock.process(line.as_store()).open().await.expect("opens");
         line.hold_puts();
         let breaking = tokio::spawn(order(operator));
@@ -264,7 +264,7 @@ async fn break_does_not_prolong_an_expired_lease() {
     for kind in [Kind::Plain, Kind::Fair] {
         let world = World::new();
         world.objects.stamp_by(&world.clock);
-        let cut = CountingStore::new(world.objects.as_store());
+        let cut = Bucket::new(world.objects.as_store());
         let _dead =
             hold(world.clock.process(cut.as_store()).open().await.expect("opens"), kind).await;
         cut.hold_puts();

@@ -5,16 +5,16 @@ use std::time::Duration;
 use leaselock::clock::Clock as _;
 use leaselock::once::Outcome;
 use leaselock::{ReleaseOutcome, Store};
+use leaselock_test_support::bucket::{Bucket, Counts};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
-use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
 const TTL: Duration = Duration::from_secs(30);
 
-async fn process(objects: &CountingStore, clock: &ManualClock) -> Store {
+async fn process(objects: &Bucket, clock: &ManualClock) -> Store {
     clock.process(objects.as_store()).open().await.expect("opens")
 }
 
@@ -25,7 +25,7 @@ fn counts(gets: u64, creates: u64, updates: u64) -> Counts {
 #[tokio::test]
 async fn each_step_of_a_lock_costs_one_or_two_requests() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock");
+    let objects = Bucket::in_memory().ignoring(".leaselock");
     let first = process(&objects, &clock).await;
     let guard = first.lock("x").ttl(TTL).acquire().await.expect("acquires");
     assert_eq!(objects.counts(), counts(1, 1, 0), "cold, on an absent record");
@@ -53,7 +53,7 @@ async fn each_step_of_a_lock_costs_one_or_two_requests() {
 #[tokio::test]
 async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock");
+    let objects = Bucket::in_memory().ignoring(".leaselock");
     let first = process(&objects, &clock).await.once("x").ttl(TTL);
     let failed = first.run(async |_| Err::<u32, _>("fails")).await.expect("runs");
     assert!(matches!(failed, Outcome::Failed("fails")));
@@ -83,7 +83,7 @@ async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
 #[ignore = "slow"]
 async fn ten_thousand_locks_under_a_session_cost_one_renewal() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+    let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let store = process(&objects, &clock).await;
     objects.reset();
     let session = store.session().ttl(TTL).open().await.expect("opens");
@@ -114,7 +114,7 @@ async fn ten_thousand_locks_under_a_session_cost_one_renewal() {
 #[tokio::test]
 async fn permit_costs_no_more_than_a_lock() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+    let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let store = process(&objects, &clock).await;
     store.lock("warm-up").acquire().await.expect("acquires").release().await.expect("releases");
     objects.reset();
@@ -136,7 +136,7 @@ async fn permit_costs_no_more_than_a_lock() {
 #[tokio::test]
 async fn fair_handoff_costs_one_listing_one_write_and_one_read() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+    let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let (holder, waiter) = (process(&objects, &clock).await, process(&objects, &clock).await);
     let guard = holder.lock("x").ttl(TTL).acquire().await.expect("acquires");
     objects.reset();
@@ -166,7 +166,7 @@ async fn fair_handoff_costs_one_listing_one_write_and_one_read() {
 #[tokio::test]
 async fn each_renewal_costs_one_write_three_times_per_ttl() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock");
+    let objects = Bucket::in_memory().ignoring(".leaselock");
     let store = process(&objects, &clock).await;
     let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
     objects.reset();
@@ -183,7 +183,7 @@ async fn each_renewal_costs_one_write_three_times_per_ttl() {
 #[tokio::test]
 async fn waiting_costs_one_conditional_read_per_poll_and_one_write() {
     let clock = ManualClock::new();
-    let objects = CountingStore::in_memory().ignoring(".leaselock");
+    let objects = Bucket::in_memory().ignoring(".leaselock");
     let holder = process(&objects, &clock).await;
     let guard = holder.lock("x").ttl(TTL).acquire().await.expect("acquires");
     let waiter = process(&objects, &clock).await.lock("x").ttl(TTL).store_clock(false);
@@ -205,10 +205,10 @@ async fn waiting_costs_one_conditional_read_per_poll_and_one_write() {
 
 #[tokio::test]
 async fn standby_of_an_election_costs_14_reads_a_minute_and_takes_no_ticket() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     objects.stamp_by(&clock);
     let _leader = process(&objects, &clock).await.election("x").campaign().await.expect("leads");
-    let own = CountingStore::new(objects.as_store());
+    let own = Bucket::new(objects.as_store());
     let standby = clock.process(own.as_store()).seed(1).open().await.expect("opens").election("x");
     let waiting = tokio::spawn(async move { standby.campaign().await });
 
@@ -353,7 +353,7 @@ async fn connections_to_azurite_are_reused() {
 async fn hundred_readers_or_permits_of_one_process_share_their_requests() {
     for are_readers in [true, false] {
         let clock = ManualClock::new();
-        let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+        let objects = Bucket::in_memory().ignoring(".leaselock/time");
         let store = process(&objects, &clock).await;
         store.lock("warm-up").acquire().await.expect("acquires").release().await.expect("releases");
         objects.answer_after(&clock, Duration::from_millis(50));

@@ -4,8 +4,8 @@
 use std::time::{Duration, SystemTime};
 
 use leaselock::{Break, ErrorKind, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, eventually};
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy, http_date};
 use leaselock_test_support::test_store::TestStore;
@@ -192,7 +192,7 @@ async fn claim_is_taken_over_on_a_store_that_wants_etags_without_quotes() {
 
 #[tokio::test]
 async fn store_with_one_write_a_second_passes() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     objects.limit_writes(&clock, Duration::from_secs(1));
     let store = clock.process(objects.as_store()).check_preconditions(true).open().await;
     let _guard = clock.passing(store.expect("opens").lock("x").acquire()).await.expect("is fit");

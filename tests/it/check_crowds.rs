@@ -9,9 +9,8 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
-use leaselock_test_support::bucket::Limits;
+use leaselock_test_support::bucket::{Bucket, FailKind, Limits};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use object_store::ObjectStoreExt;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -24,13 +23,13 @@ const RACING_WRITES: u64 = 2 * 20 * 16;
 /// A bucket that is 30 ms away.
 struct World {
     clock: ManualClock,
-    bucket: CountingStore,
+    bucket: Bucket,
     processes: AtomicU64,
 }
 
 impl World {
     fn new() -> Arc<Self> {
-        let (clock, bucket) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
         bucket.answer_after(&clock, ROUND_TRIP);
         bucket.stamp_by(&clock);
         Arc::new(Self { clock, bucket, processes: AtomicU64::new(0) })
@@ -49,7 +48,7 @@ impl World {
         self.process_on(&self.bucket).await
     }
 
-    async fn process_on(&self, line: &CountingStore) -> Store {
+    async fn process_on(&self, line: &Bucket) -> Store {
         let seed = self.processes.fetch_add(1, Ordering::Relaxed);
         let builder = self.clock.process(line.as_store()).seed(seed);
         builder.check_preconditions(true).simulate_bucket().open().await.expect("opens")
@@ -75,7 +74,7 @@ impl World {
 
     /// Starts a process, and cuts it off for good in the middle of its races.
     async fn kill_a_checker(&self) {
-        let line = CountingStore::new(self.bucket.as_store());
+        let line = Bucket::new(self.bucket.as_store());
         let store = self.process_on(&line).await;
         tokio::spawn(async move { store.lock("killed").acquire().await.map(drop) });
         self.timed(async {
@@ -221,7 +220,7 @@ async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
 #[tokio::test]
 async fn failure_does_not_count_against_a_repaired_store() {
     let world = World::new();
-    let broken = CountingStore::new(world.bucket.as_store());
+    let broken = Bucket::new(world.bucket.as_store());
     broken.configure(|profile| profile.has_racy_writes = true);
     let store = world.process_on(&broken).await;
     let refused = world.timed(store.lock("x").acquire()).await.result;
@@ -329,7 +328,7 @@ async fn leftovers_are_removed_by_a_refresh_or_a_diagnosis_but_not_while_they_ar
 #[tokio::test]
 async fn frozen_checker_does_not_blame_the_store_for_objects_that_were_removed() {
     let world = World::new();
-    let line = CountingStore::new(world.bucket.as_store());
+    let line = Bucket::new(world.bucket.as_store());
     // The frozen process has its own clock, so that its timers do not fire meanwhile.
     let frozen_clock = ManualClock::new();
     let builder = frozen_clock.process(line.as_store()).check_preconditions(true);

@@ -8,10 +8,9 @@ use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
 use leaselock::internals::record::Ticket;
 use leaselock::{LockGuard, Store};
-use leaselock_test_support::bucket::Counted;
+use leaselock_test_support::bucket::{Bucket, Counted, Counts};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Entry, Fault};
 use leaselock_test_support::record::{record_in, tickets_in};
@@ -27,7 +26,7 @@ struct Contention {
     clock: ManualClock,
     /// The store below `objects`, for requests that are neither counted nor slow.
     raw: Arc<InMemory>,
-    objects: CountingStore,
+    objects: Bucket,
     stores: Vec<Store>,
     /// How often each process acquired the lock.
     acquired: Arc<Mutex<Vec<u64>>>,
@@ -50,7 +49,7 @@ impl Contention {
     /// On a store at this distance. It refuses writes of one object in quicker succession than `interval`.
     async fn at(processes: usize, round_trip: Duration, interval: Option<Duration>) -> Self {
         let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-        let objects = CountingStore::new(Arc::clone(&raw) as _);
+        let objects = Bucket::new(Arc::clone(&raw) as _);
         // Waiters judge tickets by their stamps, which must not depend on the speed of this host.
         objects.stamp_by(&clock);
         // A new record would start its tokens from the real time, so runs would differ.
@@ -147,7 +146,7 @@ impl Contention {
 
     /// The store of a new process that may neither list nor delete, and so can only poll.
     async fn process_without_queue(&self) -> Store {
-        let objects = CountingStore::new(self.objects.as_store());
+        let objects = Bucket::new(self.objects.as_store());
         objects.deny_deletes();
         objects.deny_lists();
         self.clock.process(objects.as_store()).open().await.expect("opens")
@@ -314,7 +313,7 @@ async fn next_waiter_follows_one_ttl_after_a_holder_from_the_queue_died() {
     let stop = contention.start(None);
     contention.pass(Duration::from_secs(2)).await;
     let ttl = Duration::from_secs(6);
-    let objects = CountingStore::new(contention.objects.as_store());
+    let objects = Bucket::new(contention.objects.as_store());
     let dying = contention.clock.process(objects.as_store()).open().await.expect("opens");
     let last = tokio::spawn(async move {
         let guard = dying.lock("x").ttl(ttl).acquire().await.expect("acquires");
@@ -393,7 +392,7 @@ async fn waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place() {
 #[tokio::test]
 async fn lock_is_free_again_after_its_first_renewal_was_never_confirmed() {
     let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-    let cut_off = CountingStore::new(Arc::clone(&raw) as _);
+    let cut_off = Bucket::new(Arc::clone(&raw) as _);
     let waiter = clock.process(cut_off.as_store()).open().await.expect("opens");
     let other = clock.process(Arc::clone(&raw) as _).open().await.expect("opens").lock("x").fair();
     let held = other.acquire().await.expect("acquires");

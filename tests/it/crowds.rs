@@ -15,10 +15,9 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, Store,
     StoreBuilder, TaskRuntime,
 };
-use leaselock_test_support::bucket::Counted;
+use leaselock_test_support::bucket::{Bucket, Counted, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::loss::is_held_after_pause;
 use leaselock_test_support::record::{record_in, tickets_in};
@@ -39,20 +38,20 @@ struct World {
     /// The store below `objects`, for requests that are neither counted nor slow.
     raw: Arc<InMemory>,
     /// The requests of all processes.
-    objects: CountingStore,
+    objects: Bucket,
     processes: AtomicU32,
 }
 
 struct Process {
     store: Store,
     /// The requests of this process alone.
-    objects: CountingStore,
+    objects: Bucket,
 }
 
 impl World {
     fn new() -> Self {
         let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-        let objects = CountingStore::new(Arc::clone(&raw) as _);
+        let objects = Bucket::new(Arc::clone(&raw) as _);
         objects.stamp_by(&clock);
         objects.answer_after(&clock, ROUND_TRIP);
         Self { clock, raw, objects, processes: AtomicU32::new(0) }
@@ -64,7 +63,7 @@ impl World {
 
     async fn process_with(&self, options: impl Fn(StoreBuilder) -> StoreBuilder) -> Process {
         // Each process reads the store's time from an object. Real stores send it with each response.
-        let objects = CountingStore::new(self.objects.as_store()).ignoring(".leaselock/time");
+        let objects = Bucket::new(self.objects.as_store()).ignoring(".leaselock/time");
         let seed = self.processes.fetch_add(1, SeqCst).into();
         let store =
             options(self.clock.process(objects.as_store()).seed(seed)).open().await.expect("opens");
@@ -387,7 +386,7 @@ async fn waiter_that_left_does_not_hide_an_earlier_crash() {
 async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
     let world = World::new();
     let (_holder, first) = world.holder().await;
-    let records = CountingStore::new(world.objects.as_store()).ignoring(".leaselock/");
+    let records = Bucket::new(world.objects.as_store()).ignoring(".leaselock/");
     let store = world.clock.process(records.as_store()).seed(99).open().await.expect("opens");
     let lock = store.lock("x").fair();
     let waiting = tokio::spawn(async move { lock.acquire().await });
@@ -432,7 +431,7 @@ async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
 
 #[tokio::test]
 async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for_the_queue() {
-    for deny in [CountingStore::deny_lists, CountingStore::deny_deletes] {
+    for deny in [Bucket::deny_lists, Bucket::deny_deletes] {
         let world = World::new();
         let (other, user) = (world.process().await, world.process().await);
         deny(&user.objects);

@@ -11,22 +11,22 @@ use leaselock::inspect::{HolderInfo, LockInfo};
 use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 use leaselock::once::Start;
 use leaselock::{LockOptions, LossReason, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
 struct World {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
     questions: Arc<AtomicUsize>,
 }
 
 impl World {
     fn new() -> Self {
-        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
         Self { clock, objects, questions: Arc::default() }
     }
 

@@ -8,9 +8,9 @@ use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
 use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::{Break, LockGuard, LossReason, Store, TaskRuntime};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::loss::is_held_after_pause;
 use leaselock_test_support::test_store::TestStore;
@@ -27,7 +27,7 @@ async fn sessions_in(objects: &dyn ObjectStore, folder: &object_store::path::Pat
 /// A process that has held the locks "a" and "b" under a session, and has been silent for a minute.
 struct World {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
     /// Its clock stands still, so it renews nothing.
     silent_clock: ManualClock,
     guards: Vec<LockGuard>,
@@ -39,7 +39,7 @@ impl World {
     /// The process has run for `lifetime` before.
     async fn new(lifetime: Duration) -> Self {
         let clock = ManualClock::new();
-        let objects = CountingStore::in_memory();
+        let objects = Bucket::in_memory();
         objects.stamp_by(&clock);
         let first_write = Arc::new(OnceLock::new());
         let seen = Arc::clone(&first_write);

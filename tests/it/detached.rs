@@ -10,9 +10,9 @@ use leaselock::internals::record::Record;
 use leaselock::{
     Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LossReason, Payload, ReleaseOutcome,
 };
+use leaselock_test_support::bucket::{Bucket, Counts, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, Counts, FailKind};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::test_store::TestStore;
@@ -83,14 +83,14 @@ async fn force_released_lease_cannot_be_resumed(test_store: TestStore) {
 struct World {
     /// The store below `objects`, for requests that are not counted.
     raw: Arc<InMemory>,
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
 }
 
 impl World {
     fn new() -> Self {
         let raw = Arc::new(InMemory::new());
-        let objects = CountingStore::new(Arc::clone(&raw) as _).ignoring(".leaselock");
+        let objects = Bucket::new(Arc::clone(&raw) as _).ignoring(".leaselock");
         Self { raw, objects, clock: ManualClock::new() }
     }
 

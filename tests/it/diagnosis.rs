@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leaselock::diagnosis::{Diagnosis, Finding, Verdict};
 use leaselock::{ErrorKind, Store};
-use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
@@ -44,7 +44,7 @@ async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStor
 
 #[tokio::test]
 async fn diagnosis_removes_its_objects() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
     use futures::TryStreamExt;
@@ -121,7 +121,7 @@ async fn diagnosis_after_a_shutdown_fails() {
     assert_eq!(store.diagnose().await.expect_err("is shut down").kind(), ErrorKind::ShutDown);
 }
 
-async fn diagnose_together(objects: [&CountingStore; 2]) -> [Diagnosis; 2] {
+async fn diagnose_together(objects: [&Bucket; 2]) -> [Diagnosis; 2] {
     let diagnoses = objects.map(|objects| async {
         let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
         store.diagnose_together("here", Duration::from_secs(4)).await.expect("is open")
@@ -131,7 +131,7 @@ async fn diagnose_together(objects: [&CountingStore; 2]) -> [Diagnosis; 2] {
 
 #[tokio::test]
 async fn joint_diagnosis_of_one_store_passes_and_leaves_no_objects() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     for diagnosis in diagnose_together([&objects, &objects]).await {
         assert!(diagnosis.is_fit() && diagnosis.findings.len() == 2, "{diagnosis:?}");
         assert!(diagnosis.findings[1].seen.contains("none was lost"), "{diagnosis:?}");

@@ -13,9 +13,9 @@ use leaselock::inspect::LockState;
 use leaselock::{
     Break, ErrorKind, FencingToken, LockOptions, LossReason, Payload, ReleaseOutcome, Result,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_store;
@@ -343,13 +343,13 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
 // ------------------------------------------------------------------------ with a clock that tests move
 
 struct World {
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
 }
 
 impl World {
     fn new() -> Self {
-        let objects = CountingStore::in_memory().ignoring(".leaselock");
+        let objects = Bucket::in_memory().ignoring(".leaselock");
         Self { objects, clock: ManualClock::new() }
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading};
 use leaselock::{ErrorKind, LockGuard, ReleaseOutcome, Session};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -75,7 +75,7 @@ async fn acquire(
     tripwire: &Arc<Tripwire>,
     under_session: bool,
 ) -> (LockGuard, Option<Session>) {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let tripping = Arc::clone(tripwire);
     objects.on_put(move |_, _, _| tripping.step());
     let tripping = TrippingClock(clock.clone(), Arc::clone(tripwire));
@@ -140,7 +140,7 @@ async fn open_times_out_on_a_hanging_credentials_file() {
 #[tokio::test]
 async fn slow_link_holds_locks_with_a_long_ttl() {
     for needs in [6, 12, 25].map(Duration::from_secs) {
-        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
         objects.answer_after(&clock, needs);
         let store = clock.process(objects.as_store()).check_preconditions(true);
         let store = store.open().await.expect("opens");
@@ -160,7 +160,7 @@ async fn lease_survives_a_link_that_becomes_slow() {
     for case in [(36, 5_500), (60, 6_000), (60, 9_500), (66, 10_500), (120, 19_000), (600, 95_000)]
     {
         let (ttl, needs) = (Duration::from_secs(case.0), Duration::from_millis(case.1));
-        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
         let store = clock.process(objects.as_store()).open().await.expect("opens");
         let guard = store.lock("x").ttl(ttl).acquire().await.expect("acquires");
         objects.answer_after(&clock, needs);
@@ -173,7 +173,7 @@ async fn lease_survives_a_link_that_becomes_slow() {
 
 #[tokio::test]
 async fn inspect_over_a_slow_link_succeeds() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     objects.answer_after(&clock, Duration::from_secs(6));
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     clock.passing(store.lock("x").inspect()).await.expect("the answer is waited for");
@@ -181,7 +181,7 @@ async fn inspect_over_a_slow_link_succeeds() {
 
 #[tokio::test]
 async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     objects.hold_puts();
     let lock = store.lock("x").ttl(Duration::from_secs(600));
@@ -197,7 +197,7 @@ async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
 #[tokio::test]
 async fn acquire_timeout_holds_while_the_store_hangs() {
     for limit in [3, 60].map(Duration::from_secs) {
-        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
         let store = clock.process(objects.as_store()).open().await.expect("opens");
         objects.answer_after(&clock, Duration::from_secs(3600));
         let lock = store.lock("x").ttl(Duration::from_secs(600));
@@ -213,7 +213,7 @@ async fn acquire_timeout_holds_while_the_store_hangs() {
 
 #[tokio::test]
 async fn failed_renewal_reports_its_reason() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
     objects.fail_next_puts(1000, FailKind::BeforeGeneric);
@@ -229,7 +229,7 @@ async fn failed_renewal_reports_its_reason() {
 
 #[tokio::test]
 async fn full_disk_ends_an_acquisition_at_once() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let lock = store.lock("x");
     clock.passing(lock.acquire()).await.expect("acquires").release().await.expect("releases");

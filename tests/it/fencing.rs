@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use leaselock::fencing::{Claimed, Fence, Objects};
 use leaselock::{ErrorKind, FencingToken, LockGuard, ReleaseOutcome, Store};
+use leaselock_test_support::bucket::{Bucket, Counts, FailKind};
 use leaselock_test_support::clock::eventually;
-use leaselock_test_support::counting::{CountingStore, Counts, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
@@ -341,7 +341,7 @@ async fn corrupt_token_is_reported_and_left_unchanged() {
 struct Fixture {
     store: Store,
     inner: Arc<InMemory>,
-    counting: CountingStore,
+    counting: Bucket,
     objects: Objects,
     guard: LockGuard,
 }
@@ -350,7 +350,7 @@ impl Fixture {
     async fn new() -> Self {
         let store = leaselock::open("memory:///").await.expect("opens");
         let inner = Arc::new(InMemory::new());
-        let counting = CountingStore::new(Arc::clone(&inner) as _).ignoring(".leaselock");
+        let counting = Bucket::new(Arc::clone(&inner) as _).ignoring(".leaselock");
         let objects = store.objects_on(counting.as_store());
         let guard = store.lock("writers").acquire().await.expect("acquires");
         // The first write checks the store. The counted requests must not contain that check.

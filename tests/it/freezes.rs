@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::Lock;
 use leaselock::inspect::LockState;
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::CountingStore;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 const TTL: Duration = Duration::from_secs(30);
 
 /// A semaphore with one permit in a new process.
-async fn semaphore(clock: &ManualClock, objects: &CountingStore) -> Lock {
+async fn semaphore(clock: &ManualClock, objects: &Bucket) -> Lock {
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     store.semaphore("api", 1).permits(1).ttl(TTL)
 }
@@ -36,7 +36,7 @@ fn alarms(snapshotter: &Snapshotter) -> u64 {
 async fn freeze_after_a_release_raises_no_alarm() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let (api, other) = (semaphore(&clock, &objects).await, semaphore(&clock, &objects).await);
 
     // The process waits in the queue, so it has a ticket that must not outlast its release.
@@ -57,7 +57,7 @@ async fn freeze_after_a_release_raises_no_alarm() {
 async fn holder_raises_an_alarm_after_a_freeze() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let api = semaphore(&clock, &objects).await;
     let _guard = clock.passing(api.acquire()).await.expect("acquires");
 
@@ -69,7 +69,7 @@ async fn holder_raises_an_alarm_after_a_freeze() {
 
 #[tokio::test]
 async fn flush_waits_until_a_cancelled_waiter_has_left_the_queue() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let holder = semaphore(&clock, &objects).await;
     let waiter = semaphore(&clock, &objects).await;
     let queue_length = async || holder.inspect().await.expect("reads").waiters.len();
@@ -94,7 +94,7 @@ async fn flush_waits_until_a_cancelled_waiter_has_left_the_queue() {
 
 #[tokio::test]
 async fn flush_waits_for_the_release_of_a_dropped_guard() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let api = semaphore(&clock, &objects).await;
     let guard = clock.passing(api.acquire()).await.expect("acquires");
 

@@ -8,9 +8,9 @@ use leaselock::{
     Break, ErrorKind, FencingToken, LeasePhase, Lock, LockGuard, LossReason, Payload,
     ReleaseOutcome, Store, StoreBuilder, TaskRuntime,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -18,12 +18,12 @@ const SECOND: Duration = Duration::from_secs(1);
 
 struct World {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
 }
 
 impl World {
     fn new() -> Self {
-        let objects = CountingStore::in_memory().ignoring(".leaselock");
+        let objects = Bucket::in_memory().ignoring(".leaselock");
         Self { clock: ManualClock::new(), objects }
     }
 
@@ -661,7 +661,7 @@ async fn leader_with_a_ticket_hands_off_as_well() {
 #[tokio::test]
 async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     // The writes of sessions fail as well.
-    let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+    let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let world = World { clock: ManualClock::new(), objects };
     let (_store, mut waiting, rival) = leader_with_a_ticket(&world).await;
     // No other local waiter is left that would notice the loss.

@@ -11,9 +11,9 @@ use leaselock::inspect::LockState;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::loss_of;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ const DAY_IN_MICROS: i64 = 86_400_000_000;
 
 /// A store in memory that counts requests and fails on command, and a manual clock.
 struct World {
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
     runtime: TaskRuntime,
 }
@@ -30,7 +30,7 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            objects: CountingStore::in_memory().ignoring(".leaselock"),
+            objects: Bucket::in_memory().ignoring(".leaselock"),
             clock: ManualClock::new(),
             // On the test's own thread, the result does not depend on the host's load.
             runtime: TaskRuntime::Current,

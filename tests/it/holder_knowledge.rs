@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use leaselock::{Break, ErrorKind, LockGuard};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
@@ -67,7 +67,7 @@ async fn holder_learns_of_a_queue(test_store: TestStore) {
 
 #[tokio::test]
 async fn holder_learns_that_a_waiter_has_given_up() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let guard = open().await.lock("x").acquire().await.expect("free");
     let other = open().await.lock("x");
@@ -81,7 +81,7 @@ async fn holder_learns_that_a_waiter_has_given_up() {
 
 #[tokio::test]
 async fn holder_of_a_plain_lock_learns_of_waiters_without_a_read() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("free");
     objects.reset();
@@ -94,7 +94,7 @@ async fn holder_of_a_plain_lock_learns_of_waiters_without_a_read() {
 
 #[tokio::test]
 async fn waiter_without_a_ticket_sets_the_waiter_hint_with_one_write() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".leaselock"));
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".leaselock"));
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let guard = open().await.lock("x").acquire().await.expect("free");
     let other = open().await.lock("x");
@@ -114,7 +114,7 @@ async fn waiter_without_a_ticket_sets_the_waiter_hint_with_one_write() {
 /// mark, so the caller has to clear it when its own run starts.
 #[tokio::test]
 async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let start = async || {
         let store = clock.process(objects.as_store()).open().await.expect("opens");
         crate::once::start_run(&store.once("x")).await
@@ -135,7 +135,7 @@ async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
 /// The history has 16 places, and holds that no work has used must not push the last real one out.
 #[tokio::test]
 async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".leaselock"));
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".leaselock"));
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let crashed = open().await.lock("x").auto_renew(false).acquire().await.expect("free");
     let lock = open().await.lock("x");

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use leaselock::internals::record::Record;
 use leaselock::{Break, HolderId, Lock, LockGuard, Result, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use tokio::task::JoinHandle;
@@ -17,14 +17,14 @@ const STEP: Duration = Duration::from_millis(500);
 
 /// One process, with a manual clock and a connection to the store that fails on command.
 struct Process {
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
     lock: Lock,
 }
 
 impl Process {
     async fn on(inner: &Arc<dyn ObjectStore>, clock: &ManualClock) -> Self {
-        let objects = CountingStore::new(Arc::clone(inner)).ignoring(".leaselock");
+        let objects = Bucket::new(Arc::clone(inner)).ignoring(".leaselock");
         let store = Store::from_object_store(objects.as_store())
             .check_preconditions(false)
             .clock(Arc::new(clock.clone()));

@@ -10,8 +10,8 @@ use futures::{FutureExt, TryStreamExt};
 use leaselock::inspect::LockState;
 use leaselock::latch::{Latch, LatchInfo};
 use leaselock::{Break, Error, ErrorKind, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use object_store::path::Path;
@@ -249,11 +249,11 @@ async fn any_member_name_works_and_the_opener_cleans_up(test_store: TestStore) {
 // ------------------------------------------------------------- with manual clocks, and with faults
 
 /// A store in memory that fails on command. Each process has its own clock.
-struct World(CountingStore);
+struct World(Bucket);
 
 impl World {
     fn new() -> Self {
-        Self(CountingStore::in_memory().ignoring(".leaselock/time"))
+        Self(Bucket::in_memory().ignoring(".leaselock/time"))
     }
 
     async fn process(&self, clock: &ManualClock) -> Store {
@@ -339,7 +339,7 @@ async fn member_that_arrives_after_the_clean_up_finds_the_latch_open_and_leaves_
     let (world, clock) = (World::new(), ManualClock::new());
     let latch = world.process(&clock).await.latch("x", 2);
     latch.arrive("a").await.expect("arrives");
-    let slow = World(CountingStore::new(world.0.as_store()));
+    let slow = World(Bucket::new(world.0.as_store()));
     let late = slow.process(&clock).await.latch("x", 2);
     slow.0.hold_puts();
     let late = tokio::spawn(async move { late.arrive("late").await });
@@ -358,8 +358,8 @@ async fn member_that_arrives_after_the_clean_up_finds_the_latch_open_and_leaves_
 
 #[tokio::test]
 async fn leftover_arrivals_do_not_count_when_the_name_is_used_again() {
-    let operator = CountingStore::in_memory();
-    let world = World(CountingStore::new(operator.as_store()));
+    let operator = Bucket::in_memory();
+    let world = World(Bucket::new(operator.as_store()));
     let latch = world.process(&ManualClock::new()).await.latch("x", 2);
     world.0.deny_deletes();
     latch.arrive("a").await.expect("arrives");
@@ -374,7 +374,7 @@ async fn leftover_arrivals_do_not_count_when_the_name_is_used_again() {
 
 /// Lets the last member of the latch `x` for two create its object, but not count.
 async fn arrive_without_counting(world: &World, clock: &ManualClock) -> Error {
-    let blind = World(CountingStore::new(world.0.as_store()));
+    let blind = World(Bucket::new(world.0.as_store()));
     blind.0.deny_lists();
     let latch = blind.process(clock).await.latch("x", 2);
     latch.arrive("last").await.expect_err("may not list")
@@ -408,7 +408,7 @@ async fn waiter_that_may_not_write_leaves_the_opening_to_others() {
     latch.arrive("a").await.expect("arrives");
     arrive_without_counting(&world, &clock).await;
 
-    let observer = CountingStore::new(world.0.as_store());
+    let observer = Bucket::new(world.0.as_store());
     observer.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     let observer = clock.process(observer.as_store()).check_preconditions(true);
     let observed = observer.open().await.expect("opens").latch("x", 2);

@@ -11,8 +11,8 @@ use leaselock::internals::record::Record;
 use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::quorum::Quorum;
 use leaselock::{FencingToken, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::record::record_in;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
@@ -26,19 +26,19 @@ struct World {
     /// The clock of the store, and of all processes but the slow one.
     clock: ManualClock,
     raw: Arc<InMemory>,
-    objects: CountingStore,
+    objects: Bucket,
     slow_clock: ManualClock,
     /// The way of the slow process to the store. It holds back the writes of records.
-    slow: CountingStore,
+    slow: Bucket,
 }
 
 impl World {
     fn new() -> Self {
         let clock = ManualClock::new();
         let raw = Arc::new(InMemory::new());
-        let objects = CountingStore::new(Arc::clone(&raw) as _);
+        let objects = Bucket::new(Arc::clone(&raw) as _);
         objects.stamp_by(&clock);
-        let slow = CountingStore::new(objects.as_store()).ignoring(".leaselock");
+        let slow = Bucket::new(objects.as_store()).ignoring(".leaselock");
         slow.hold_puts();
         Self { clock, raw, objects, slow_clock: ManualClock::new(), slow }
     }

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use leaselock::clock::Clock;
 use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::loss_of;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn lock(objects: &CountingStore, clock: &ManualClock) -> Lock {
+async fn lock(objects: &Bucket, clock: &ManualClock) -> Lock {
     let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
     store.lock("x").ttl(TTL).store_clock(false)
 }
 
 /// A holder with a lease of its own, or under a session.
-async fn holder_of(under_session: bool) -> (CountingStore, ManualClock, LockGuard) {
+async fn holder_of(under_session: bool) -> (Bucket, ManualClock, LockGuard) {
     if !under_session {
         return holder(|lock| lock).await;
     }
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
     let session = store.session().ttl(TTL).open().await.expect("opens");
     // Only a session that has been renewed in time can be renewed late.
@@ -30,8 +30,8 @@ async fn holder_of(under_session: bool) -> (CountingStore, ManualClock, LockGuar
     (objects, clock, guard)
 }
 
-async fn holder(with: impl Fn(Lock) -> Lock) -> (CountingStore, ManualClock, LockGuard) {
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+async fn holder(with: impl Fn(Lock) -> Lock) -> (Bucket, ManualClock, LockGuard) {
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let guard = with(lock(&objects, &clock).await).acquire().await.expect("acquires");
     (objects, clock, guard)
 }

@@ -16,9 +16,9 @@ use leaselock::internals::protocol::expiry::takeover_delay;
 use leaselock::internals::record::Record;
 use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 use leaselock::{Break, ErrorKind, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
@@ -112,7 +112,7 @@ async fn abandoned_lease_is_replaced_by_a_lock(test_store: TestStore) {
 
 #[tokio::test]
 async fn crashed_holder_under_a_session_is_replaced_by_a_lease() {
-    let (store, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (store, clock) = (Bucket::in_memory(), ManualClock::new());
     // Nothing renews its session, because its clock stands still.
     let dead = ManualClock::new().process(store.as_store()).open().await.expect("opens");
     let session = dead.session().ttl(TTL).open().await.expect("opens");
@@ -152,7 +152,7 @@ async fn leases_and_waiters_in_the_queue_follow_each_other() {
 fn each_call_recognises_its_write_without_the_stores_answer() {
     use FailKind::{AfterAlreadyExists, AfterGeneric, AfterPrecondition};
     for kind in [AfterAlreadyExists, AfterGeneric, AfterPrecondition] {
-        let store = CountingStore::in_memory().ignoring(".leaselock");
+        let store = Bucket::in_memory().ignoring(".leaselock");
         let leases = process(store.as_store(), "", &ManualClock::new());
         store.fail_next_puts(1, kind);
         let lease = block_on(try_acquire(&leases)).expect("is free");
@@ -166,7 +166,7 @@ fn each_call_recognises_its_write_without_the_stores_answer() {
 
 #[test]
 fn lease_is_measured_from_before_its_write() {
-    let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+    let (store, clock) = (Bucket::in_memory().ignoring(".leaselock"), ManualClock::new());
     let leases = process(store.as_store(), "", &clock);
     let (late, slow) = (Duration::from_secs(5), clock.clone());
     store.on_put(move |_, _, _| slow.advance(late));
@@ -179,7 +179,7 @@ fn lease_is_measured_from_before_its_write() {
 /// A writer recognises its write by the nonce (hazard H1).
 #[test]
 fn each_write_has_a_new_nonce() {
-    let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+    let (store, clock) = (Bucket::in_memory().ignoring(".leaselock"), ManualClock::new());
     let (written, nonces) = std::sync::mpsc::channel();
     store.on_put(move |_, _, body| {
         written.send(Record::decode(body).expect("is a record").nonce).expect("is received");
@@ -194,7 +194,7 @@ fn each_write_has_a_new_nonce() {
 #[test]
 fn next_call_resolves_an_unconfirmed_write() {
     for kind in [FailKind::BeforeGeneric, FailKind::AfterGeneric] {
-        let store = CountingStore::in_memory().ignoring(".leaselock");
+        let store = Bucket::in_memory().ignoring(".leaselock");
         let (clock, silent) = (ManualClock::new(), store.clone());
         let leases = process(store.as_store(), "", &clock);
         // The store is gone from the write on.
@@ -232,7 +232,7 @@ fn next_call_resolves_an_unconfirmed_write() {
 
 #[tokio::test]
 async fn late_write_of_a_dropped_call_belongs_to_the_next_call() {
-    let store = CountingStore::in_memory().ignoring(".leaselock");
+    let store = Bucket::in_memory().ignoring(".leaselock");
     let leases = process(store.as_store(), "", &ManualClock::new());
     store.hold_puts();
     assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
@@ -246,7 +246,7 @@ async fn late_write_of_a_dropped_call_belongs_to_the_next_call() {
 
 #[test]
 fn copy_of_a_lease_is_lost_at_its_next_renewal() {
-    let leases = process(CountingStore::in_memory().as_store(), "", &ManualClock::new());
+    let leases = process(Bucket::in_memory().as_store(), "", &ManualClock::new());
     let lease = block_on(try_acquire(&leases)).expect("is free");
     let copy = serde_json::to_value(&lease).and_then(serde_json::from_value).expect("is data");
     block_on(leases.renew(&lease)).expect("renews");
@@ -299,7 +299,7 @@ proptest! {
             1..40,
         )
     ) {
-        let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+        let (store, clock) = (Bucket::in_memory().ignoring(".leaselock"), ManualClock::new());
         let processes = [(); 3].map(|()| process(store.as_store(), "", &clock));
         let mut leases: [Option<LeaseGrant>; 3] = [const { None }; 3];
         let mut highest = None;
@@ -341,7 +341,7 @@ proptest! {
 
 #[test]
 fn throttled_store_makes_no_call_wait_for_a_timer() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let leases = process(objects.as_store(), "", &clock);
     let lease = block_on(try_acquire(&leases)).expect("is free");
     objects.limit_writes(&clock, Duration::from_secs(1));
@@ -353,8 +353,8 @@ fn throttled_store_makes_no_call_wait_for_a_timer() {
 }
 
 /// A store in memory, and one process on it.
-fn world() -> (CountingStore, ManualClock, LeaseStore) {
-    let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+fn world() -> (Bucket, ManualClock, LeaseStore) {
+    let (store, clock) = (Bucket::in_memory().ignoring(".leaselock"), ManualClock::new());
     let leases = process(store.as_store(), "", &clock);
     (store, clock, leases)
 }
@@ -536,7 +536,7 @@ fn lease_has_its_own_label_note_and_payload() {
 
 #[test]
 fn new_process_takes_over_at_its_first_call() {
-    let (store, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (store, clock) = (Bucket::in_memory(), ManualClock::new());
     store.stamp_by(&clock);
     let run = || at_once(try_acquire(&process(store.as_store(), "", &clock)));
     assert!(run().is_some() && run().is_none());
@@ -587,7 +587,7 @@ fn repair_replaces_a_foreign_record_but_never_a_valid_one() {
 
 #[test]
 fn calls_on_a_shared_lease_overtake_a_slow_renewal() {
-    for hold in [CountingStore::hold_puts, CountingStore::hold_put_answers] {
+    for hold in [Bucket::hold_puts, Bucket::hold_put_answers] {
         let (store, clock, leases) = world();
         let lease = at_once(try_acquire(&leases)).expect("is free");
         let slow_renewal = || {
@@ -614,7 +614,7 @@ fn calls_on_a_shared_lease_overtake_a_slow_renewal() {
 
 /// Keeps a lease for up to 100 s, and calls `at` each second. Returns the second of the end, and the result.
 fn kept(
-    at: impl Fn(u32, &CountingStore, &LeaseStore, &LeaseGrant),
+    at: impl Fn(u32, &Bucket, &LeaseStore, &LeaseGrant),
 ) -> Option<(u32, leaselock::Result<()>)> {
     let (store, clock, leases) = world();
     let lease = at_once(try_acquire(&leases)).expect("is free");
@@ -706,13 +706,13 @@ fn only_a_renewal_revives_an_expired_lease() {
     assert_eq!(lease.remaining(clock.now()), TTL / 10 * 9);
 }
 
-fn record_of(store: &CountingStore) -> Record {
+fn record_of(store: &Bucket) -> Record {
     let object = at_once(store.get(&"x.lock".into())).expect("is there");
     Record::decode(&at_once(object.bytes()).expect("is read")).expect("is a record")
 }
 
 /// Drops an acquisition during its write, which is then applied. The next call would continue it.
-fn apply_dropped_acquisition(store: &CountingStore, leases: &LeaseStore) {
+fn apply_dropped_acquisition(store: &Bucket, leases: &LeaseStore) {
     store.hold_puts();
     assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
     store.release_puts();
@@ -748,7 +748,7 @@ fn start_reading(leases: &LeaseStore) -> LeaseGrant {
 
 /// Runs `call` while the renewal of another reader overtakes its first write. Returns its numbers of reads and writes.
 fn requests_when_overtaken<T>(
-    own: &CountingStore,
+    own: &Bucket,
     overtake: impl FnOnce(),
     call: impl Future<Output = leaselock::Result<T>> + Send,
 ) -> (u64, u64) {
@@ -766,7 +766,7 @@ fn requests_when_overtaken<T>(
 fn call_that_is_overtaken_decides_again_without_another_read() {
     let (store, clock, others) = world();
     let other = start_reading(&others);
-    let own = CountingStore::new(store.as_store()).ignoring(".leaselock");
+    let own = Bucket::new(store.as_store()).ignoring(".leaselock");
     let leases = process(own.as_store(), "", &clock);
     let lease = start_reading(&leases);
     let overtake = || at_once(others.renew(&other)).expect("renews");
@@ -787,7 +787,7 @@ fn readers_at_the_limit_keep_their_leases_with_few_requests() {
     let (store, clock, _) = world();
     let mut processes = Vec::new();
     for number in 0..READERS {
-        let own = CountingStore::new(store.as_store()).ignoring(".leaselock");
+        let own = Bucket::new(store.as_store()).ignoring(".leaselock");
         let leases = process(own.as_store(), "", &clock);
         let lease = start_reading(&leases);
         own.answer_after(&clock, Duration::from_millis(180 + number % 3 * 20));

@@ -7,8 +7,8 @@ use futures::{StreamExt, TryStreamExt};
 use leaselock::clock::Clock;
 use leaselock::inspect::LockState;
 use leaselock::{Listing, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
@@ -132,7 +132,7 @@ async fn directory_bucket_is_asked_for_the_whole_folder() {
 
 #[tokio::test]
 async fn since_reads_only_the_recent_records() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let clock = ManualClock::new();
     objects.stamp_by(&clock);
     let store = clock.process(objects.as_store()).open().await.expect("opens");
@@ -164,7 +164,7 @@ async fn since_reads_only_the_recent_records() {
 
 #[tokio::test]
 async fn record_that_is_deleted_during_a_listing_is_left_out() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = ManualClock::new().process(objects.as_store()).open().await.expect("opens");
     for name in ["gone", "kept"] {
         store.lock(name).acquire().await.expect("acquires").release().await.expect("releases");

@@ -13,9 +13,9 @@ use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockOptions, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
@@ -167,16 +167,13 @@ async fn shutdown_releases_all_locks(test_store: TestStore) {
 // ------------------------------------------- with a manual clock, on a store that fails on command
 
 struct World {
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
 }
 
 impl World {
     fn new() -> Self {
-        Self {
-            objects: CountingStore::in_memory().ignoring(".leaselock"),
-            clock: ManualClock::new(),
-        }
+        Self { objects: Bucket::in_memory().ignoring(".leaselock"), clock: ManualClock::new() }
     }
 
     async fn open(&self) -> Store {

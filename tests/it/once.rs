@@ -11,9 +11,9 @@ use futures::{FutureExt, TryStreamExt};
 use leaselock::inspect::{Completed, LockState};
 use leaselock::once::{Bytes, Forget, Once, Outcome, Run, Start};
 use leaselock::{Break, ErrorKind, LockOptions, LossReason, ReleaseOutcome, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
@@ -552,11 +552,11 @@ async fn work_may_call_its_key_on_a_store_with_other_credentials() {
 // ------------------------------------------------------------------------------ with manual clocks
 
 /// A store in memory that fails on command. Each process has its own clock.
-struct World(CountingStore);
+struct World(Bucket);
 
 impl World {
     fn new() -> Self {
-        Self(CountingStore::in_memory().ignoring(".leaselock"))
+        Self(Bucket::in_memory().ignoring(".leaselock"))
     }
 
     async fn process(&self, clock: &ManualClock) -> Store {
@@ -656,7 +656,7 @@ async fn forced_forget_spares_the_result_of_a_later_run() {
     let (world, clock) = (World::new(), ManualClock::new());
     let once = world.process(&clock).await.once("x");
     start_run(&once).await.finish(&1).await.expect("records");
-    let slow = CountingStore::new(world.0.as_store()).ignoring(".leaselock");
+    let slow = Bucket::new(world.0.as_store()).ignoring(".leaselock");
     let operator = clock.process(slow.as_store()).open().await.expect("opens").once("x");
 
     slow.hold_puts();
@@ -708,8 +708,7 @@ async fn clock_of_a_process_does_not_expire_a_result() {
 
 #[tokio::test]
 async fn result_expires_in_time_for_a_process_whose_wall_clock_is_ahead() {
-    let (objects, clock, ahead) =
-        (CountingStore::in_memory(), ManualClock::new(), ManualClock::new());
+    let (objects, clock, ahead) = (Bucket::in_memory(), ManualClock::new(), ManualClock::new());
     objects.stamp_by(&clock);
     ahead.move_wall(3_600_000_000);
     let first = clock.process(objects.as_store()).open().await.expect("opens");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leaselock::inspect::LockState;
 use leaselock::once::{Forget, Once, Outcome, Start};
 use leaselock::{Break, ErrorKind, LockOptions, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
 
 use crate::once::start_run;
@@ -18,13 +18,13 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// A store in memory that fails on command, and the clock of all its processes.
 struct World {
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
 }
 
 impl World {
     fn new() -> Self {
-        let objects = CountingStore::in_memory().ignoring(".leaselock");
+        let objects = Bucket::in_memory().ignoring(".leaselock");
         Self { objects, clock: ManualClock::new() }
     }
 

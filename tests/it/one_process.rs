@@ -7,13 +7,13 @@ use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock;
 use leaselock::{ReleaseOutcome, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn process() -> (ManualClock, CountingStore, Store) {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+async fn process() -> (ManualClock, Bucket, Store) {
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     (clock, objects, store)
 }

@@ -10,8 +10,8 @@ use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Start;
 use leaselock::quorum::Quorum;
 use leaselock::{LockGuard, LockOptions, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
-use leaselock_test_support::counting::CountingStore;
 use object_store::memory::InMemory;
 
 async fn memory() -> Store {
@@ -193,7 +193,7 @@ async fn work_that_returns_is_released_whatever_it_returns() {
 
 #[tokio::test]
 async fn shutdown_interrupts_every_hold_and_closing_a_session_only_running_work() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let (store, other) = (open().await, open().await);
 

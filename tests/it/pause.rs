@@ -10,8 +10,8 @@ use futures::future::{join, select};
 use leaselock::clock::Clock;
 use leaselock::election::Leadership;
 use leaselock::{ErrorKind, LeasePhase, LockGuard, Session, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::is_held_after_pause;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -19,15 +19,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 struct World {
     clock: ManualClock,
     /// The requests of the holder alone.
-    own: CountingStore,
+    own: Bucket,
     holder: Store,
     other: Store,
     session: Session,
 }
 
 async fn holding(under_session: bool) -> (World, LockGuard) {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
-    let own = CountingStore::new(objects.as_store());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
+    let own = Bucket::new(objects.as_store());
     let holder = clock.process(own.as_store()).late_renewals(true).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
     let session = renewed_session(&holder, &clock).await;
@@ -162,7 +162,7 @@ fn counted(steps: &AtomicU32) -> impl Future<Output = ()> {
 #[tokio::test]
 async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     let clock = ManualClock::new();
-    let store = clock.process(CountingStore::in_memory().as_store()).open().await.expect("opens");
+    let store = clock.process(Bucket::in_memory().as_store()).open().await.expect("opens");
     let session = store.session().open().await.expect("opens");
     let alone = store.lock("alone").acquire().await.expect("acquires");
     let selected = store.lock("selected").acquire().await.expect("acquires");

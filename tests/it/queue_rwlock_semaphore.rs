@@ -15,9 +15,9 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, ReleaseOutcome, Store,
     TaskRuntime,
 };
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
@@ -543,7 +543,7 @@ async fn shutdown_releases_everything(test_store: TestStore) {
 #[tokio::test]
 async fn h26_release_outlasts_repeated_conflicts() {
     let raw = Arc::new(InMemory::new());
-    let objects = CountingStore::new(Arc::clone(&raw) as _);
+    let objects = Bucket::new(Arc::clone(&raw) as _);
     let store = Store::from_object_store(objects.as_store()).check_preconditions(false);
     let store = store.open().await.expect("opens");
     let session = store.session().open().await.expect("opens");

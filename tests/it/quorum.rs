@@ -17,10 +17,9 @@ use leaselock::{
     Break, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome,
     Store,
 };
-use leaselock_test_support::bucket::{Bucket, Line};
+use leaselock_test_support::bucket::{Bucket, FailKind, Line};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::{is_held_after_pause, loss_of};
@@ -39,14 +38,14 @@ struct Member {
     /// The same objects, without counts and failures.
     raw: Arc<InMemory>,
     line: Bucket,
-    objects: CountingStore,
+    objects: Bucket,
 }
 
 impl Member {
     fn new() -> Self {
         let raw = Arc::new(InMemory::new());
         let line = Bucket::new(Arc::clone(&raw) as _);
-        let objects = CountingStore::new(line.as_store()).ignoring(".leaselock");
+        let objects = Bucket::new(line.as_store()).ignoring(".leaselock");
         Self { raw, line, objects }
     }
 
@@ -335,7 +334,7 @@ async fn lease_without_a_majority_is_lost_before_the_takeover() {
             .map(|member| Member {
                 raw: Arc::clone(&member.raw),
                 line: member.line.clone(),
-                objects: CountingStore::new(Arc::clone(&member.raw) as _),
+                objects: Bucket::new(Arc::clone(&member.raw) as _),
             })
             .collect(),
         clock: world.clock.clone(),

@@ -14,9 +14,9 @@ use leaselock::{
     ErrorKind, Lock, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome, Store,
     StoreBuilder, TaskRuntime,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, SHORT_TTL};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
@@ -24,17 +24,17 @@ use object_store::memory::InMemory;
 const LONG: Duration = Duration::from_secs(20);
 
 /// Uses the host's own clock, because a manual one hides tasks that never sleep.
-fn on(objects: &CountingStore) -> StoreBuilder {
+fn on(objects: &Bucket) -> StoreBuilder {
     Store::from_object_store(objects.as_store()).check_preconditions(false)
 }
 
-async fn open(objects: &CountingStore) -> Store {
+async fn open(objects: &Bucket) -> Store {
     on(objects).open().await.expect("opens")
 }
 
 #[tokio::test]
 async fn hanging_renewal_does_not_block_other_locks() {
-    let (stuck, fine) = (CountingStore::in_memory(), CountingStore::in_memory());
+    let (stuck, fine) = (Bucket::in_memory(), Bucket::in_memory());
     let lock = open(&stuck).await.lock("x").ttl(EXPIRING_TTL);
     let guard = lock.acquire().await.expect("acquires");
     stuck.hold_puts();
@@ -47,7 +47,7 @@ async fn hanging_renewal_does_not_block_other_locks() {
 
 #[tokio::test]
 async fn try_acquire_ends_when_all_writes_fail() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     drop(store.lock("x").acquire().await.expect("acquires"));
     let lock = open(&objects).await.lock("x");
@@ -61,14 +61,14 @@ async fn try_acquire_ends_when_all_writes_fail() {
 
 #[tokio::test]
 async fn renewal_task_of_a_lost_lease_ends_with_its_guard() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     let guard =
         store.lock("x").max_hold(Duration::from_millis(1)).acquire().await.expect("acquires");
     tokio::time::timeout(LONG, guard.lost()).await.expect("is lost");
     let watch = guard.watch();
     drop(guard);
-    // The driver task has a clone of the store, which the counting store's handles include.
+    // The driver task has a clone of the store, which the bucket's handles include.
     drop((store, watch));
     eventually("the task is gone", || objects.handles() <= 1).await;
 }
@@ -88,7 +88,7 @@ async fn payload_with_too_many_levels_is_refused() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_an_unread_listing() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     for number in 0..60 {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");
@@ -102,7 +102,7 @@ async fn shutdown_does_not_wait_for_an_unread_listing() {
 /// Otherwise other processes would wait until the session ends, which may be never.
 #[tokio::test]
 async fn lock_under_a_session_is_released_at_its_maximum_hold() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let (store, other) = (open(&objects).await, open(&objects).await);
     let limit = Duration::from_millis(10);
     let session = store.session().open().await.expect("opens");
@@ -116,7 +116,7 @@ async fn lock_under_a_session_is_released_at_its_maximum_hold() {
 
 #[tokio::test]
 async fn watch_of_a_lock_reports_the_loss_of_its_session() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let session = store.session().open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
@@ -131,7 +131,7 @@ async fn watch_of_a_lock_reports_the_loss_of_its_session() {
 /// deadline. The test ends before that deadline, at which a guard would end by itself.
 #[tokio::test]
 async fn guard_is_lost_with_its_session_before_the_deadline() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let session = store.session().open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
@@ -150,7 +150,7 @@ async fn guard_is_lost_with_its_session_before_the_deadline() {
 
 #[tokio::test]
 async fn failed_release_under_a_session_is_retried() {
-    let objects = CountingStore::in_memory().ignoring(".session");
+    let objects = Bucket::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
     let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
@@ -167,7 +167,7 @@ async fn failed_release_under_a_session_is_retried() {
 #[tokio::test]
 async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     let ttl = SHORT_TTL;
-    let objects = CountingStore::in_memory().ignoring(".session");
+    let objects = Bucket::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
     let guard = other.lock("x").ttl(ttl * 30).acquire().await.expect("acquires");
     let session = store.session().ttl(ttl).open().await.expect("opens");
@@ -193,7 +193,7 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
 #[tokio::test]
 async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
     let ttl = Duration::from_secs(2);
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".session"));
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".session"));
     objects.stamp_by(&clock);
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
@@ -210,7 +210,7 @@ async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
 #[tokio::test]
 async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
     let (objects, clock, ahead) =
-        (CountingStore::in_memory().ignoring("/queue/"), ManualClock::new(), ManualClock::new());
+        (Bucket::in_memory().ignoring("/queue/"), ManualClock::new(), ManualClock::new());
     objects.stamp_by(&clock);
     ahead.move_wall(3_600_000_000);
     let holder = clock.process(objects.as_store()).open().await.expect("opens");
@@ -246,7 +246,7 @@ impl Clock for CountedClock {
 #[tokio::test]
 async fn loss_watcher_under_a_slowly_renewed_session_sleeps() {
     let clock = Arc::new(CountedClock::default());
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
     // Despite its jitter, the renewal comes after half of the TTL, and a stall before the deadline.
     let (ttl, every) = (Duration::from_secs(14), Duration::from_millis(8200));
@@ -290,7 +290,7 @@ impl Clock for MeddlingClock {
 #[tokio::test]
 async fn lease_that_begins_too_late_is_reported_as_unavailable() {
     let clock = Arc::new(MeddlingClock::default());
-    let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+    let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
     let failing = objects.clone();
     objects.on_put(move |_, _, _| {
@@ -306,7 +306,7 @@ async fn lease_that_begins_too_late_is_reported_as_unavailable() {
 #[test]
 fn guard_dropped_during_the_close_of_its_session_does_not_block_it() {
     let clock = Arc::new(MeddlingClock::default());
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let opened = async {
         let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
         let session = store.session().open().await.expect("opens");
@@ -334,7 +334,7 @@ async fn wait_for_a_ticket(lock: &Lock) {
 }
 
 /// Waits for `lock` in its queue for longer than [`BEYOND_STALL`].
-async fn acquired_after_a_wait(objects: &CountingStore, lock: Lock) -> LockGuard {
+async fn acquired_after_a_wait(objects: &Bucket, lock: Lock) -> LockGuard {
     let plain = open(objects).await.lock(lock.name());
     let first = plain.acquire().await.expect("acquires");
     let waiting = tokio::spawn(async move { lock.acquire().await.expect("acquires") });
@@ -346,7 +346,7 @@ async fn acquired_after_a_wait(objects: &CountingStore, lock: Lock) -> LockGuard
 
 #[tokio::test]
 async fn maximum_hold_does_not_start_in_the_queue() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     let lock = store.lock("x").fair().max_hold(BEYOND_STALL);
     let guard = acquired_after_a_wait(&objects, lock).await;
@@ -356,7 +356,7 @@ async fn maximum_hold_does_not_start_in_the_queue() {
 
 #[tokio::test]
 async fn minimum_hold_does_not_start_in_the_queue() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     let lock = store.lock("x").fair().min_hold(BEYOND_STALL);
     let guard = acquired_after_a_wait(&objects, lock).await;
@@ -367,7 +367,7 @@ async fn minimum_hold_does_not_start_in_the_queue() {
 
 #[tokio::test]
 async fn waiter_from_the_queue_sets_its_payload() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     let payload = Payload::from_serialize(&7).expect("is small");
     let lock = store.lock("x").fair().payload(payload.clone());
@@ -378,7 +378,7 @@ async fn waiter_from_the_queue_sets_its_payload() {
 
 #[tokio::test]
 async fn semaphore_can_be_acquired_after_a_resize() {
-    let store = open(&CountingStore::in_memory()).await;
+    let store = open(&Bucket::in_memory()).await;
     let four = store.semaphore("x", 4);
     four.permits(1).acquire().await.expect("acquires").release().await.expect("releases");
     let eight = four.resize(8).await.expect("resizes");
@@ -388,7 +388,7 @@ async fn semaphore_can_be_acquired_after_a_resize() {
 
 #[tokio::test]
 async fn session_closes_although_a_record_cannot_be_read() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
     // The record is too large for the cache.
@@ -402,7 +402,7 @@ async fn session_closes_although_a_record_cannot_be_read() {
 
 #[tokio::test]
 async fn timeout_includes_the_creation_of_a_ticket() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let semaphore = async || {
         clock.process(objects.as_store()).open().await.expect("opens").semaphore("x", 1).permits(1)
     };
@@ -422,7 +422,7 @@ async fn timeout_includes_the_creation_of_a_ticket() {
 #[tokio::test]
 async fn guard_under_a_session_is_lost_with_its_record() {
     let raw = Arc::new(InMemory::new());
-    let objects = CountingStore::new(Arc::clone(&raw) as _);
+    let objects = Bucket::new(Arc::clone(&raw) as _);
     let session = open(&objects).await.session().open().await.expect("opens");
     // The first record fits into the cache. The second one does not, and is read again.
     for payload in [1, 4000] {
@@ -436,7 +436,7 @@ async fn guard_under_a_session_is_lost_with_its_record() {
 
 #[tokio::test]
 async fn acquire_survives_a_failed_read_of_the_store_clock() {
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let store = open(&objects).await;
     objects.fail_next_puts(1, FailKind::BeforeGeneric);
     let guard = store.lock("x").acquire().await.expect("survives a failure");
@@ -447,7 +447,7 @@ async fn acquire_survives_a_failed_read_of_the_store_clock() {
 #[test]
 fn acquisition_of_several_locks_can_be_dropped_outside_a_runtime() {
     let runtime = tokio::runtime::Runtime::new().expect("starts");
-    let objects = CountingStore::in_memory();
+    let objects = Bucket::in_memory();
     let (store, held) = runtime.block_on(async {
         let store = on(&objects).runtime(TaskRuntime::Current).open().await.expect("opens");
         let held = store.lock("b").acquire().await.expect("acquires");

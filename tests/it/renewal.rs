@@ -10,9 +10,9 @@ use leaselock::internals::record::Record;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
 };
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::timing::SHORT_TTL;
@@ -25,14 +25,14 @@ const SECOND: Duration = Duration::from_secs(1);
 struct World {
     /// The same objects, without counts and failures.
     raw: Arc<InMemory>,
-    objects: CountingStore,
+    objects: Bucket,
     clock: ManualClock,
 }
 
 impl World {
     fn new() -> Self {
         let raw = Arc::new(InMemory::new());
-        let objects = CountingStore::new(Arc::clone(&raw) as _).ignoring(".leaselock");
+        let objects = Bucket::new(Arc::clone(&raw) as _).ignoring(".leaselock");
         Self { raw, objects, clock: ManualClock::new() }
     }
 
@@ -472,7 +472,7 @@ async fn release_continues_after_a_short_outage() {
 async fn shutdown_that_runs_out_of_time_counts_every_guard() {
     let world = World::new();
     // The store ignores our failures for this name.
-    let objects = CountingStore::new(Arc::clone(&world.raw) as _).ignoring("reachable");
+    let objects = Bucket::new(Arc::clone(&world.raw) as _).ignoring("reachable");
     let store = world.clock.process(objects.as_store()).open().await.expect("opens");
     let mut guards = Vec::new();
     for name in ["a", "b", "reachable"] {

@@ -12,8 +12,8 @@ use leaselock::inspect::EndReason;
 use leaselock::internals::record::Record;
 use leaselock::shards::{Shard, ShardWorker};
 use leaselock::{Break, ErrorKind, LeasePhase, LossReason, Payload, Store};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
-use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::PATIENT_TTL;
@@ -78,7 +78,7 @@ async fn shards_move_to_a_new_worker_and_back(test_store: TestStore) {
 /// Workers that work on every shard they get, until it is revoked.
 struct Group {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
     /// Who works on each shard, and with which token.
     at_work: Arc<Mutex<BTreeMap<u32, (usize, u64)>>>,
     highest: Arc<Mutex<BTreeMap<u32, u64>>>,
@@ -87,20 +87,20 @@ struct Group {
 
 impl Group {
     fn new(count: u32) -> Self {
-        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
         Self { clock, objects, at_work: Arc::default(), highest: Arc::default(), count }
     }
 
     /// Starts a worker whose writes `own` can stop.
-    async fn start(&self, number: usize) -> CountingStore {
-        let own = CountingStore::new(self.objects.as_store());
+    async fn start(&self, number: usize) -> Bucket {
+        let own = Bucket::new(self.objects.as_store());
         self.clock.passing(self.join(number, &own)).await;
         own
     }
 
     /// The way of one process to the store, on which requests take long enough to overlap.
-    fn slow_connection(&self) -> CountingStore {
-        let own = CountingStore::new(self.objects.as_store());
+    fn slow_connection(&self) -> Bucket {
+        let own = Bucket::new(self.objects.as_store());
         own.answer_after(&self.clock, Duration::from_millis(100));
         own
     }
@@ -111,7 +111,7 @@ impl Group {
     }
 
     /// Joins through `own`, and works in the background.
-    async fn join(&self, number: usize, own: &CountingStore) {
+    async fn join(&self, number: usize, own: &Bucket) {
         let process = self.clock.process(own.as_store()).seed(number as u64);
         let store = process.open().await.expect("opens");
         let group = store.shards("x", self.count).owner(number.to_string());
@@ -126,7 +126,7 @@ impl Group {
     }
 
     /// Lets one worker join through each of the `connections`, all at the same moment.
-    async fn join_together(&self, connections: &[CountingStore]) {
+    async fn join_together(&self, connections: &[Bucket]) {
         let joins = connections.iter().enumerate().map(|(number, own)| self.join(number, own));
         self.clock.passing(join_all(joins)).await;
     }
@@ -146,7 +146,7 @@ impl Group {
     }
 
     /// Starts this number of workers, and waits until they have their shares and poll at their usual pace.
-    async fn start_all(&self, count: usize) -> Vec<CountingStore> {
+    async fn start_all(&self, count: usize) -> Vec<Bucket> {
         let mut workers = Vec::new();
         for number in 0..count {
             workers.push(self.start(number).await);
@@ -157,7 +157,7 @@ impl Group {
     }
 
     /// Kills a worker right after its next renewal, and returns that time.
-    async fn kill_after_renewal(&self, worker: &CountingStore) -> BootTime {
+    async fn kill_after_renewal(&self, worker: &Bucket) -> BootTime {
         worker.reset();
         while worker.counts().updates == 0 {
             self.clock.pass(STEP).await;
@@ -215,7 +215,7 @@ impl Group {
 }
 
 /// From now on, no request of this worker reaches the store.
-fn kill(worker: &CountingStore) {
+fn kill(worker: &Bucket) {
     worker.hold_puts();
     worker.fail_gets(true);
 }
@@ -298,7 +298,7 @@ async fn crowd_gets_its_shards_although_its_newest_member_is_dead() {
     let connections: Vec<_> = (0..LIVING).map(|_| group.slow_connection()).collect();
 
     // It comes last, and never learns that its ticket was created.
-    let doomed = CountingStore::new(group.objects.as_store());
+    let doomed = Bucket::new(group.objects.as_store());
     doomed.hold_put_answers();
     let comes_last = async {
         group.clock.advance(Duration::from_millis(1));
@@ -489,7 +489,7 @@ async fn label_that_is_too_long_for_a_ticket_is_not_cut() {
 
 #[tokio::test]
 async fn worker_that_may_not_list_or_delete_is_refused() {
-    for deny in [CountingStore::deny_lists, CountingStore::deny_deletes] {
+    for deny in [Bucket::deny_lists, Bucket::deny_deletes] {
         let group = Group::new(1);
         group.start(0).await;
         deny(&group.objects);

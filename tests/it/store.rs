@@ -9,9 +9,9 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::{Clock, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{ErrorKind, Lock, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::counting::CountingStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -22,7 +22,7 @@ use object_store::{
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn on(objects: &CountingStore, clock: &ManualClock) -> StoreBuilder {
+fn on(objects: &Bucket, clock: &ManualClock) -> StoreBuilder {
     Store::from_object_store(objects.as_store())
         .clock(Arc::new(clock.clone()))
         .runtime(TaskRuntime::Current)
@@ -41,7 +41,7 @@ async fn is_held(lock: &Lock) -> bool {
 
 #[tokio::test]
 async fn store_is_checked_once_before_its_first_write() {
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let store = on(&objects, &clock).open().await.expect("opens");
     assert_eq!(objects.counts().total(), 0);
     let guard = store.lock("x").acquire().await.expect("is fit");
@@ -58,7 +58,7 @@ async fn store_is_checked_once_before_its_first_write() {
 
 #[tokio::test]
 async fn unfit_store_gets_no_record() {
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     objects.configure(|profile| profile.has_racy_writes = true);
     let store = on(&objects, &clock).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is not atomic");
@@ -92,7 +92,7 @@ async fn store_in_memory_shows_the_end_of_a_lease() {
 
 #[tokio::test]
 async fn inspect_costs_one_request() {
-    let (objects, clock) = (CountingStore::in_memory(), clock_like_the_stores());
+    let (objects, clock) = (Bucket::in_memory(), clock_like_the_stores());
     let store = on(&objects, &clock).check_preconditions(false).open().await.expect("opens");
     let guard = store.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("acquires");
     objects.reset();
@@ -106,7 +106,7 @@ async fn inspect_costs_one_request() {
 /// still needs a first token.
 #[tokio::test]
 async fn first_token_comes_from_the_store_if_clocks_disagree() {
-    let (objects, clock) = (CountingStore::in_memory(), clock_like_the_stores());
+    let (objects, clock) = (Bucket::in_memory(), clock_like_the_stores());
     let store = on(&objects, &clock).check_preconditions(false).open().await.expect("opens");
     let first = store.lock("x").acquire().await.expect("acquires");
     clock.advance(TTL * 40);
@@ -120,7 +120,7 @@ async fn first_token_comes_from_the_store_if_clocks_disagree() {
 
 #[tokio::test]
 async fn listing_returns_the_locks_below_a_prefix() {
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let store = on(&objects, &clock).prefix("p%20q").open().await.expect("opens");
     let names = ["a", "etl/größe", "etl/nightly"];
     for name in names {
@@ -381,7 +381,7 @@ fn error_kind<T>(item: leaselock::Result<T>) -> Option<ErrorKind> {
 /// The reader pauses for longer than any request may take.
 #[tokio::test]
 async fn listing_continues_after_a_pause_of_its_reader() {
-    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let store = on(&objects, &clock).open().await.expect("opens");
     for number in 0..60 {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");

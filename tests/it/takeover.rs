@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading};
 use leaselock::{Lock, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 
 /// An allowance for the test's clock, which advances in steps of 0.1 s.
 const STEPS: Duration = Duration::from_millis(200);
@@ -32,7 +32,7 @@ impl Clock for WrongClock {
 /// A holder that crashes, and a waiter for its lock.
 struct Pair {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
     ttl: Duration,
     /// By how many seconds the waiter's wall clock is wrong.
     clock_error: i64,
@@ -41,7 +41,7 @@ struct Pair {
 
 impl Pair {
     fn new(ttl: u64, clock_error: i64, configure: fn(Lock) -> Lock) -> Self {
-        let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+        let objects = Bucket::in_memory().ignoring(".leaselock/time");
         let ttl = Duration::from_secs(ttl);
         Self { clock: ManualClock::new(), objects, ttl, clock_error, configure }
     }
@@ -58,7 +58,7 @@ impl Pair {
         until_wait: Duration,
         until_crash: Duration,
     ) -> (Duration, u64, bool) {
-        let holder_requests = CountingStore::new(self.objects.as_store());
+        let holder_requests = Bucket::new(self.objects.as_store());
         let holder = self.clock.process(holder_requests.as_store()).open().await.expect("opens");
         let guard = self.lock(&holder).acquire().await.expect("acquires");
         let last = Arc::new(std::sync::Mutex::new(self.clock.now().boot));
@@ -67,7 +67,7 @@ impl Pair {
             .on_put(move |_, _, _| *renewed.lock().expect("no panic") = clock.now().boot);
 
         self.clock.pass(until_wait).await;
-        let waiter_requests = CountingStore::new(self.objects.as_store());
+        let waiter_requests = Bucket::new(self.objects.as_store());
         let clock_error = Arc::new(WrongClock(self.clock.clone(), self.clock_error));
         let process = self.clock.process(waiter_requests.as_store()).clock(clock_error);
         let waiter = process.open().await.expect("opens");
@@ -157,10 +157,10 @@ async fn short_leases_are_taken_over_within_a_second_lease() {
 /// The check of a store takes many round trips. They must not come on top of the wait for the lease.
 #[tokio::test]
 async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
-    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let holder = clock.process(objects.as_store()).open().await.expect("opens");
     let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
-    let line = CountingStore::new(objects.as_store());
+    let line = Bucket::new(objects.as_store());
     line.answer_after(&clock, Duration::from_millis(100));
     let waiter = clock.process(line.as_store()).check_preconditions(true);
     let lock = waiter.open().await.expect("opens").lock("x");

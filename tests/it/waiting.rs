@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use leaselock::{Lock, LockGuard, PollPolicy, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -13,15 +13,12 @@ const SECOND: Duration = Duration::from_secs(1);
 
 struct World {
     clock: ManualClock,
-    objects: CountingStore,
+    objects: Bucket,
 }
 
 impl World {
     fn new() -> Self {
-        Self {
-            clock: ManualClock::new(),
-            objects: CountingStore::in_memory().ignoring(".leaselock/time"),
-        }
+        Self { clock: ManualClock::new(), objects: Bucket::in_memory().ignoring(".leaselock/time") }
     }
 
     async fn process(&self) -> Store {
@@ -33,8 +30,8 @@ impl World {
     }
 
     /// The lock in a process that may not list, and so can only poll. Also returns its requests.
-    async fn lock_without_queue(&self) -> (Lock, CountingStore) {
-        let own = CountingStore::new(self.objects.as_store());
+    async fn lock_without_queue(&self) -> (Lock, Bucket) {
+        let own = Bucket::new(self.objects.as_store());
         own.deny_lists();
         let process = self.clock.process(own.as_store()).open().await.expect("opens");
         (process.lock("x").ttl(TTL), own)

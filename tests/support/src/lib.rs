@@ -5,10 +5,6 @@ pub mod bucket;
 pub mod busy;
 pub mod clock;
 mod conditional_delete;
-/// The former names of [`bucket`].
-pub mod counting {
-    pub use crate::bucket::{Bucket as CountingStore, Counts, FailKind};
-}
 #[cfg(unix)]
 pub mod directory_object;
 pub mod emulators;
