@@ -115,6 +115,7 @@ compile_error!(
     "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
 );
 
+mod admin;
 mod blocking;
 mod driver;
 pub mod fencing;
@@ -131,7 +132,6 @@ mod platform;
 mod primitives;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod protocol;
-pub mod quorum;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod record;
 mod runtime;
@@ -141,6 +141,9 @@ mod store;
 pub mod testing;
 mod types;
 
+pub use admin::break_lease::{Break, BreakOutcome};
+pub use admin::listing::Listing;
+pub use admin::prune;
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
 pub use lease::guard::{LockGuard, ReleaseOutcome};
@@ -150,22 +153,21 @@ pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 pub use leaselock_directory as directory;
 /// The version of `object_store` whose types appear in this API.
 pub use object_store;
-pub use primitives::break_lease::{Break, BreakOutcome};
 pub use primitives::detached::DetachedLease;
-pub use primitives::listing::Listing;
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};
-pub use primitives::{election, latch, once, prune, shards};
+pub use primitives::{election, latch, once, quorum, shards};
 pub use record::Payload;
 pub use record::escape::escape;
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
+pub use storage::check::diagnosis;
+pub use storage::conditional_store;
 #[cfg(feature = "__http")]
 pub use storage::credentials;
-pub use storage::{conditional_store, diagnosis};
 pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};
 pub use types::holder::HolderId;

@@ -16,15 +16,16 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
+use crate::admin::listing::Listing;
+use crate::admin::prune::{self, PruneOptions, PruneReport};
 use crate::driver::client::{Client, Features, ShutdownReport};
 use crate::fencing::Objects;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
-use crate::primitives::listing::Listing;
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::{Once, UnrecordedSuccesses};
-use crate::primitives::prune::{self, PruneOptions, PruneReport};
+use crate::primitives::quorum::Quorum;
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::session::SessionBuilder;
@@ -34,9 +35,9 @@ use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::storage::RecordStore;
+use crate::storage::check::diagnosis::Diagnosis;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::{Callback, CallbackError, Credentials, Occasion};
-use crate::storage::diagnosis::Diagnosis;
 use crate::storage::open::{self, OpenOptions};
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -583,5 +584,21 @@ async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordS
                 "the file system with the store's directory or credentials does not respond";
             Err(Error::new(ErrorKind::Unavailable, message).caused_by(timed_out))
         }
+    }
+}
+
+impl Quorum {
+    /// A quorum of these stores: an odd number, with independent failures.
+    ///
+    /// All users of a lock must name the same stores with the same prefixes, in any order. Prefixes
+    /// of different stores may differ. If you replace the [clock](crate::StoreBuilder::clock), use
+    /// the same one for all stores.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions): an even number, which tolerates no more
+    /// failures than one store less. Or a store is listed twice, as far as its URL and its endpoint
+    /// show. Different credentials do not make it two stores.
+    pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
+        Self::of_clients(stores.into_iter().map(|store| store.client).collect())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The machine asks while its record is locked, so nothing here may wait or drive a record.
 
-use crate::driver::bindings::Bindings;
+use crate::driver::attachments::Attachments;
 use crate::driver::services::Services;
 use crate::lease::state::LossReason;
 use crate::machine::{Environment, OpId, Snapshot, StoreProfile};
@@ -15,12 +15,12 @@ use crate::types::holder::HolderId;
 /// The real [`Environment`], for one call into one machine.
 pub(super) struct DriverEnv<'a> {
     services: &'a Services,
-    bindings: &'a mut Bindings,
+    attachments: &'a mut Attachments,
 }
 
 impl<'a> DriverEnv<'a> {
-    pub(super) fn new(services: &'a Services, bindings: &'a mut Bindings) -> Self {
-        Self { services, bindings }
+    pub(super) fn new(services: &'a Services, attachments: &'a mut Attachments) -> Self {
+        Self { services, attachments }
     }
 }
 
@@ -34,7 +34,7 @@ impl Environment for DriverEnv<'_> {
     }
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {
-        let state = self.bindings.guard(guard)?;
+        let state = self.attachments.guard(guard)?;
         // A lease only notices its deadline when somebody makes it look at the clocks. Without
         // this, the machine could renew or hand off a lease that has expired.
         state.refresh();
@@ -67,7 +67,7 @@ impl Environment for DriverEnv<'_> {
         snapshot: &Snapshot,
         now: ClockReading,
     ) -> Result<Option<Record>> {
-        match self.bindings.update_closure(op) {
+        match self.attachments.update_closure(op) {
             Some(decide) => decide(snapshot, now.wall),
             // This is defensive: an update keeps its closure until it has been answered.
             None => Ok(None),

@@ -18,12 +18,12 @@
 //!   requests.
 //! - [`record`] is the core: it drives the machines. It reaches `execute` only through a callback
 //!   that `client` supplies.
-//! - [`environment`] and [`bindings`] are what surrounds one machine.
+//! - [`environment`] and [`attachments`] are what surrounds one machine.
 //! - [`list`], [`timer`], [`wakeup`] and [`services`] serve a whole store, and know no machine.
 //! - The other files are small parts of those.
 
 mod acquire;
-mod bindings;
+mod attachments;
 pub(crate) mod client;
 mod dead_if;
 mod environment;

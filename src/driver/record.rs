@@ -25,7 +25,7 @@ use std::time::Duration;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
-use crate::driver::bindings::{Bindings, Caller, PackedBindings, ReleaseReply};
+use crate::driver::attachments::{Attachments, Caller, PackedBindings, ReleaseReply};
 use crate::driver::environment::DriverEnv;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::own_sessions::SessionHandle;
@@ -114,7 +114,7 @@ impl Driver {
         for slot in slots {
             let record = RecordHandle { driver: Arc::clone(self), slot };
             record.drive(Spawn::Background, |locked| {
-                for op in locked.bindings.acquisitions() {
+                for op in locked.attachments.acquisitions() {
                     locked.cancel_acquisition(op);
                 }
             });
@@ -144,7 +144,7 @@ struct Slot {
 impl Slot {
     fn new(id: SlotId, name: Arc<str>, key: Path) -> Self {
         let machine = RecordMachine::new(Arc::clone(&name));
-        let active = ActiveRecord { machine, bindings: Bindings::default() };
+        let active = ActiveRecord { machine, attachments: Attachments::default() };
         Self { id, name, key, state: Mutex::new(SlotState::Active(Box::new(active))) }
     }
 
@@ -153,8 +153,8 @@ impl Slot {
         match &*self.state.lock() {
             SlotState::Active(active) => RecordUse {
                 key,
-                is_held: active.bindings.guards().any(|guard| guard.is_live()),
-                has_waiting_call: active.bindings.has_waiting_call(),
+                is_held: active.attachments.guards().any(|guard| guard.is_live()),
+                has_waiting_call: active.attachments.has_waiting_call(),
                 has_wait_with_deadline: active.machine.has_wait_with_deadline(),
             },
             SlotState::Packed(_) => RecordUse { key, is_held: true, ..RecordUse::default() },
@@ -180,12 +180,12 @@ enum SlotState {
 
 struct ActiveRecord {
     machine: RecordMachine,
-    bindings: Bindings,
+    attachments: Attachments,
 }
 
 struct PackedRecord {
     machine: IdleMachine,
-    bindings: PackedBindings,
+    attachments: PackedBindings,
 }
 
 impl SlotState {
@@ -194,7 +194,7 @@ impl SlotState {
         *self = match std::mem::replace(self, Self::Stopped) {
             Self::Packed(packed) => Self::Active(Box::new(ActiveRecord {
                 machine: RecordMachine::unpack(packed.machine, Arc::clone(name), now),
-                bindings: Bindings::unpack(packed.bindings),
+                attachments: Attachments::unpack(packed.attachments),
             })),
             unchanged => unchanged,
         };
@@ -210,10 +210,10 @@ impl SlotState {
     /// deadline or a request in flight, and the record then stays as it is.
     fn pack_if_idle(&mut self) {
         if let Self::Active(active) = self
-            && let Some(bindings) = active.bindings.pack()
+            && let Some(attachments) = active.attachments.pack()
             && let Some(machine) = active.machine.pack()
         {
-            *self = Self::Packed(Box::new(PackedRecord { machine, bindings }));
+            *self = Self::Packed(Box::new(PackedRecord { machine, attachments }));
         }
     }
 }
@@ -342,9 +342,9 @@ impl RecordHandle {
 
         self.driver.slots.lock().remove(&self.slot.name, &self.slot);
         // Removing a deadline never needs a new task.
-        let _ = self.driver.timer.reschedule(self, active.bindings.deadline(), None);
+        let _ = self.driver.timer.reschedule(self, active.attachments.deadline(), None);
 
-        for guard in active.bindings.guards() {
+        for guard in active.attachments.guards() {
             catch_panic(|| guard.end(LossReason::DriverStopped));
         }
     }
@@ -384,7 +384,7 @@ impl RecordHandle {
     /// the tickets and entries of cancelled acquisitions, and the entries of dropped guards.
     pub(crate) async fn flush(&self) {
         let (done, is_done) = oneshot::channel();
-        self.drive(Spawn::Background, |locked| locked.bindings.add_flush(done));
+        self.drive(Spawn::Background, |locked| locked.attachments.add_flush(done));
         // The channel also closes if the record has stopped, which leaves nothing to wait for.
         let _ = is_done.await;
     }
@@ -406,7 +406,7 @@ impl RecordHandle {
         let (reply_to, reply) = oneshot::channel();
         self.drive(Spawn::Inline, |locked| {
             let op = locked.machine.update(update);
-            locked.bindings.add_caller(op, Caller::Update(Box::new(decide), reply_to));
+            locked.attachments.add_caller(op, Caller::Update(Box::new(decide), reply_to));
         });
         reply.await.unwrap_or_else(|_| Err(ended_early()))
     }
@@ -519,7 +519,7 @@ impl fmt::Debug for RecordHandle {
 pub(super) struct LockedRecord<'a> {
     record: &'a RecordHandle,
     machine: &'a mut RecordMachine,
-    bindings: &'a mut Bindings,
+    attachments: &'a mut Attachments,
     /// The time of the input. It stands still while the record is locked.
     now: ClockReading,
     /// False if the input cannot have changed what the machine does next.
@@ -535,7 +535,7 @@ impl<'a> LockedRecord<'a> {
         Self {
             record,
             machine: &mut active.machine,
-            bindings: &mut active.bindings,
+            attachments: &mut active.attachments,
             now,
             needs_advance: true,
             actions: Vec::new(),
@@ -547,8 +547,8 @@ impl<'a> LockedRecord<'a> {
         self.machine
     }
 
-    pub(super) fn bindings(&mut self) -> &mut Bindings {
-        self.bindings
+    pub(super) fn attachments(&mut self) -> &mut Attachments {
+        self.attachments
     }
 
     /// Calls a method of the machine that needs a [`Context`].
@@ -556,7 +556,7 @@ impl<'a> LockedRecord<'a> {
         &mut self,
         call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T,
     ) -> T {
-        let mut env = DriverEnv::new(self.record.services(), self.bindings);
+        let mut env = DriverEnv::new(self.record.services(), self.attachments);
         call(self.machine, &mut Context::new(self.now, &mut env))
     }
 
@@ -589,7 +589,7 @@ impl<'a> LockedRecord<'a> {
         // The machine knows the session only by its id. Our handle keeps it open, even if the
         // caller drops its own.
         if let Some(session) = session {
-            self.bindings.keep_session(session);
+            self.attachments.keep_session(session);
         }
 
         let has_no_deadline = request.wait == Wait::Forever;
@@ -597,7 +597,7 @@ impl<'a> LockedRecord<'a> {
             None => self.with_machine(|machine, cx| machine.acquire(request, cx)),
             Some(entry) => self.machine.resume(request, entry),
         };
-        self.bindings.add_caller(op, Caller::Acquire(reply_to));
+        self.attachments.add_caller(op, Caller::Acquire(reply_to));
 
         // This is the common case when many tasks share a lock, and it needs neither a request nor
         // a timer. An acquisition with a deadline does need the timer, or it would never time out.
@@ -613,7 +613,7 @@ impl<'a> LockedRecord<'a> {
     /// caller is bound and nothing happens: a guard may be on its way, and whoever ends up with
     /// that guard releases the lock.
     pub(super) fn cancel_acquisition(&mut self, op: OpId) {
-        if let Some(Caller::Acquire(reply_to)) = self.bindings.take_caller(op) {
+        if let Some(Caller::Acquire(reply_to)) = self.attachments.take_caller(op) {
             self.with_machine(|machine, cx| machine.cancel(op, cx));
             // A caller that still listens has not cancelled itself, so the cause is a shutdown.
             self.defer_reply(reply_to, Err(shut_down()));
@@ -635,7 +635,9 @@ impl<'a> LockedRecord<'a> {
         reply_to: oneshot::Sender<Result<()>>,
     ) -> oneshot::Sender<Result<()>> {
         // Without a session, the machine's reply is the whole answer.
-        let Some(session) = self.bindings.session_of_guard(guard).cloned() else { return reply_to };
+        let Some(session) = self.attachments.session_of_guard(guard).cloned() else {
+            return reply_to;
+        };
 
         let (entry_reply_to, entry_reply) = oneshot::channel();
         let confirm_both = async move {
@@ -695,8 +697,8 @@ impl LockedRecord<'_> {
 
     /// Lets the callers of [`RecordHandle::flush`] go on if nothing is left to give back.
     fn finish_flushes(&mut self) {
-        if self.bindings.has_flushes() && !self.machine.is_giving_back() {
-            let flushes = self.bindings.take_flushes();
+        if self.attachments.has_flushes() && !self.machine.is_giving_back() {
+            let flushes = self.attachments.take_flushes();
             self.defer(move || drop(flushes));
         }
     }
@@ -705,7 +707,7 @@ impl LockedRecord<'_> {
     /// when none is left. Returns whether it has opened them in this call.
     fn update_wakeups(&mut self) -> bool {
         let record = self.record;
-        let subscription = self.bindings.wakeups();
+        let subscription = self.attachments.wakeups();
         // Wake-ups are off for a store in memory or of the user's own, which other processes cannot
         // name, with a custom clock, and on the program's runtime, where listening would panic if
         // it has no I/O driver. Waiters then only poll. And once no acquisition polls for its turn,
@@ -745,7 +747,7 @@ impl LockedRecord<'_> {
     fn update_deadline(&mut self, machine_timeout: Option<BootTime>) {
         // A guard that has ended needs no timer, and neither does one that only ends with its
         // session, whose own record has one. That spares the timer thousands of entries.
-        let timed_guards = self.bindings.guards().filter(|guard| guard.changes_by_time());
+        let timed_guards = self.attachments.guards().filter(|guard| guard.changes_by_time());
         let guard_events = timed_guards.map(|guard| guard.next_event());
         // An acquisition must learn that its session or the runtime has ended, even if it has no
         // timeout. With any deadline, the timer wakes us at each of its periodic clock checks, and
@@ -755,7 +757,7 @@ impl LockedRecord<'_> {
 
         // Waking too early is harmless, so an earlier deadline stays, which spares each hand-off
         // the timer's mutex. But one that has passed must move, or the timer would fire it forever.
-        let current = self.bindings.deadline();
+        let current = self.attachments.deadline();
         let is_early_enough = match (current, wanted) {
             (Some(current), Some(wanted)) => self.now.boot < current && current <= wanted,
             // A first deadline has to be set. One that is no longer wanted has to go, or the timer
@@ -767,7 +769,7 @@ impl LockedRecord<'_> {
             return;
         }
 
-        self.bindings.set_deadline(wanted);
+        self.attachments.set_deadline(wanted);
         let driver = &self.record.driver;
         // The timer's task ends when it has no deadlines, and ours would then never fire.
         if driver.timer.reschedule(self.record, current, wanted) == NewTask::Needed {
@@ -781,17 +783,17 @@ impl LockedRecord<'_> {
     fn release_unused(&mut self) {
         // A handle that we kept would keep an idle session open, and renewed, forever.
         while let Some(session) =
-            self.bindings.take_unused_session(|session| self.machine.uses_session(session))
+            self.attachments.take_unused_session(|session| self.machine.uses_session(session))
         {
             self.defer(move || drop(session));
         }
-        self.bindings.shrink();
+        self.attachments.shrink();
 
         // A program may exit right after its shutdown, so that has to wait for our last writes. The
         // token is dropped last, after the deferred work above has begun to release the sessions.
         if self.machine.has_unflushed_writes() {
-            self.bindings.hold_shutdown_token(|| self.record.services().shutdown_token());
-        } else if let Some(token) = self.bindings.take_shutdown_token() {
+            self.attachments.hold_shutdown_token(|| self.record.services().shutdown_token());
+        } else if let Some(token) = self.attachments.take_shutdown_token() {
             self.defer(move || drop(token));
         }
     }
@@ -822,7 +824,7 @@ impl LockedRecord<'_> {
             // The lease goes on until its deadline. The guard only keeps the error, to explain a
             // later loss.
             Event::RenewalFailed(guard, error) => {
-                if let Some(state) = self.bindings.guard(*guard) {
+                if let Some(state) = self.attachments.guard(*guard) {
                     state.on_renewal_failed(error);
                 }
             }
@@ -836,17 +838,17 @@ impl LockedRecord<'_> {
                     LossReason::RecordDeleted if is_session => LossReason::TakenOver { by: None },
                     other => other.clone(),
                 };
-                if let Some(state) = self.bindings.guard(*guard) {
+                if let Some(state) = self.attachments.guard(*guard) {
                     state.end(reason);
                 }
             }
             // The machine has forgotten the guard, after a release, a hand-off, a loss or a detach.
             // Its binding would otherwise stay forever.
-            Event::Ended(guard) => self.bindings.remove_guard(*guard),
+            Event::Ended(guard) => self.attachments.remove_guard(*guard),
             // Each new snapshot says since when somebody has waited, so that a holder can find out
             // that it should make way.
             Event::WaitersSeen(since) => {
-                for state in self.bindings.guards() {
+                for state in self.attachments.guards() {
                     state.on_waiters_seen(*since);
                 }
             }
@@ -854,7 +856,7 @@ impl LockedRecord<'_> {
             // Their guards never read their own records, so they learn of the break only from the
             // session's state (hazard H48).
             Event::BreaksSeen(breaks) => {
-                for state in self.bindings.guards() {
+                for state in self.attachments.guards() {
                     state.on_breaks_seen(breaks);
                 }
             }
@@ -873,7 +875,7 @@ impl LockedRecord<'_> {
     /// have applied it at any moment after that, so a later start could outlast a takeover. A lease
     /// for which no guard is bound has nobody to tell.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
-        let Some(state) = self.bindings.guard(guard) else { return };
+        let Some(state) = self.attachments.guard(guard) else { return };
         // A store that may have begun to ignore conditions can have let a late renewal overwrite a
         // takeover. An overdue lease therefore stays so until the store has passed a new check
         // (hazard H52).
@@ -886,7 +888,7 @@ impl LockedRecord<'_> {
     /// record is unlocked. A grant becomes a guard here.
     fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
         // This is defensive: a caller stays bound until it is answered or has cancelled.
-        let Some(caller) = self.bindings.take_caller(op) else { return };
+        let Some(caller) = self.attachments.take_caller(op) else { return };
 
         match (caller, reply) {
             (Caller::Acquire(reply_to), Ok(Reply::Granted(grant))) => {
@@ -952,9 +954,9 @@ impl LockedRecord<'_> {
         let clock = Arc::clone(&record.store().clock);
         let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
         // An entry under a session is valid for as long as that session. A guard that did not know
-        // would expire after one TTL, and would not notice the session's end. The bindings do have
+        // would expire after one TTL, and would not notice the session's end. The attachments do have
         // the session, because `release_unused` keeps it while the machine uses it.
-        if let Some(session) = session.and_then(|id| self.bindings.session(id)) {
+        if let Some(session) = session.and_then(|id| self.attachments.session(id)) {
             state = state.under_session(Arc::clone(&session.state));
         }
         // A ticket gets late renewals from the first guard under it.
@@ -966,7 +968,7 @@ impl LockedRecord<'_> {
             state = state.held_since(start);
         }
         let state = Arc::new(state.with_entry(entry, valid_from, renewals, previous));
-        self.bindings.add_guard(op, Arc::clone(&state));
+        self.attachments.add_guard(op, Arc::clone(&state));
 
         // A panic here would leave the machine renewing a lease for which no guard exists.
         catch_panic(|| telemetry::report_acquired(record.name(), &request, entry, token, self.now));
@@ -1010,9 +1012,9 @@ impl RecordBackend {
     /// Whether this is the guard of a session, and an operator has broken that session, or the
     /// shard worker to which it belongs. A broken lock does not count: it has to be released, so
     /// that its waiters need not wait for the expiry.
-    fn is_broken_session(&self, bindings: &Bindings) -> bool {
+    fn is_broken_session(&self, attachments: &Attachments) -> bool {
         self.kind == Kind::Session
-            && bindings.guard(self.guard).is_some_and(|state| state.is_broken())
+            && attachments.guard(self.guard).is_some_and(|state| state.is_broken())
     }
 }
 
@@ -1033,7 +1035,7 @@ impl LeaseBackend for RecordBackend {
                 // under them may not have stopped yet, so we let the session expire instead (hazard
                 // H47). The machine gets no release, and renews a broken lease no more. A caller
                 // that waits finds its channel closed.
-                GuardCommand::Release(..) if self.is_broken_session(locked.bindings) => return,
+                GuardCommand::Release(..) if self.is_broken_session(locked.attachments) => return,
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);
                     (locked.machine.release(self.guard, kind), Caller::Release(reply_to))
@@ -1043,7 +1045,7 @@ impl LeaseBackend for RecordBackend {
             // Without an id, the machine no longer has the lease, which has been lost or released.
             // Dropping the caller then closes its channel, which tells the guard so.
             if let Some(op) = op {
-                locked.bindings.add_caller(op, caller);
+                locked.attachments.add_caller(op, caller);
             }
         });
     }

@@ -46,7 +46,7 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     // renewed before it had a guard, so that renewal would count for a broken entry (hazard H48).
     let is_in_time = store.clock.now().since(began) < until_first_renewal(ticket.ttl);
     // The record keeps the session in both cases, so that `close` finds it.
-    lock.drive(Spawn::Background, |locked| locked.bindings().keep_session(&session));
+    lock.drive(Spawn::Background, |locked| locked.attachments().keep_session(&session));
     if !is_in_time {
         let message = format!("the store took too long to create a ticket for {:?}", lock.name());
         return Err(Error::new(ErrorKind::Unavailable, message));
@@ -56,7 +56,7 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
 
 /// The ticket under which `guard` holds `lock`. `None` if it is under none, or its lease is gone.
 pub(crate) fn session_of(lock: &RecordHandle, guard: &LockGuard) -> Option<Arc<SessionHandle>> {
-    lock.drive(Spawn::Background, |locked| locked.bindings().session_of(&guard.state).cloned())?
+    lock.drive(Spawn::Background, |locked| locked.attachments().session_of(&guard.state).cloned())?
 }
 
 /// Deletes a ticket like this one that has never existed. With the name of `ticket` itself, a copy of
@@ -77,7 +77,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
     let record = lock.session(&ticket.address());
 
     let session =
-        lock.drive(Spawn::Background, |locked| locked.bindings().session(ticket.id).cloned());
+        lock.drive(Spawn::Background, |locked| locked.attachments().session(ticket.id).cloned());
     match session.flatten() {
         Some(session) => {
             // Some servers take the update of a missing object for a creation, so a renewal that

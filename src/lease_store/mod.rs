@@ -25,6 +25,7 @@ use std::time::Duration;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use crate::admin::break_lease::{Break, BreakOutcome, Breaker, StoreClock};
 use crate::driver::list;
 use crate::driver::sessions::delete_ended;
 use crate::driver::update::RecordAccess;
@@ -39,7 +40,6 @@ pub use crate::lease_store::grant::LeaseGrant;
 use crate::lease_store::records::{DirectRecord, DirectRecords, Swap};
 pub use crate::lease_store::request::LeaseRequest;
 use crate::machine::wrong_kind;
-use crate::primitives::break_lease::{Break, BreakOutcome, Breaker, StoreClock};
 use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
 use crate::protocol::late_creation;

@@ -6,14 +6,15 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::admin::break_lease::{self, Break, BreakOutcome};
+use crate::admin::expire;
 use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::{further_setters, option_methods};
 use crate::machine::Wait;
-use crate::primitives::break_lease::{self, Break, BreakOutcome};
+use crate::primitives::detached;
 use crate::primitives::methods::record_methods;
-use crate::primitives::{detached, expire};
 use crate::record::Explanation;
 #[cfg(doc)]
 use crate::types::error::ErrorKind;

@@ -6,27 +6,21 @@
 //! - [`lock`], [`rwlock`], [`semaphore`] and [`election`] differ only in the access that they ask
 //!   for.
 //! - [`session`] puts many locks under one lease, and [`lock_all`] acquires several locks together.
-//! - [`once`] is a lock whose last holder leaves a result, which [`forget`] erases.
+//! - [`quorum`] is one lock over several stores.
+//! - [`once`] is a lock whose last holder leaves a result.
 //! - [`latch`] counts the objects of its members, and needs no lease.
 //! - [`shards`] spreads numbered parts of some work over the holders of a semaphore.
-//! - [`detached`] passes a lease to another process, and [`break_lease`] and [`expire`] end the
-//!   lease of another process.
-//! - [`prune`] deletes the records that nobody needs any more.
-//! - [`listing`] finds the records below a prefix, and changes nothing.
+//! - [`detached`] passes a lease to another process.
 
-pub(crate) mod break_lease;
 pub(crate) mod detached;
 pub mod election;
-mod expire;
-pub(crate) mod forget;
 pub mod latch;
-pub(crate) mod listing;
 pub(crate) mod lock;
 pub(crate) mod lock_all;
 mod methods;
 pub mod once;
 pub(crate) mod outage;
-pub mod prune;
+pub mod quorum;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
 pub(crate) mod session;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use object_store::Attributes;
 use object_store::path::Path;
 
-use crate::storage::capabilities::Capabilities;
+use crate::storage::check::capabilities::Capabilities;
 use crate::storage::outcome::RetryPolicy;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;

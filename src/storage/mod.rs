@@ -23,15 +23,12 @@
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
 //! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
 //! [`tickets`] lists the queue of a lock. [`records`] lists the records.
-//! [`deletion`] has the requests of pruning, and [`deletion_check`] its check of the store.
+//! [`deletion`] has the requests of pruning, and [`check`] the checks of the store.
 //! [`open`] makes a `RecordStore` from a URL.
 
 mod arrivals;
 mod backend;
-mod capabilities;
-mod check_cache;
-mod check_claim;
-mod check_leftovers;
+pub(crate) mod check;
 mod clock;
 #[cfg(feature = "__http")]
 pub(crate) mod cloud;
@@ -42,14 +39,11 @@ mod conditional_write;
 #[cfg(feature = "__http")]
 pub mod credentials;
 pub(crate) mod deletion;
-pub(crate) mod deletion_check;
-pub mod diagnosis;
 mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
 mod options;
 mod outcome;
-mod providers;
 mod records;
 mod replica;
 mod retry;
@@ -76,11 +70,11 @@ use crate::record::{Kind, Mode, Record, RecordError, SalvagedFields, SessionAddr
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::rng::Randomness;
-use crate::storage::capabilities::Capabilities;
+use crate::storage::check::capabilities::Capabilities;
+use crate::storage::check::diagnosis::Diagnosis;
 use crate::storage::clock::StoreClock;
 pub(crate) use crate::storage::codec::check_counter;
 use crate::storage::conditional_write::ConditionalWrite;
-use crate::storage::diagnosis::Diagnosis;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
 pub use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
@@ -597,7 +591,7 @@ impl RecordStore {
     /// write to the same scratch objects, which exposes a store whose conditions only exclude the
     /// clients of one host, mount or region from each other. The result is not remembered.
     pub(crate) async fn diagnose_together(&self, name: &str, timeout: Duration) -> Diagnosis {
-        diagnosis::run_together(&self.transport, name, timeout).await
+        check::diagnosis::run_together(&self.transport, name, timeout).await
     }
 
     // The store's time. `StoreClock` has the details.

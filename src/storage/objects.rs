@@ -18,7 +18,7 @@ use object_store::{Attribute, Attributes};
 
 use crate::record::{FenceMetadata, WriteId, content_length, padding};
 use crate::storage::backend::{Backend, Delivery};
-use crate::storage::capabilities::Capabilities;
+use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::retry::{Found, Retries};

@@ -14,7 +14,7 @@ use crate::runtime::clock::Clock;
 use crate::runtime::rng::Randomness;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
-use crate::storage::capabilities::Capabilities;
+use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_delete::{Deleter, MemoryStore};
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;

@@ -13,8 +13,8 @@ use object_store::path::Path;
 
 use crate::record::{Kind, key};
 use crate::storage::backend::Backend;
-use crate::storage::check_cache::ALERT_TARGET;
-use crate::storage::diagnosis::Diagnosis;
+use crate::storage::check::cache::ALERT_TARGET;
+use crate::storage::check::diagnosis::Diagnosis;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::transport::{FetchedObject, Transport};
 

@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use crate::runtime::backoff::Backoff;
-use crate::storage::capabilities::Capabilities;
+use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::Transport;

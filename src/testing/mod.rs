@@ -44,9 +44,9 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use crate::admin::break_lease::Break;
 use crate::driver::client::{Client, Features};
 use crate::lease::guard::{GuardCommand, LeaseOp, LockGuard};
-use crate::primitives::break_lease::Break;
 use crate::record::Kind;
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;

@@ -10,10 +10,10 @@ const LAYERS: [&str; 18] = [
     "internals",
     "blocking",
     "testing",     // a fake store for the tests of users
-    "quorum",      // a lock over several stores
     "store",       // the handle that users open
     "lease_store", // leases as plain data
     "primitives",  // lock, read-write lock, semaphore, election, …
+    "admin",       // break, expire, forget, list and prune
     "fencing",     // writes of objects that carry a token
     "driver",      // runs the machines: tasks, timers, requests
     "machine",     // what a process does next with a record
@@ -151,7 +151,7 @@ fn only_records_know_their_json() {
     let allowed = [
         "src/record/",
         "src/inspect.rs",
-        "src/storage/check_claim.rs",
+        "src/storage/check/claim.rs",
         "src/storage/cloud/credentials/",
     ];
     assert_eq!(offenders("src", &["serde_json"], &allowed), [""; 0]);
@@ -173,7 +173,7 @@ fn only_machines_and_lease_stores_write_records() {
 /// A plain delete of a record could remove the entry of a holder (hazard H59).
 #[test]
 fn only_pruning_deletes_records_and_never_without_a_condition() {
-    let allowed = ["src/storage/deletion", "src/primitives/prune/"];
+    let allowed = ["src/storage/deletion", "src/admin/prune/"];
     assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
     assert_eq!(offenders("src/primitives/prune", &plain, &[]), [""; 0]);

@@ -393,7 +393,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "break-without-session",
         "a break of a lease under a session does not tell the session",
         &[edit(
-            "src/primitives/break_lease/breaker.rs",
+            "src/admin/break_lease/breaker.rs",
             "session::add_breaks(open, breaks)",
             "session::add_breaks(open, &breaks[..0])",
         )],
@@ -688,7 +688,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "quorum-without-read-phase",
         "a contender proposes a token to the members without reading them",
         &[edit(
-            "src/quorum/round.rs",
+            "src/primitives/quorum/round.rs",
             "self.tally.floors()",
             "self.tally.floors().take(0)",
         )],
@@ -705,7 +705,7 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "quorum-of-a-minority",
         "a quorum lock needs no majority of its members",
-        &[edit("src/quorum/mod.rs", "self.members.len() / 2 + 1\n", "self.members.len() / 2\n")],
+        &[edit("src/primitives/quorum/mod.rs", "self.members.len() / 2 + 1\n", "self.members.len() / 2\n")],
     ),
     library(
         "quorum-lease-needs-one",
@@ -723,7 +723,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "quorum-votes-kept",
         "a contender without a majority keeps its votes",
         &[edit(
-            "src/quorum/acquire.rs",
+            "src/primitives/quorum/acquire.rs",
             "self.abandon(minority).await;",
             "std::mem::forget(minority);",
         )],

@@ -39,11 +39,10 @@ use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::machine::Wait;
-use crate::quorum::context::QuorumContext;
-pub use crate::quorum::view::{QuorumInfo, QuorumMember};
+use crate::primitives::quorum::context::QuorumContext;
+pub use crate::primitives::quorum::view::{QuorumInfo, QuorumMember};
 use crate::record::{Kind, key};
 use crate::runtime::clock::Clock;
-use crate::store::Store;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Locks over an odd number of independent stores. A majority decides, so the outage of one store
@@ -86,18 +85,8 @@ impl fmt::Debug for Quorum {
 }
 
 impl Quorum {
-    /// A quorum of these stores: an odd number, with independent failures.
-    ///
-    /// All users of a lock must name the same stores with the same prefixes, in any order. Prefixes
-    /// of different stores may differ. If you replace the [clock](crate::StoreBuilder::clock), use
-    /// the same one for all stores.
-    ///
-    /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more
-    /// failures than one store less. Or a store is listed twice, as far as its URL and its endpoint
-    /// show. Different credentials do not make it two stores.
-    pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
-        let members: Vec<_> = stores.into_iter().map(|store| store.client).collect();
+    /// As [`new`](Self::new), which is in `store.rs` because that is a higher layer.
+    pub(crate) fn of_clients(members: Vec<Arc<Client>>) -> Result<Self> {
         let count = members.len();
         if count % 2 == 0 {
             let message = format!(
@@ -126,7 +115,7 @@ impl Quorum {
         Ok(Self { members: members.into() })
     }
 
-    /// The lock called `name` on every store. Names are like those of [`Store::lock`].
+    /// The lock called `name` on every store. Names are like those of [`Store::lock`](crate::Store::lock).
     pub fn lock(&self, name: impl Into<String>) -> QuorumLock {
         let quorum = self.clone();
         QuorumLock { quorum, name: name.into(), options: LockOptions::default() }

@@ -18,7 +18,7 @@ use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::BootTime;
-use crate::storage::check_cache;
+use crate::storage::check::cache;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::transport::{Transport, uncached};
@@ -26,10 +26,10 @@ use crate::storage::version::{Version, last_modified};
 
 /// After this time without a sign of life, a process that needs the result takes the claim over. It
 /// allows for two signs of life and for dates that are rounded to seconds.
-pub(super) const WAITER_PATIENCE: Duration = Duration::from_secs(5);
+pub(in crate::storage) const WAITER_PATIENCE: Duration = Duration::from_secs(5);
 /// The shortest time between two attempts at a refresh. Nobody waits for one, and if all processes
 /// end before it does, each attempt costs hundreds of requests in vain.
-pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
+pub(in crate::storage) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 const OBJECT_NAME: &str = "checking";
 /// The pause between two signs of life. Some stores accept only one write a second to an object.
@@ -45,7 +45,7 @@ const MAX_SETBACKS: u32 = 3;
 const MAX_BYTES: usize = 16 << 10;
 
 /// What came of an attempt to get the claim.
-pub(super) enum Turn<'a> {
+pub(in crate::storage) enum Turn<'a> {
     /// We have the claim, and should check.
     Ours(Claim<'a>),
     /// Another process is checking, or the store is busy. Pause, and try again.
@@ -57,7 +57,7 @@ pub(super) enum Turn<'a> {
 }
 
 /// A process that wants the store to be checked.
-pub(super) struct Claimant<'a> {
+pub(in crate::storage) struct Claimant<'a> {
     transport: &'a Transport,
     id: String,
     /// How long a claim may stay unchanged before we take it over.
@@ -78,13 +78,13 @@ struct Sighting {
 }
 
 impl<'a> Claimant<'a> {
-    pub(super) fn new(transport: &'a Transport, patience: Duration) -> Self {
+    pub(in crate::storage) fn new(transport: &'a Transport, patience: Duration) -> Self {
         let id = format!("{:032x}", transport.rng().bits());
         Self { transport, id, patience, began: transport.now(), seen: None, setbacks: 0 }
     }
 
     /// Reads the claim, and writes it if it is free or abandoned.
-    pub(super) async fn try_claim(&mut self) -> Turn<'a> {
+    pub(in crate::storage) async fn try_claim(&mut self) -> Turn<'a> {
         if self.transport.now().since(self.began) >= MAX_WAIT {
             return Turn::Uncoordinated;
         }
@@ -124,7 +124,7 @@ impl<'a> Claimant<'a> {
     }
 
     /// Sleeps until the next attempt.
-    pub(super) async fn pause(&self) {
+    pub(in crate::storage) async fn pause(&self) {
         let pause = MIN_PAUSE + self.transport.rng().up_to(MIN_PAUSE * 2);
         self.transport.pause_until(self.transport.now().plus(pause)).await;
     }
@@ -163,14 +163,14 @@ impl<'a> Claimant<'a> {
 }
 
 /// The claim, in the hands of the process that checks. If it is dropped, it ages and is taken over.
-pub(super) struct Claim<'a> {
+pub(in crate::storage) struct Claim<'a> {
     transport: &'a Transport,
     id: String,
 }
 
 impl Claim<'_> {
     /// Awaits `check`, and meanwhile shows the waiters that we are alive.
-    pub(super) async fn keep_during<T>(&self, check: impl Future<Output = T>) -> T {
+    pub(in crate::storage) async fn keep_during<T>(&self, check: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
             output = check => output,
@@ -179,12 +179,12 @@ impl Claim<'_> {
     }
 
     /// Deletes the claim. A user who may not delete leaves it to age.
-    pub(super) async fn release(self) {
+    pub(in crate::storage) async fn release(self) {
         self.transport.delete_best_effort(&key(self.transport), MIN_TIMEOUT).await;
     }
 
     /// Frees the claim, and tells those who wait that the server of `origin` has failed the check.
-    pub(super) async fn end_with_failure(self, origin: String, message: String) {
+    pub(in crate::storage) async fn end_with_failure(self, origin: String, message: String) {
         let failure = Some(Failure { checker: self.id.clone(), origin, message });
         self.rewrite(|_| Body { failure, ..Body::default() }).await;
     }
@@ -245,14 +245,14 @@ async fn read(transport: &Transport) -> Result<Found, RequestError> {
         Err(RequestError::NotFound { .. }) => return Ok(Found::default()),
         Err(error) => return Err(error),
     };
-    let now = check_cache::current_time(transport, object.now);
+    let now = cache::current_time(transport, object.now);
     let bytes = object.body.as_deref().unwrap_or_default();
     Ok(Found {
         version: Some(Version::from_meta(&object.meta)),
         // A damaged claim is a free one, so the next checker replaces it.
         body: serde_json::from_slice(bytes).unwrap_or_default(),
         age: last_modified(&object.meta).map_or(Duration::ZERO, |written| now.since(written)),
-        origin: check_cache::origin(transport, &object),
+        origin: cache::origin(transport, &object),
     })
 }
 

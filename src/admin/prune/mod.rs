@@ -17,11 +17,11 @@ use futures::TryStreamExt;
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
+pub use crate::admin::prune::options::PruneOptions;
+use crate::admin::prune::pruner::Pruner;
+use crate::admin::prune::report::Fate;
+pub use crate::admin::prune::report::{PruneProgress, PruneReport, PrunedKind};
 use crate::driver::client::Client;
-pub use crate::primitives::prune::options::PruneOptions;
-use crate::primitives::prune::pruner::Pruner;
-use crate::primitives::prune::report::Fate;
-pub use crate::primitives::prune::report::{PruneProgress, PruneReport, PrunedKind};
 pub use crate::protocol::prune::KeptReason;
 use crate::record::key::{self, OwnObject};
 use crate::storage::ListedRecord;

@@ -30,7 +30,7 @@ use crate::storage::version::Version;
 
 /// The `tracing` target of the events which say that the store may not deserve our trust. No call
 /// returns these as errors, so the command prints them even without `-v`, and relies on this name.
-pub(super) const ALERT_TARGET: &str = "leaselock::store_check";
+pub(in crate::storage) const ALERT_TARGET: &str = "leaselock::store_check";
 
 /// The name of the object. Raise its number when the check gets stricter.
 const OBJECT_NAME: &str = "checked-1";
@@ -58,17 +58,17 @@ const MICROS_PER_SECOND: i64 = 1_000_000;
 /// Its text is the time in Unix seconds, and then whether the bucket has versions, whether it wants
 /// ETags without quotes, and whether it keeps metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct CachedCheck {
-    pub(super) passed_at: WallTime,
+pub(in crate::storage) struct CachedCheck {
+    pub(in crate::storage) passed_at: WallTime,
     /// The quirks that the check has found.
-    pub(super) dialect: Dialect,
+    pub(in crate::storage) dialect: Dialect,
 }
 
 impl CachedCheck {
     /// Whether the result needs no refresh at `now`. `since` is zero for a later
     /// time, so the first test concerns results from the past, and the second those from the
     /// future.
-    pub(super) fn is_fresh(&self, now: WallTime) -> bool {
+    pub(in crate::storage) fn is_fresh(&self, now: WallTime) -> bool {
         now.since(self.passed_at) < VALID_FOR && self.passed_at.since(now) < MAX_AHEAD
     }
 }
@@ -83,7 +83,7 @@ impl fmt::Display for CachedCheck {
 
 /// The text is not that of a [`CachedCheck`].
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MalformedCheck;
+pub(in crate::storage) struct MalformedCheck;
 
 impl FromStr for CachedCheck {
     type Err = MalformedCheck;
@@ -115,7 +115,7 @@ impl FromStr for CachedCheck {
 
 /// What the cache says about the place and the server that we are talking to.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum CacheHit {
+pub(in crate::storage) enum CacheHit {
     /// The store has passed recently enough, with these quirks. The caller skips the check.
     Fresh(Dialect),
     /// The store has passed once, but the result is too old or dated too far ahead. The caller
@@ -127,7 +127,10 @@ pub(super) enum CacheHit {
 /// `None` therefore stands for a failed read, an absent cache, no line for our origin, and a line
 /// that we cannot parse. A line of another origin must not count, because that server may honour
 /// conditions while ours does not.
-pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<CacheHit> {
+pub(in crate::storage) async fn look_up(
+    transport: &Transport,
+    timeout: Duration,
+) -> Option<CacheHit> {
     let (check, now) = read_pass(transport, timeout).await?;
     if check.is_fresh(now) {
         return Some(CacheHit::Fresh(check.dialect));
@@ -144,7 +147,7 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
 
 /// Whether the cache has a pass that needs no refresh. Unlike [`look_up`], this never warns, because
 /// its caller is about to refresh an old pass.
-pub(super) async fn has_fresh_pass(transport: &Transport, timeout: Duration) -> bool {
+pub(in crate::storage) async fn has_fresh_pass(transport: &Transport, timeout: Duration) -> bool {
     read_pass(transport, timeout).await.is_some_and(|(check, now)| check.is_fresh(now))
 }
 
@@ -160,7 +163,7 @@ async fn read_pass(transport: &Transport, timeout: Duration) -> Option<(CachedCh
 
 /// A change to the line of one origin.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum CacheUpdate {
+pub(in crate::storage) enum CacheUpdate {
     /// The store has just passed, with these quirks.
     Insert(Dialect),
     /// The store has just failed, so other processes must not rely on an earlier result.
@@ -172,7 +175,7 @@ pub(super) enum CacheUpdate {
 ///
 /// # Errors
 /// A request failed, or another process has changed the cache in between.
-pub(super) async fn update(
+pub(in crate::storage) async fn update(
     transport: &Transport,
     origin: &str,
     update: CacheUpdate,
@@ -207,7 +210,7 @@ pub(super) async fn update(
 ///
 /// `object` must lie in the scratch folder. All objects there have the same origin, so the one that
 /// a check finds for its own objects is the one that readers of the cache will find.
-pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
+pub(in crate::storage) fn origin(transport: &Transport, object: &FetchedObject) -> String {
     // A directory has no server to ask. Its path and its mount stand in, so that the same files are
     // checked again when they are reached by another kind of mount.
     if let Backend::Directory(directory) = transport.backend() {
@@ -239,7 +242,10 @@ fn key(transport: &Transport) -> Path {
 /// The time by which a result is dated, and its age is judged. We prefer the store's, on which all
 /// hosts agree, so that one host's wrong clock cannot make results expire early or late. A
 /// directory, or a response without a trustworthy date, leaves only ours.
-pub(super) fn current_time(transport: &Transport, store_time: Option<StoreTimeBounds>) -> WallTime {
+pub(in crate::storage) fn current_time(
+    transport: &Transport,
+    store_time: Option<StoreTimeBounds>,
+) -> WallTime {
     match store_time {
         Some(bounds) => bounds.at_least,
         None => transport.clock().now().wall,

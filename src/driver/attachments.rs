@@ -1,7 +1,7 @@
 //! What the ids in one record's machine stand for.
 //!
 //! The machine is plain data, so that the model checker can copy and compare it. It knows callers,
-//! guards and sessions only by id. [`Bindings`] has the channels and handles behind
+//! guards and sessions only by id. [`Attachments`] has the channels and handles behind
 //! those ids. They are locked together with the machine.
 
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(super) enum Caller {
 }
 
 #[derive(Default)]
-pub(super) struct Bindings {
+pub(super) struct Attachments {
     callers: BTreeMap<OpId, Caller>,
     guards: Vec<BoundGuard>,
     /// These handles keep the sessions open while acquisitions or entries rely on them.
@@ -60,13 +60,13 @@ struct BoundGuard {
     state: Arc<LeaseState>,
 }
 
-/// The bindings of a record that is merely held under a session.
+/// The attachments of a record that is merely held under a session.
 pub(super) struct PackedBindings {
     guard: BoundGuard,
     session: Arc<SessionHandle>,
 }
 
-impl Bindings {
+impl Attachments {
     pub(super) fn add_caller(&mut self, op: OpId, caller: Caller) {
         self.callers.insert(op, caller);
     }
@@ -119,8 +119,8 @@ impl Bindings {
         self.guards.push(BoundGuard { op, state });
     }
 
-    /// Unbinds a guard that the machine has forgotten. This neither ends nor releases its lease.
-    /// Other guards of the record, such as further readers, stay bound.
+    /// Removes a guard that the machine has forgotten. This neither ends nor releases its lease.
+    /// Other guards of the record, such as further readers, stay.
     pub(super) fn remove_guard(&mut self, op: OpId) {
         self.guards.retain(|guard| guard.op != op);
     }
@@ -150,7 +150,7 @@ impl Bindings {
     }
 
     /// The session under which the guard `op` holds its lease. `None` if the lease has its own
-    /// renewals, or if the guard is no longer bound.
+    /// renewals, or if the guard has been removed.
     pub(super) fn session_of_guard(&self, op: OpId) -> Option<&Arc<SessionHandle>> {
         self.session_of(self.guard(op)?)
     }
@@ -244,7 +244,7 @@ impl Bindings {
         Some(PackedBindings { guard: guard.clone(), session: Arc::clone(session) })
     }
 
-    /// Restores the bindings for the next input. All else was empty when they were packed.
+    /// Restores the attachments for the next input. All else was empty when they were packed.
     pub(super) fn unpack(packed: PackedBindings) -> Self {
         Self { guards: vec![packed.guard], sessions: vec![packed.session], ..Self::default() }
     }
@@ -256,9 +256,9 @@ mod tests {
 
     #[test]
     fn release_is_no_acquisition_that_a_shutdown_would_cancel() {
-        let mut bindings = Bindings::default();
-        bindings.add_caller(OpId::default(), Caller::Release(None));
+        let mut attachments = Attachments::default();
+        attachments.add_caller(OpId::default(), Caller::Release(None));
 
-        assert!(bindings.acquisitions().is_empty());
+        assert!(attachments.acquisitions().is_empty());
     }
 }

@@ -16,9 +16,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::lease::guard::LockGuard;
 use crate::machine::Wait;
-use crate::quorum::context::QuorumContext;
-use crate::quorum::tally::{Phase, RoundFailure, Tally};
-use crate::quorum::vote::{MemberReport, MemberVote};
+use crate::primitives::quorum::context::QuorumContext;
+use crate::primitives::quorum::tally::{Phase, RoundFailure, Tally};
+use crate::primitives::quorum::vote::{MemberReport, MemberVote};
 use crate::record::Kind;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::primitives::prune::report::PruneProgress;
+use crate::admin::prune::report::PruneProgress;
 use crate::protocol::prune::Rules;
 use crate::types::error::{Error, ErrorKind, Result};
 

@@ -4,11 +4,11 @@
 //! the success of a run that finished a moment earlier, and one who wants to erase a result must
 //! never stop a run.
 
+use crate::admin::break_lease::operator_name;
 use crate::driver::LockTarget;
 use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
-use crate::primitives::break_lease::operator_name;
 use crate::protocol::once;
 use crate::record::{OnceResult, PendingBreak, Record};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -48,7 +48,7 @@ impl Forget {
 }
 
 /// Erases the result in the record of `target`, and returns it.
-pub(super) async fn run(target: &LockTarget, request: Forget) -> Result<Completed> {
+pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Completed> {
     let Forget { expected, reason, by } = request;
     let by = Some(operator_name(by.as_deref(), reason.as_deref())?);
     let handle = target.record()?;

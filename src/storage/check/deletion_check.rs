@@ -12,8 +12,8 @@ use leaselock_check::SCRATCH_PREFIX;
 use object_store::path::Path;
 
 use crate::storage::RecordStore;
+use crate::storage::check::diagnosis::Diagnosis;
 use crate::storage::deletion::{Candidate, Deletion};
-use crate::storage::diagnosis::Diagnosis;
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::error::RequestError;
 use crate::storage::version::Version;

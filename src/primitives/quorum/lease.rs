@@ -27,9 +27,9 @@ use crate::lease::guard::{
 use crate::lease::options::until_renewal;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::lock_all::release_all;
+use crate::primitives::quorum::round::Round;
+use crate::primitives::quorum::vote::MemberReport;
 use crate::protocol::expiry::holder_validity;
-use crate::quorum::round::Round;
-use crate::quorum::vote::MemberReport;
 use crate::record::Explanation;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::mutex::Mutex;

@@ -21,7 +21,7 @@ const MAX_ATTEMPTS: usize = 12;
 
 /// Removes the entry that `holders` identifies from the record of `target`, and deletes its
 /// session.
-pub(super) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
+pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
     let record = target.record()?;
     let holders = holders.to_vec();
     let store = Arc::clone(&target.client.store);

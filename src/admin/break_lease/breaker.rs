@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 
+use crate::admin::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::driver::sessions::{delete_ended, unreadable_session};
 use crate::driver::update::RecordAccess;
 use crate::driver::{fetch_store_time, initial_token};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
-use crate::primitives::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
 use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
 use crate::record::{

@@ -17,10 +17,12 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 
 use crate::storage::backend::Backend;
+use crate::storage::check::cache;
+use crate::storage::check::leftovers;
+use crate::storage::check::providers;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::queue::{Priority, max_in_flight};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
-use crate::storage::{check_cache, check_leftovers, providers};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The report about one store.
@@ -35,7 +37,10 @@ const MAX_BODY_BYTES: usize = 1024;
 ///
 /// Returns the report, and the origin under which the check cache may keep it: a description of the
 /// place and the server that answered. That is `None` if no read has succeeded.
-pub(super) async fn run(transport: &Transport, depth: Depth) -> (Diagnosis, Option<String>) {
+pub(in crate::storage) async fn run(
+    transport: &Transport,
+    depth: Depth,
+) -> (Diagnosis, Option<String>) {
     loop {
         let began = transport.clock().now();
         let subject = CheckedStore::new(transport);
@@ -46,14 +51,14 @@ pub(super) async fn run(transport: &Transport, depth: Depth) -> (Diagnosis, Opti
         // stood still meanwhile.
         let now = transport.clock().now();
         let took = now.boot.since(began.boot).max(now.wall.since(began.wall));
-        if diagnosis.is_fit() || took < check_leftovers::MIN_AGE / 2 {
+        if diagnosis.is_fit() || took < leftovers::MIN_AGE / 2 {
             return (diagnosis, subject.server.into_inner().map(|server| server.origin));
         }
     }
 }
 
 /// Whether a check has shown a fault of the store itself. An outage or a denial has not.
-pub(super) fn shows_unfit_store(diagnosis: &Diagnosis) -> bool {
+pub(in crate::storage) fn shows_unfit_store(diagnosis: &Diagnosis) -> bool {
     diagnosis.findings.iter().any(|finding| {
         let kind = finding.error.as_ref().map_or(ErrorKind::UnfitStore, Error::kind);
         finding.verdict == Verdict::Failed && kind == ErrorKind::UnfitStore
@@ -62,7 +67,7 @@ pub(super) fn shows_unfit_store(diagnosis: &Diagnosis) -> bool {
 
 /// Waits at most `timeout` for another process with the same `name`, and races against it. This
 /// finds stores that only exclude the clients of one host, mount or region from each other.
-pub(super) async fn run_together(
+pub(in crate::storage) async fn run_together(
     transport: &Transport,
     name: &str,
     timeout: Duration,
@@ -120,7 +125,7 @@ impl Subject<Error> for CheckedStore<'_> {
         let read = Priority::Check.scope(read);
         let object = read.await.map_err(|error| to_check_failure(error, key))?;
         self.server.get_or_init(|| Server {
-            origin: check_cache::origin(self.transport, &object),
+            origin: cache::origin(self.transport, &object),
             is_known_atomic: object.response.as_ref().is_some_and(|response| {
                 providers::is_own_endpoint(self.transport.backend(), response)
             }),

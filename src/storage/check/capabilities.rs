@@ -5,7 +5,7 @@
 //! So we try the store out on scratch objects before we rely on it. There are three checks:
 //!
 //! - The *full check* lets writers race, with some 700 requests, except at the endpoints that
-//!   [`providers`](super::providers) knows. A store that has passed it is *verified*, which it must
+//!   [`providers`](crate::storage::check::providers) knows. A store that has passed it is *verified*, which it must
 //!   be before a write admits a holder.
 //! - The *short check* only tries conditions one after the other, with some 10 requests. That is
 //!   enough for writes that admit nobody, such as a renewal or a break. They still need to know the
@@ -38,10 +38,10 @@ use leaselock_check::Depth;
 use tokio::sync::Notify;
 
 use crate::runtime::mutex::Mutex;
-use crate::storage::check_cache::{self, ALERT_TARGET, CacheHit, CacheUpdate};
-use crate::storage::check_claim::{self, Claim, Claimant, Turn};
-use crate::storage::check_leftovers;
-use crate::storage::diagnosis::{self, Diagnosis, Dialect, Finding, Verdict};
+use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate};
+use crate::storage::check::claim::{self, Claim, Claimant, Turn};
+use crate::storage::check::diagnosis::{self, Diagnosis, Dialect, Finding, Verdict};
+use crate::storage::check::leftovers;
 use crate::storage::transport::Transport;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::Version;
@@ -60,7 +60,7 @@ const MAX_NEEDLESS_CHECKS: u32 = 2;
 
 /// What this process knows about the abilities of one store.
 #[derive(Debug, Default)]
-pub(super) struct Capabilities {
+pub(in crate::storage) struct Capabilities {
     knowledge: Mutex<Knowledge>,
     /// Whether we read and write the check cache.
     uses_cache: bool,
@@ -78,12 +78,12 @@ pub(super) struct Capabilities {
 impl Capabilities {
     /// For a store that has to pass the checks. That is any store that is reached over a network or
     /// supplied by the caller, unless the user has turned the check off.
-    pub(super) fn unverified(uses_cache: bool) -> Self {
+    pub(in crate::storage) fn unverified(uses_cache: bool) -> Self {
         Self { uses_cache, ..Self::default() }
     }
 
     /// For a store that needs no check at all: a local one, or one for which the user vouches.
-    pub(super) fn trusted() -> Self {
+    pub(in crate::storage) fn trusted() -> Self {
         let knowledge =
             Knowledge { state: CheckState::Trusted, keeps_metadata: true, ..Knowledge::default() };
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
@@ -91,26 +91,26 @@ impl Capabilities {
 
     /// For a store that needs the metadata check only. Its clock cannot sleep, as the other checks
     /// require, so the user vouches for its conditions.
-    pub(super) fn trusted_except_for_metadata() -> Self {
+    pub(in crate::storage) fn trusted_except_for_metadata() -> Self {
         let knowledge = Knowledge { state: CheckState::Trusted, ..Knowledge::default() };
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
     }
 
     /// Whether a write that admits a holder may be sent without a check. If it is false, the store
     /// may be one that ignores conditions, and such a write could give a lock two holders.
-    pub(super) fn is_verified(&self) -> bool {
+    pub(in crate::storage) fn is_verified(&self) -> bool {
         self.knowledge.lock().is_verified()
     }
 
     /// Whether the bucket has changed since its pass, and has not passed again.
-    pub(super) fn is_contradicted(&self) -> bool {
+    pub(in crate::storage) fn is_contradicted(&self) -> bool {
         matches!(self.knowledge.lock().state, CheckState::Contradicted { .. })
     }
 
     /// Whether a fenced object may be written without a check. A store that drops metadata would
     /// lose the fencing token, and one that ignores conditions would accept a former holder's
     /// write.
-    pub(super) fn is_verified_for_objects(&self) -> bool {
+    pub(in crate::storage) fn is_verified_for_objects(&self) -> bool {
         let knowledge = self.knowledge.lock();
         knowledge.keeps_metadata && knowledge.is_verified()
     }
@@ -118,14 +118,14 @@ impl Capabilities {
     /// Whether a task is reading the cache, running a check or waiting for that of another process,
     /// while writes wait for it. A refresh, a check that the user has asked for, and the metadata
     /// check do not take the turn, and so do not count.
-    pub(super) fn is_being_checked(&self) -> bool {
+    pub(in crate::storage) fn is_being_checked(&self) -> bool {
         self.check_turn.try_lock().is_err()
     }
 
     /// The store's quirks. Until a check or the cache has shown any, we assume that it has none.
     /// Conditions are then sent with ETags as the store gave them. A trusted store stays at that
     /// unless the user has it diagnosed.
-    pub(super) fn dialect(&self) -> Dialect {
+    pub(in crate::storage) fn dialect(&self) -> Dialect {
         self.knowledge.lock().dialect.unwrap_or_default()
     }
 
@@ -134,7 +134,7 @@ impl Capabilities {
     /// # Errors
     /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if access is denied or
     /// the result is unclear. No error is remembered, so the next call checks again.
-    pub(super) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
+    pub(in crate::storage) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
         let _turn = self.check_turn.lock().await;
 
         // The task that had the turn before us may have saved us the check.
@@ -157,7 +157,7 @@ impl Capabilities {
 
     /// Runs the full check, unless the cache has a pass or another process delivers a result.
     async fn check_or_wait(&self, transport: &Transport) -> Result<()> {
-        let mut claimant = Claimant::new(transport, check_claim::WAITER_PATIENCE);
+        let mut claimant = Claimant::new(transport, claim::WAITER_PATIENCE);
         loop {
             // Even if a prefetch found nothing, another process may have filled the cache since.
             self.consult_cache(transport, MIN_TIMEOUT).await;
@@ -189,7 +189,7 @@ impl Capabilities {
     }
 
     /// Runs the checks for which no write waits. This never returns.
-    pub(super) async fn keep_checked(&self, transport: &Transport) {
+    pub(in crate::storage) async fn keep_checked(&self, transport: &Transport) {
         let refresh = self.refresh_when_stale(transport);
         futures::future::join(refresh, self.recheck_when_changed(transport)).await;
     }
@@ -217,21 +217,21 @@ impl Capabilities {
 
         // The process that has the claim may end too soon, so those that live longer try again.
         while Box::pin(self.try_refresh(transport)).await == Refresh::StillDue {
-            transport.pause_until(transport.now().plus(check_claim::REFRESH_INTERVAL)).await;
+            transport.pause_until(transport.now().plus(claim::REFRESH_INTERVAL)).await;
         }
     }
 
     /// Repeats the full check, unless another process does so or has done so.
     async fn try_refresh(&self, transport: &Transport) -> Refresh {
-        if check_cache::has_fresh_pass(transport, MIN_TIMEOUT).await {
+        if cache::has_fresh_pass(transport, MIN_TIMEOUT).await {
             return Refresh::Done;
         }
-        let mut claimant = Claimant::new(transport, check_claim::REFRESH_INTERVAL);
+        let mut claimant = Claimant::new(transport, claim::REFRESH_INTERVAL);
         let Turn::Ours(claim) = claimant.try_claim().await else { return Refresh::StillDue };
 
         // Leftovers go first. If every process ends before its refresh does, they would otherwise
         // pile up.
-        check_leftovers::remove(transport).await;
+        leftovers::remove(transport).await;
         let (diagnosis, _) = self.run(transport, Depth::Full).await;
 
         let is_unfit = diagnosis::shows_unfit_store(&diagnosis);
@@ -258,7 +258,7 @@ impl Capabilities {
     ///
     /// # Errors
     /// As for [`ensure_verified`](Self::ensure_verified).
-    pub(super) async fn ensure_basic_check(&self, transport: &Transport) -> Result<()> {
+    pub(in crate::storage) async fn ensure_basic_check(&self, transport: &Transport) -> Result<()> {
         // We look before we take the turn, or a renewal could wait for another task's full check.
         // We look again afterwards, because that task or the cache may have saved us the check.
         if self.knowledge.lock().has_passed_basic_check() {
@@ -275,7 +275,10 @@ impl Capabilities {
 
     /// As [`ensure_verified`](Self::ensure_verified), but also refuses a store that drops metadata.
     /// There, an object would forget its fencing token, and a former holder could overwrite it.
-    pub(super) async fn ensure_verified_for_objects(&self, transport: &Transport) -> Result<()> {
+    pub(in crate::storage) async fn ensure_verified_for_objects(
+        &self,
+        transport: &Transport,
+    ) -> Result<()> {
         // An earlier check or a cached result may have shown it already, which saves the requests.
         // This check comes first, because it can refuse a store with three requests instead of
         // hundreds. A failure is not remembered, so the next call tries again.
@@ -293,7 +296,7 @@ impl Capabilities {
     ///
     /// The first time, we read the cache concurrently, which saves the first acquisition a round
     /// trip. We do it only once, or each poll of an unverified store would cost two requests.
-    pub(super) async fn with_cache_prefetch<T>(
+    pub(in crate::storage) async fn with_cache_prefetch<T>(
         &self,
         transport: &Transport,
         timeout: Duration,
@@ -319,7 +322,7 @@ impl Capabilities {
     ///
     /// The write itself stands, because a renewal or a release must not wait for a check. Whoever
     /// makes a guard from it asks [`is_verified`](Self::is_verified) first.
-    pub(super) fn on_recent_write(&self, transport: &Transport, version: &Version) {
+    pub(in crate::storage) fn on_recent_write(&self, transport: &Transport, version: &Version) {
         let is_new_server = transport.take_new_server();
         let has_changed = self.knowledge.lock().on_write(version.shows_versioning(), is_new_server);
         if has_changed {
@@ -329,10 +332,14 @@ impl Capabilities {
     }
 
     /// Runs a check whatever we know already, and remembers its result.
-    pub(super) async fn diagnose(&self, transport: &Transport, depth: Depth) -> Diagnosis {
+    pub(in crate::storage) async fn diagnose(
+        &self,
+        transport: &Transport,
+        depth: Depth,
+    ) -> Diagnosis {
         let (diagnosis, _) = self.run(transport, depth).await;
         if depth == Depth::Report && diagnosis.is_fit() {
-            Box::pin(check_leftovers::remove(transport)).await;
+            Box::pin(leftovers::remove(transport)).await;
         }
         diagnosis
     }
@@ -364,7 +371,7 @@ impl Capabilities {
         if !self.uses_cache || self.is_verified() {
             return;
         }
-        if let Some(hit) = check_cache::look_up(transport, timeout).await {
+        if let Some(hit) = cache::look_up(transport, timeout).await {
             self.knowledge.lock().on_cache_hit(hit);
             if matches!(hit, CacheHit::Stale(_)) && self.is_verified() {
                 self.found_stale_pass.notify_one();
@@ -433,10 +440,10 @@ impl Capabilities {
 
         // The first attempt may lose a race against the line of another origin, or meet a brief
         // outage.
-        if check_cache::update(transport, origin, update, dialect).await.is_ok() {
+        if cache::update(transport, origin, update, dialect).await.is_ok() {
             return;
         }
-        match check_cache::update(transport, origin, update, dialect).await {
+        match cache::update(transport, origin, update, dialect).await {
             Ok(()) => {}
             // This mostly means that other processes are just writing the same result.
             Err(error) if error.is_precondition_failure() => {}

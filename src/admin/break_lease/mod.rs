@@ -9,16 +9,16 @@
 mod breaker;
 mod request;
 
+pub(crate) use crate::admin::break_lease::breaker::{Breaker, StoreClock};
+pub(crate) use crate::admin::break_lease::request::operator_name;
+pub use crate::admin::break_lease::request::{Break, BreakOutcome};
 use crate::driver::LockTarget;
 use crate::lease::options::LockOptions;
-pub(crate) use crate::primitives::break_lease::breaker::{Breaker, StoreClock};
-pub(super) use crate::primitives::break_lease::request::operator_name;
-pub use crate::primitives::break_lease::request::{Break, BreakOutcome};
 use crate::types::error::Result;
 
 /// Breaks the lock `target` in a task of the library, so that a cancelled caller cannot leave the
 /// break half done.
-pub(super) async fn run(
+pub(crate) async fn run(
     target: &LockTarget,
     request: Break,
     options: &LockOptions,

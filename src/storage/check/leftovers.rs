@@ -14,14 +14,14 @@ use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::last_modified;
 
 /// A younger object may belong to a check that is still running, which would fail without it.
-pub(super) const MIN_AGE: Duration = Duration::from_secs(3600);
+pub(in crate::storage) const MIN_AGE: Duration = Duration::from_secs(3600);
 /// The largest number of objects that one call looks at. The rest is left for the next call.
 const MAX_OBJECTS: usize = 10_000;
 const CONCURRENT_DELETIONS: usize = 16;
 
 /// Removes what it can. Leftovers do no harm, and locks need no right to list or to delete, so a
 /// failure is no error.
-pub(super) async fn remove(transport: &Transport) {
+pub(in crate::storage) async fn remove(transport: &Transport) {
     let listing = transport.list(&transport.scratch_folder()).take(MAX_OBJECTS);
     let scratch_objects: Vec<ObjectMeta> =
         listing.filter_map(|item| future::ready(item.ok().filter(is_of_a_check))).collect().await;

@@ -5,8 +5,8 @@
 
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use crate::quorum::view::most_common_holder;
-use crate::quorum::vote::MemberReport;
+use crate::primitives::quorum::view::most_common_holder;
+use crate::primitives::quorum::vote::MemberReport;
 use crate::runtime::clock::BootTime;
 use crate::types::error::{Error, ErrorKind};
 use crate::types::token::FencingToken;

@@ -1,0 +1,16 @@
+//! The checks of a store, because some servers accept conditions and ignore them.
+//!
+//! - [`capabilities`] knows whether the store has passed, and runs the check before the first lock.
+//! - [`cache`] leaves the result in the store for other processes, [`claim`] lets one process of a
+//!   crowd do the check, and [`leftovers`] removes the objects of checks that were cut short.
+//! - [`deletion_check`] tests conditional deletes, before anything is pruned.
+//! - [`diagnosis`] is the full report for people, and [`providers`] has what is known about
+//!   particular stores.
+
+pub(super) mod cache;
+pub(super) mod capabilities;
+pub(super) mod claim;
+pub(crate) mod deletion_check;
+pub mod diagnosis;
+pub(super) mod leftovers;
+pub(super) mod providers;
