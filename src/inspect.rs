@@ -462,7 +462,7 @@ mod tests {
 
     /// A lock with one holder, whose TTL is 30 s.
     fn held_json() -> Vec<u8> {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/golden/held.json");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/format/golden/held.json");
         std::fs::read(path).expect("is a record")
     }
 

@@ -1,4 +1,4 @@
-//! The checks of the fuzz targets. `tests/it/corpus.rs` includes this file, and runs the same
+//! The checks of the fuzz targets. `tests/it/format/corpus.rs` includes this file, and runs the same
 //! checks on the corpus without a fuzzer.
 
 use std::collections::BTreeSet;

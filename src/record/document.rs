@@ -539,7 +539,7 @@ fn decode_holders(
 
 #[cfg(test)]
 mod tests {
-    //! `tests/it/record_format.rs` checks the JSON against golden files.
+    //! `tests/it/format/record_format.rs` checks the JSON against golden files.
 
     use std::time::Duration;
 

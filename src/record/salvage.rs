@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use crate::record::document::Record;
 
-    const HELD: &str = include_str!("../../tests/it/golden/semaphore.json");
+    const HELD: &str = include_str!("../../tests/it/format/golden/semaphore.json");
 
     /// The sessions of its holders: one of a program, and one ticket.
     fn sessions() -> Vec<SessionAddress> {

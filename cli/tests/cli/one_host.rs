@@ -66,7 +66,7 @@ fn dead_if_frees_the_lock_of_a_run_that_has_waited() {
     assert_code(&sandbox.output(&["run", "-n", "--dead-if", "echo gone", "x", "--", "true"]), 0);
 }
 
-/// `tests/it/wake_up_pipe.rs` shows that a wake-up pipe wakes its waiters. Some kinds of lock
+/// `tests/it/primitives/wake_up_pipe.rs` shows that a wake-up pipe wakes its waiters. Some kinds of lock
 /// cannot be made to poll rarely enough.
 #[test]
 fn a_waiter_of_each_kind_listens_on_a_wake_up_pipe() {

@@ -69,7 +69,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "resumed-from-response",
         "a resumed lease starts at the response to its renewal",
-        "detached::resumed_lease_is_measured_from_before_its_write",
+        "primitives::detached::resumed_lease_is_measured_from_before_its_write",
         &[edit(
             "src/primitives/detached.rs",
             "resume(config, entry, sent)",
@@ -198,7 +198,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "late-response-revives",
         "a late response to a renewal revives a lost lease",
-        "hazards::h11_answer_after_the_deadline_does_not_revive_the_lease",
+        "faults::hazards::h11_answer_after_the_deadline_does_not_revive_the_lease",
         &[edit(
             "src/lease/state/lease_state.rs",
             "let has_ended = !inner.phase.is_live();",
@@ -217,7 +217,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "wall-clock-revives",
         "a wall clock that is set back makes an overdue lease held",
-        "late_renewals::wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held",
+        "faults::late_renewals::wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held",
         &[edit(
             "src/lease/state/lease_state.rs",
             "Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,",
@@ -227,13 +227,13 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "old-renewal-revives",
         "a renewal from before a pause counts after the wall clock was set back",
-        "late_renewals::answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back",
+        "faults::late_renewals::answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back",
         &[edit("src/lease/state/overdue.rs", "sent.boot > after", "sent.boot <= after")],
     ),
     tested(
         "work-polled-after-suspend",
         "work runs after a suspend until the library's timer has fired",
-        "pause::work_gets_no_step_after_a_suspend_that_no_timer_has_noticed",
+        "faults::pause::work_gets_no_step_after_a_suspend_that_no_timer_has_noticed",
         &[edit(
             "src/lease/state/watch.rs",
             "answer(this.phase()).map_or(",
@@ -277,13 +277,13 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "result-of-another-run",
         "a run records its result after another run has taken over",
-        "once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
+        "primitives::once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
         &[edit("src/protocol/once.rs", "current.entry(id)?;", "current.holders.first()?;")],
     ),
     tested(
         "finished-work-runs-again",
         "a caller runs work whose success its own process is still recording",
-        "once_recording::duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded",
+        "faults::once_recording::duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded",
         &[edit("src/primitives/once/success.rs", "if success.has_outlived_retention(target) ||", "if true ||")],
     ),
     library(
@@ -318,13 +318,13 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "arrivals-outlive-their-latch",
         "all records of a latch use one folder for their arrivals",
-        "latch::leftover_arrivals_do_not_count_when_the_name_is_used_again",
+        "primitives::latch::leftover_arrivals_do_not_count_when_the_name_is_used_again",
         &[edit("src/record/key.rs", ".join(nonce.to_string())", ".join(nonce.to_string().len().to_string())")],
     ),
     tested(
         "waiters-never-count",
         "a latch stays closed if its last member dies before it has counted",
-        "latch::waiter_opens_the_latch_if_the_last_member_could_not",
+        "primitives::latch::waiter_opens_the_latch_if_the_last_member_could_not",
         &[edit("src/primitives/latch.rs", "if is_last || now >= next_count", "if is_last && now >= next_count")],
     ),
     library(
@@ -354,7 +354,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "write-ids-ignored",
         "a write that landed and was overwritten counts as refused",
-        "fencing::put_before_a_later_claim_succeeds_only_if_it_was_applied",
+        "primitives::fencing::put_before_a_later_claim_succeeds_only_if_it_was_applied",
         &[edit(
             "src/protocol/fencing.rs",
             "if listed.contains(&write_id) {",
@@ -373,7 +373,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "lost-ticket-kept",
         "a waiter that has lost its ticket takes no new one",
-        "contention::waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place",
+        "primitives::contention::waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place",
         &[edit(
             "src/machine/acquire/pending.rs",
             "is_lost(ticket) || does_without",
@@ -401,7 +401,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "session-loss-unreported",
         "a guard does not report the loss of its session",
-        "regressions::guard_is_lost_with_its_session_before_the_deadline",
+        "faults::regressions::guard_is_lost_with_its_session_before_the_deadline",
         &[edit(
             "src/lease/state/lease_state.rs",
             "LeasePhase::Lost(reason) => Some(reason.clone()),",
@@ -411,7 +411,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "session-loss-hidden-by-change",
         "a watcher misses the loss of the session just before another change",
-        "regressions::watch_of_a_lock_reports_the_loss_of_its_session",
+        "faults::regressions::watch_of_a_lock_reports_the_loss_of_its_session",
         &[edit(
             "src/lease/state/watch.rs",
             "state.refresh();
@@ -470,7 +470,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "lease-restarted-by-handoff",
         "a hand-off restarts the lease",
-        "handoff::handoff_keeps_the_deadline",
+        "primitives::handoff::handoff_keeps_the_deadline",
         &[
             edit("src/machine/mod.rs", "self.outbox.emit(Event::Ended(lease.guard()));", "self.outbox.emit(Event::Ended(lease.guard()));
                 lease.valid_from = cx.now;"),
@@ -529,7 +529,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "dead-waiters-kept",
         "a waiter with an expired ticket keeps its place in the queue",
-        "crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
+        "primitives::crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
         &[
             edit(
                 "src/protocol/admission/queue.rs",
@@ -546,7 +546,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "ticket-left",
         "a cancelled waiter leaves its ticket in the queue",
-        "crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
+        "primitives::crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
         &[edit(
             "src/machine/queueing/tickets.rs",
             "must_expire: false,",
@@ -556,7 +556,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "admitted-lease-from-read",
         "an admitted waiter counts its lease from the read that showed its entry",
-        "contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
+        "primitives::contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
         &[edit(
             "src/machine/acquire/pending.rs",
             "if is_older { renewed } else { self.snapshot_requested }",
@@ -566,7 +566,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "renewal-stays-under-ticket",
         "the first renewal leaves an entry under its ticket",
-        "contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
+        "primitives::contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
         &[edit(
             "src/machine/leases/held.rs",
             "renewal.leaves_session = true;",
@@ -576,7 +576,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "dead-ticket-left",
         "a writer passes over the ticket of a dead waiter, but does not delete it",
-        "crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
+        "primitives::crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
         &[edit(
             "src/driver/tickets.rs",
             "store.delete_ended_session(record.key(), version, timeout).await",
@@ -623,7 +623,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "broken-ticket-deleted",
         "a broken holder deletes its ticket before its work has stopped",
-        "crowds::next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_stopped",
+        "primitives::crowds::next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_stopped",
         &[edit(
             "src/machine/queueing/tickets.rs",
             "TicketEnd::Lost => own.must_expire = true,",
@@ -633,7 +633,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "unused-entry-counts-as-hold",
         "the entry of a waiter that had left is recorded as a released hold",
-        "crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
+        "primitives::crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
         &[edit(
             "src/protocol/admission/mod.rs",
             "Some(_) => EndReason::Abandoned,",
@@ -643,7 +643,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "failure-handed-off",
         "a lease whose work has failed is handed off, so that nobody learns of the failure",
-        "outcomes::failure_is_not_lost_in_a_hand_off",
+        "primitives::outcomes::failure_is_not_lost_in_a_hand_off",
         &[edit(
             "src/machine/leases/held.rs",
             "ReleaseKind::Explained(_) => false,",
@@ -662,7 +662,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "last-waiter-first",
         "waiters are admitted in the reverse order of their arrival",
-        "crowds::crowd_gets_a_plain_lock_in_the_order_of_arrival",
+        "primitives::crowds::crowd_gets_a_plain_lock_in_the_order_of_arrival",
         &[edit(
             "src/protocol/admission/queue.rs",
             "in listing.waiting() {",
@@ -672,7 +672,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "limit-under-session-ignored",
         "a lease under a session stays on record after its own time limit",
-        "regressions::lock_under_a_session_is_released_at_its_maximum_hold",
+        "faults::regressions::lock_under_a_session_is_released_at_its_maximum_hold",
         &[edit("src/lease/state/lease_state.rs", "|| has_work_limit)", ")")],
     ),
     library(
@@ -752,7 +752,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "wanted-by-itself",
         "a run of `once` mistakes its own earlier wait for another waiter",
-        "holder_knowledge::run_of_once_is_not_wanted_because_of_its_own_wait",
+        "primitives::holder_knowledge::run_of_once_is_not_wanted_because_of_its_own_wait",
         &[edit(
             "src/record/document.rs",
             "self.wanted_since = None;",
@@ -812,7 +812,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "link-is-no-other-place",
         "a record says under which name it was written, but not where that name leads",
-        "spellings::h56_links_never_give_one_record_two_holders",
+        "stores::spellings::h56_links_never_give_one_record_two_holders",
         &[edit("src/storage/codec.rs", "if real.as_os_str() != key.as_ref() {", "if false {")],
     ),
 ];

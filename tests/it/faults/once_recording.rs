@@ -10,7 +10,7 @@ use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::ManualClock;
 use tokio::task::JoinHandle;
 
-use crate::once::start_run;
+use crate::primitives::once::start_run;
 
 const TTL: Duration = Duration::from_secs(6);
 const SECOND: Duration = Duration::from_secs(1);

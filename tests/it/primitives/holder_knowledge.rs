@@ -117,7 +117,7 @@ async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let start = async || {
         let store = clock.process(objects.as_store()).open().await.expect("opens");
-        crate::once::start_run(&store.once("x")).await
+        crate::primitives::once::start_run(&store.once("x")).await
     };
     let first = start().await;
     let first_fails = async {

@@ -668,7 +668,7 @@ async fn loser_of_a_race_reads_the_winner_and_writes_no_more() {
 async fn acquisition_that_lost_a_race_is_not_sent_again() {
     let world = World::new();
     let raw = Arc::clone(&world.raw);
-    let rival = include_bytes!("golden/held.json");
+    let rival = include_bytes!("../format/golden/held.json");
     world.objects.on_put(move |_, _, _| {
         let body = rival.to_vec().into();
         raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
@@ -682,7 +682,7 @@ async fn acquisition_that_lost_a_race_is_not_sent_again() {
 #[tokio::test]
 async fn record_that_would_be_too_large_is_not_written() {
     let world = World::new();
-    let free = include_str!("golden/free.json");
+    let free = include_str!("../format/golden/free.json");
     let mut document: serde_json::Value = serde_json::from_str(free).expect("is JSON");
     document["from_the_future"] = "x".repeat((1 << 20) - 6000).into();
     let body = document.to_string().into_bytes();

@@ -17,7 +17,7 @@ use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
 
-use crate::prune::{DAY, HOUR, counts, options, use_lock};
+use crate::primitives::prune::{DAY, HOUR, counts, options, use_lock};
 
 on_every_http_store!(
     test_store => test_store;

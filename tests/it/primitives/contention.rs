@@ -53,7 +53,7 @@ impl Contention {
         // Waiters judge tickets by their stamps, which must not depend on the speed of this host.
         objects.stamp_by(&clock);
         // A new record would start its tokens from the real time, so runs would differ.
-        let free = include_str!("golden/free.json");
+        let free = include_str!("../format/golden/free.json");
         objects.put(&"x.lock".into(), free.into()).await.expect("is created");
         objects.answer_after(&clock, round_trip);
         if let Some(interval) = interval {

@@ -17,7 +17,7 @@ use leaselock_test_support::clock::run_ready_tasks;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutMode};
 
-use crate::prune::world::World;
+use crate::primitives::prune::world::World;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -27,7 +27,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 #[allow(dead_code, reason = "a program")]
-#[path = "../../examples/conditional_store.rs"]
+#[path = "../../../examples/conditional_store.rs"]
 mod example;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -568,7 +568,7 @@ fn repair_replaces_a_foreign_record_but_never_a_valid_one() {
     let plant = |text: String| at_once(store.put(&"x.lock".into(), text.into())).expect("writes");
     let repair = || leases.break_lease("x", Break::unreadable());
     let mut newer: serde_json::Value =
-        serde_json::from_str(include_str!("golden/held.json")).expect("is JSON");
+        serde_json::from_str(include_str!("../format/golden/held.json")).expect("is JSON");
     newer["format"] = 99.into();
     plant(newer.to_string());
     assert_eq!(error_of(repair()), ErrorKind::UnreadableRecord);

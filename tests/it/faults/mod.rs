@@ -1,0 +1,18 @@
+//! What happens when requests, clocks, processes or records fail.
+
+mod ambiguity;
+mod connections;
+mod corruption;
+mod dead_sessions;
+mod environment_faults;
+mod freezes;
+mod hazards;
+mod identity;
+mod late_creation;
+mod late_renewals;
+mod once_recording;
+mod pause;
+mod regressions;
+mod renewal;
+mod restored_bucket;
+mod takeover;

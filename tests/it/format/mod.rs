@@ -1,0 +1,5 @@
+//! The format of records, and the pure decisions about them.
+
+mod corpus;
+mod properties;
+mod record_format;

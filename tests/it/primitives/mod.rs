@@ -1,0 +1,33 @@
+//! What each primitive does for its users, and what it costs.
+
+mod bad_input;
+mod blocking;
+mod breaks;
+mod budget;
+mod busy_and_debug;
+mod contention;
+mod crowds;
+mod dead_if;
+mod detached;
+mod election;
+mod fencing;
+mod handoff;
+mod holder_knowledge;
+mod latch;
+mod lease_store;
+mod listing;
+mod lock_all;
+pub(crate) mod once;
+mod one_process;
+mod options;
+mod outcomes;
+mod prune;
+mod queue_rwlock_semaphore;
+mod quorum;
+mod results_as_json;
+mod shards;
+mod testing;
+mod testing_page;
+mod testing_paused;
+mod waiting;
+mod wake_up_pipe;

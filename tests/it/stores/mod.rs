@@ -1,0 +1,14 @@
+//! The stores: their checks, dialects, permissions and clients.
+
+mod changed_bucket;
+mod check_cache;
+mod check_crowds;
+mod conformance;
+mod diagnosis;
+mod policies;
+mod request_queue;
+mod s3_dialects;
+mod shared_clients;
+mod spellings;
+mod store;
+mod store_answers;
