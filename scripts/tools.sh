@@ -129,7 +129,7 @@ start_wine() {
     wineboot </dev/null &>target/wine.log
 
     local random=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
-    [[ -e $random ]] || x86_64-w64-mingw32-gcc -shared -o "$random" verify/wine_random.c -ladvapi32
+    [[ -e $random ]] || x86_64-w64-mingw32-gcc -shared -o "$random" tests/interop/wine_random.c -ladvapi32
 }
 
 # Installs Python for Windows, with pytest, in target/windows-python. pytest is pure Python, so the

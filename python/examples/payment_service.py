@@ -17,7 +17,7 @@ Three things work together:
    would raise `Lost`, and the successful charge would count as failed.
 
 `python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, deployments, kills and outages.
-`verify/payments.py` runs it while `leaselock prune` deletes its old records.
+`tests/interop/payments.py` runs it while `leaselock prune` deletes its old records.
 """
 
 import os

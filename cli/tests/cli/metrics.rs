@@ -1,4 +1,4 @@
-//! `--metrics`. `verify/metrics.py` gives the file to Prometheus.
+//! `--metrics`. `tests/interop/metrics.py` gives the file to Prometheus.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipes docs/recipes/gone-from-* with the real clients: verify/platforms.py LEASELOCK [PLATFORM…]
+"""Runs the recipes docs/recipes/gone-from-* with the real clients: tests/interop/platforms.py LEASELOCK [PLATFORM…]
 
 `./test platforms` installs the programs. Slurm runs real jobs. Kubernetes is an API server without nodes, so the test
 sets the phases of pods. gh talks to an imitation of GitHub's API.
@@ -20,7 +20,7 @@ import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-RECIPES = Path(__file__).resolve().parent.parent / "docs/recipes"
+RECIPES = Path(__file__).resolve().parents[2] / "docs/recipes"
 LEASELOCK = Path(sys.argv[1]).resolve()
 #: Seconds.
 PATIENCE = 300

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipes of docs/RUNNERS.md in the real runners: verify/runners.py LEASELOCK [PATTERN]
+"""Runs the recipes of docs/RUNNERS.md in the real runners: tests/interop/runners.py LEASELOCK [PATTERN]
 
 `./test job-runners` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Each runner has a control: a test that changes the recipe, and must see the double run.

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Tests that leaselock refuses S3 servers that let several writers win: verify/unfit.sh LEASELOCK [RUNS]
+# Tests that leaselock refuses S3 servers that let several writers win: tests/interop/unfit.sh LEASELOCK [RUNS]
 #
 # A race can miss a fault by luck. With RUNS, the script tries that many first locks on each server, and also builds
 # s3s-fs, which takes some minutes.
 #
 # Installs the servers in target/unfit, and runs them on the loopback interface.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 
 leaselock=$(realpath "$1")

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "docs/tools"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "docs/tools"))
 from markdown_blocks import ROOT, blocks_of
 
 PAGE = ROOT / "docs/how-to/table-maintenance.md"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests locks on a real Ceph with its S3 gateway: verify/ceph.sh LEASELOCK
+# Tests locks on a real Ceph with its S3 gateway: tests/interop/ceph.sh LEASELOCK
 #
 # The cluster has one monitor and one disk in memory, on the loopback interface. Needs Debian or a derivative, and
 # root: the script installs radosgw, ceph-mon and ceph-osd if they are missing.
@@ -74,7 +74,7 @@ start() {
         --rgw-frontends="beast endpoint=127.0.0.1:$gateway"
     timeout 120 bash -c "until curl -so /dev/null 127.0.0.1:$gateway; do sleep 0.2; done"
     radosgw-admin "${conf[@]}" user create --uid=lock --display-name=lock --access-key=key --secret-key=secret
-} >>"$work/log" 2>&1 || { tail -20 "$work/log" >&2; echo "verify/ceph.sh: the cluster did not start" >&2; exit 1; }
+} >>"$work/log" 2>&1 || { tail -20 "$work/log" >&2; echo "tests/interop/ceph.sh: the cluster did not start" >&2; exit 1; }
 
 s3() {
     curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user key:secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \

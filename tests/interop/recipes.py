@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs recipes of docs/recipes in the real programs, on MinIO: verify/recipes.py LEASELOCK [PATTERN]
+"""Runs recipes of docs/recipes in the real programs, on MinIO: tests/interop/recipes.py LEASELOCK [PATTERN]
 
 `./test real-recipes` installs the programs and psutil, and starts MinIO. PATTERN selects tests by their names.
 The recipes keep their TTLs, so the tests wait side by side.

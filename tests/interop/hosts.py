@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import psutil
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 LEASELOCK = Path(sys.argv[1]).resolve()
 MINIO = dict(parse_qsl(urlsplit(os.environ["LEASELOCK_TEST_MINIO"]).query))
 ENDPOINT = MINIO["aws_endpoint"]

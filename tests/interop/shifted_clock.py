@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Lets days pass in an instant, for tests that need old records. It needs Linux, glibc and a C compiler.
 
-    eval "$(verify/shifted_clock.py FOLDER DAYS)"
+    eval "$(tests/interop/shifted_clock.py FOLDER DAYS)"
 
 skips DAYS for all programs that this shell starts afterwards. FOLDER keeps the skips so far.
 shifted_clock.c explains how the clocks of the processes and of a directory store are moved.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests locks in a directory that several hosts share, and after a power failure: verify/directories.sh LEASELOCK
+# Tests locks in a directory that several hosts share, and after a power failure: tests/interop/directories.sh LEASELOCK
 #
 # Two sshfs mounts of one directory simulate two hosts. They need sshfs, sshd and FUSE. A copy of a disk's image,
 # made while a lock is held, shows the disk after a power failure. This needs loop devices. Both need root. The script

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the examples of docs/how-to/functions.md in the real runtimes: verify/runtimes.py LEASELOCK [PATTERN]
+"""Runs the examples of docs/how-to/functions.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
 
 `./test runtimes` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Lambda is AWS's runtime client with a stand-in for the service. Every runtime listens on the loopback interface only.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs examples/languages in Go, Node.js and Bash: verify/languages.py LEASELOCK
+"""Runs examples/languages in Go, Node.js and Bash: tests/interop/languages.py LEASELOCK
 
 `./test languages` installs the runtimes.
 """
@@ -16,7 +16,7 @@ import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-EXAMPLES = Path(__file__).resolve().parent.parent / "examples/languages"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples/languages"
 LEASELOCK = Path(sys.argv.pop(1)).resolve()
 #: Seconds.
 PATIENCE = 120

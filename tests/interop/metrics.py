@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows --metrics through the node exporter and Prometheus to an alert: verify/metrics.py LEASELOCK
+"""Follows --metrics through the node exporter and Prometheus to an alert: tests/interop/metrics.py LEASELOCK
 
 `./test metrics` installs the programs and psutil.
 """
@@ -17,7 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import psutil
 
-RULES = Path(__file__).resolve().parent.parent / "docs/alerts/leaselock.rules.yml"
+RULES = Path(__file__).resolve().parents[2] / "docs/alerts/leaselock.rules.yml"
 LEASELOCK = Path(sys.argv[1]).resolve()
 #: Seconds.
 PATIENCE = 120

@@ -35,7 +35,7 @@ from pathlib import Path
 
 from shifted_clock import ShiftedClock
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 STORES = ["directory", "ministack", "azurite"]
 PERIODS = 5
 PERIOD = timedelta(days=20)

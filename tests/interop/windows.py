@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the command for Windows under Wine, beside that for Linux: verify/windows.py LEASELOCK LEASELOCK.EXE
+"""Tests the command for Windows under Wine, beside that for Linux: tests/interop/windows.py LEASELOCK LEASELOCK.EXE
 
 `./test windows` builds both, and starts Wine and the emulators.
 """
