@@ -3,3 +3,4 @@
 mod corpus;
 mod properties;
 mod record_format;
+mod results_as_json;

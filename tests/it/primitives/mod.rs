@@ -24,7 +24,6 @@ mod outcomes;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
-mod results_as_json;
 mod shards;
 mod testing;
 mod testing_page;
