@@ -205,7 +205,7 @@ def test_each_waiting_method_has_a_coroutine():
     # These methods do not wait, or are only for asyncio.
     plain = {
         leaselock.Guard: {
-            *("check", "heartbeat", "on_lost", "fence", "mark_failed", "mark_interrupted"),
+            *("check", "heartbeat", "on_lost", "fence", "mark_failed", "mark_interrupted", "confirm_at_each_renewal"),
             *("lost_async", "at_risk_async", "run_async", "wanted_async"),
         },
         leaselock.Lock: set(),
@@ -216,7 +216,7 @@ def test_each_waiting_method_has_a_coroutine():
         leaselock.Latch: set(),
         leaselock.Barrier: {"round"},
         leaselock.Once: set(),
-        leaselock.Run: {"check", "on_lost", "lost_async"},
+        leaselock.Run: {"check", "heartbeat", "on_lost", "lost_async"},
         leaselock.Session: {"lock", "read_lock", "write_lock", "semaphore", "check", "on_lost", "lost_async"},
         leaselock.Shards: set(),
         leaselock.ShardWorker: {"check", "on_lost", "lost_async"},

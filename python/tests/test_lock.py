@@ -243,7 +243,7 @@ def test_refused_detach_keeps_the_lock(store):
         with pytest.raises(TypeError, match="auto_renew=False"):
             guard.detach()
         assert guard.is_held
-    with pytest.raises(TypeError, match="writer"):
+    with pytest.raises(leaselock.InvalidOptions, match="writer"):
         guards[0].downgrade()
     assert guards[0].is_held
 
