@@ -93,5 +93,5 @@ def test_text_is_no_function(store):
 
 
 def test_quorum_refuses_the_option(store):
-    with pytest.raises(TypeError, match="dead_if"):
-        leaselock.Quorum([store]).lock("x", dead_if=is_dead)
+    with pytest.raises(leaselock.InvalidOptions, match="a check for dead holders"):
+        leaselock.Quorum([store]).lock("x", dead_if=is_dead).acquire()

@@ -211,7 +211,7 @@ def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkey
         # This comes after the lock has been acquired, and before the program gets its guard.
         patch.setattr(leaselock.Lock, "_keep", cancelled)
         store.lock("x").acquire()
-    assert next_holder_sees(store.lock("x"))[0] == "interrupted"
+    assert next_holder_sees(store.lock("x")) == ("failed", "KeyError")
 
 
 def test_dropped_lock_was_interrupted(store):

@@ -21,7 +21,7 @@ def test_readers_share_and_writers_exclude(store):
         assert reader.token == writer.token and reader.is_held
         with store.read_lock("x", timeout=PATIENCE) as other:
             assert other.is_held
-            with pytest.raises(TypeError):
+            with pytest.raises(leaselock.InvalidOptions):
                 other.downgrade()
             assert other.is_held
     with pytest.raises(leaselock.WrongKind):
