@@ -590,7 +590,7 @@ impl LockGuard {
         // A shared entry in any other record would make that record invalid.
         if !self.backend.is_writer() {
             let message = format!(
-                "only a writer can become a reader, but this guard of {:?} is none",
+                "only a writer can become a reader, and this guard of {:?} is not one",
                 self.name()
             );
             return Err(Error::new(ErrorKind::InvalidOptions, message));
