@@ -169,7 +169,7 @@ impl fmt::Debug for DeadIf {
     }
 }
 
-/// Options that have passed [`LockOptions::check`], with all defaults filled in.
+/// Options that have been checked, with all defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub struct LeaseConfig {

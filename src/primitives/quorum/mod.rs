@@ -88,7 +88,7 @@ impl Quorum {
     /// As [`new`](Self::new), which is in `store.rs` because that is a higher layer.
     pub(crate) fn of_clients(members: Vec<Arc<Client>>) -> Result<Self> {
         let count = members.len();
-        if count % 2 == 0 {
+        if count.is_multiple_of(2) {
             let message = format!(
                 "a quorum needs an odd number of stores: {count} tolerate no more failures than {}",
                 count.saturating_sub(1)
