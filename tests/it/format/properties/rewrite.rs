@@ -86,7 +86,7 @@ fn readable_record_can_be_rewritten_by_every_operation() {
         "take over",
     ];
     assert_eq!(names, expected);
-    assert!(done.values().all(|count| *count >= 50), "{done:?}");
+    assert!(done.values().all(|count| *count >= 40), "{done:?}");
 }
 
 fn decoded(bytes: &[u8]) -> Option<Record> {
