@@ -176,7 +176,7 @@ fn only_pruning_deletes_records_and_never_without_a_condition() {
     let allowed = ["src/storage/deletion", "src/admin/prune/"];
     assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
-    assert_eq!(offenders("src/primitives/prune", &plain, &[]), [""; 0]);
+    assert_eq!(offenders("src/admin/prune", &plain, &[]), [""; 0]);
     assert_eq!(offenders("src", &["Method::DELETE"], &["cloud/conditional_delete.rs"]), [""; 0]);
 }
 

@@ -15,7 +15,7 @@
 //!
 //! A passed full check is written to the *check cache*, an object in the store, so that other
 //! processes can skip it. Processes that need a check at the same time let the one that gets the
-//! [claim](check_claim) run it. A cached pass of any age counts, because a job that has worked for a
+//! [claim] run it. A cached pass of any age counts, because a job that has worked for a
 //! month must not suddenly wait for a check that it has no time for. Once the pass is stale, one
 //! process *refreshes* it in the background.
 //!

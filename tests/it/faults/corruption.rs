@@ -79,7 +79,8 @@ async fn add_abandoned_ticket(test_store: &TestStore, ttl: Duration) -> String {
     let lock = test_store.open().await.lock("x");
     let waits = async || !lock.inspect().await.expect("reads").waiters.is_empty();
     eventually_async("it waits in the queue", waits).await;
-    crashing.shutdown_background();
+    // We wait for its thread, which could otherwise still see that it was admitted, and release.
+    tokio::task::spawn_blocking(move || drop(crashing)).await.expect("no panic");
     let folder = test_store.path(".leaselock/queue");
     let tickets: Vec<_> =
         test_store.object_store().list(Some(&folder)).try_collect().await.expect("lists");
