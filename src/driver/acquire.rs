@@ -118,7 +118,7 @@ macro_rules! waiting_methods {
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), without waiting.")]
         ///
         /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if another owner is in the way; the error names the
+        /// [`Busy`](crate::ErrorKind::Busy) if somebody else is in the way; the error names the
         /// [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
         /// failures of the store.
@@ -133,7 +133,7 @@ macro_rules! waiting_methods {
         /// most `limit`. A limit of zero does not wait; `None` waits forever.
         ///
         /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if another owner is still in the way at the limit; the
+        /// [`Busy`](crate::ErrorKind::Busy) if somebody else is still in the way at the limit; the
         /// error names the [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
         /// does not answer is retried until the limit.

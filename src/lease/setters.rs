@@ -55,14 +55,14 @@ macro_rules! common_setters {
             /// of permits, one that had to wait has no note, and a long label is cut.
             note(text: impl Into<String>) = Some(text.into()), as in r#""batch of 12 May""#;
 
-            /// Whether the store's clock may prove that another holder's lease has expired. On by
-            /// default. If it is off, a waiter first has to observe that lease for as long as it
-            /// lasts, and the results of `once` never expire for it. A session passes this on to
-            /// its locks.
+            /// Whether the store's clock may prove that another holder's lease has expired, if this
+            /// host's clock agrees. On by default. Turn it off if both could be wrong together, as
+            /// when they have the same time server. A session passes this on to its locks.
             ///
-            /// Once any lock of a [`Store`](crate::Store) has it off, that store also leaves the
-            /// queue's tickets of dead waiters to other processes, or to
-            /// [`prune`](crate::Store::prune), which always goes by the store's clock.
+            /// Without it, a waiter first has to observe a crashed holder's lease for a whole TTL,
+            /// and a caller of `once` takes every result for valid, whatever its retention. The
+            /// [`Store`](crate::Store) also stops clearing away the places of dead waiters in
+            /// queues. [`prune`](crate::Store::prune) does that, and always goes by the store's clock.
             store_clock(on: bool) = on, as in "false";
         }
     };
@@ -107,6 +107,9 @@ macro_rules! further_setters {
 
             /// The longest hold, from 1 ms. The lease is lost then, even if it could be renewed: a
             /// hung job does not block others forever.
+            ///
+            /// The lock is not released at the limit, because the work may still be running. Others
+            /// get it when the lease expires, up to a TTL later, as after a crash.
             max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
 
             /// The shortest hold, up to 24 h. After an earlier release the lock stays taken until

@@ -156,7 +156,7 @@ impl LeaseStore {
     /// TTL + 50 ms. The first acquisition of a new name needs more requests, for the store's time.
     ///
     /// # Errors
-    /// - [`Busy`](ErrorKind::Busy): another owner holds the lock. The error names the
+    /// - [`Busy`](ErrorKind::Busy): somebody else holds the lock. The error names the
     ///   [holder](Error::holder).
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the write may have been applied, or may still be.
     ///   Repeat the request: the next call recognises the write. If you do not, the lock is free

@@ -60,7 +60,7 @@ impl Lock {
     option_methods!(r#"let lock = store.lock("etl/nightly")"#);
     further_setters!(r#"let lock = store.lock("etl/nightly")"#);
 
-    /// Acquires the lock. Waits while another owner holds it, and polls with conditional reads: see
+    /// Acquires the lock. Waits while somebody else holds it, and polls with conditional reads: see
     /// [`PollPolicy`](crate::PollPolicy).
     ///
     /// ```
@@ -111,7 +111,7 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another owner holds the lock; the error names the
+    /// [`Busy`](ErrorKind::Busy) if somebody else holds the lock; the error names the
     /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but after four
     /// failures of the store.
     ///
@@ -138,7 +138,7 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another owner still holds the lock at the limit; the error
+    /// [`Busy`](ErrorKind::Busy) if somebody else still holds the lock at the limit; the error
     /// names the [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a
     /// store that does not answer is retried until the limit.
     ///

@@ -85,7 +85,7 @@ impl MultiLock {
     option_methods!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
 
     waiting_methods! {
-        /// Acquires all locks, one after the other. Waits while another owner holds one of them.
+        /// Acquires all locks, one after the other. Waits while somebody else holds one of them.
         ///
         /// If a lock is still busy at the limit, the locks that were acquired before are released.
         /// If one is lost during the wait for another, the call starts again within the same limit.

@@ -45,6 +45,8 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// assert_eq!(refused.kind(), leaselock::ErrorKind::Busy);
 /// three.release().await?;
 /// one.release().await?;
+///
+/// licences.permits(2).with(async |_guard| println!("solving")).await?; // in one call
 /// # Ok(())
 /// # }
 /// ```

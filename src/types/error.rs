@@ -22,7 +22,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum ErrorKind {
     /// The lock's name cannot be a key on every store.
     InvalidName,
-    /// A duration is out of its range, or two options contradict each other.
+    /// An option is out of its range, contradicts another, or cannot work for this kind of lock.
     InvalidOptions,
     /// The store's URL or one of its options is invalid.
     InvalidUrl,
@@ -53,7 +53,7 @@ pub enum ErrorKind {
     },
     /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
-    /// The call gave up waiting: another owner holds the lock, another process runs the work of a
+    /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
     /// [`Once`](crate::once::Once), or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
     /// do not wait, or wait for a limited time, fail in this way. [`Error::holder`] says who was in
     /// the way.
@@ -89,7 +89,7 @@ pub enum ErrorKind {
     },
     /// There is no holder to break, or no result to forget.
     NotHeld,
-    /// The store handle was shut down.
+    /// The store handle was shut down, or the program itself has released the lock under its work.
     ShutDown,
     /// A fault in this library.
     Internal,

@@ -161,7 +161,9 @@ impl Election {
     ///   its leadership for as long as it needs to finish. Then the leader resigns and returns the
     ///   output.
     ///
-    /// The process can exit right afterwards, and the next candidate need not wait for the TTL.
+    /// For SIGTERM, `stop` is the `recv()` of a `tokio::signal::unix::signal`, which needs tokio's
+    /// feature `signal`. The process can exit right afterwards, and the next candidate need not
+    /// wait for the TTL.
     ///
     /// ```
     /// use std::time::Duration;
@@ -351,7 +353,7 @@ impl Election {
 
 /// The right to lead. The library renews it in the background.
 ///
-/// If a renewal fails, the leadership ends *before* another candidate can be elected. Then
+/// If renewals keep failing, the leadership ends *before* another candidate can be elected. Then
 /// [`is_leader`](Self::is_leader) turns false, [`lost`](LockGuard::lost) completes, and
 /// [`run`](LockGuard::run) drops its work.
 ///

@@ -161,7 +161,7 @@ impl QuorumLock {
     option_methods!(r#"let lock = quorum.lock("failover/primary")"#);
 
     waiting_methods! {
-        /// Acquires the lock. Waits while another owner holds it. Returns as soon as a majority of
+        /// Acquires the lock. Waits while somebody else holds it. Returns as soon as a majority of
         /// the stores is acquired. The others are acquired in the background, with at most one
         /// attempt per renewal.
         ///
