@@ -128,7 +128,7 @@ fn quorums_and_shards_refuse_the_option() {
         let output =
             a.output(&[&["run", "--dead-if", "true"], options, &["x", "--", "true"]].concat());
         assert_code(&output, 64);
-        assert!(stderr(&output).contains("--dead-if"));
+        assert!(stderr(&output).contains("a check for dead holders"));
     }
 }
 

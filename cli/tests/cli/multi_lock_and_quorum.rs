@@ -436,6 +436,26 @@ fn directory_that_cannot_be_opened_is_78() {
 }
 
 #[test]
+fn option_that_the_library_refuses_is_64_with_its_reason() {
+    let [a, b, c] = [(); 3].map(|()| Sandbox::new());
+    let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
+    let cases: [(&[&str], &[&str], &str); 5] = [
+        (&quorum, &["--fair"], "a quorum cannot have options for waiting"),
+        (&quorum, &["--min-hold", "2s"], "a quorum cannot have a minimum hold"),
+        (&["second"], &["--min-hold", "2s"], "a set of locks cannot have a minimum hold"),
+        (&["--shared"], &["--min-hold", "2s"], "a reader cannot have a minimum hold"),
+        (&["--once"], &["--fair"], "work that runs once cannot have fairness"),
+    ];
+    for (kind, option, reason) in cases {
+        let output = a.output(&[&["run"], kind, option, &["x", "--", "echo", "ran"]].concat());
+        assert_code(&output, 64);
+        assert!(stderr(&output).contains(reason), "{}", stderr(&output));
+        assert!(output.stdout.is_empty());
+    }
+    assert_code(&a.output(&["run", "--fair", "x", "y", "--", "true"]), 0);
+}
+
+#[test]
 fn conflicting_options_are_64_and_no_store_is_opened() {
     let root = TempDir::new().unwrap();
     let store = |name: &str| format!("file://{}", root.path().join(name).display());
@@ -454,14 +474,8 @@ fn conflicting_options_are_64_and_no_store_is_opened() {
         (&three, vec!["break", "lock", "--force"], "several --store"),
         (&three, vec!["latch", "show", "lock"], "several --store"),
     ];
-    let single: [&[&str]; 6] = [
-        &["--shared"],
-        &["--exclusive"],
-        &["--limit", "2"],
-        &["--fair"],
-        &["--once"],
-        &["--min-hold", "2s"],
-    ];
+    let single: [&[&str]; 5] =
+        [&["--shared"], &["--exclusive"], &["--limit", "2"], &["--once"], &["--identity", "pod"]];
     for options in single {
         let named = options[0];
         cases.push((&three, with(options), named));
