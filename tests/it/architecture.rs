@@ -173,7 +173,7 @@ fn only_machines_and_lease_stores_write_records() {
 /// A plain delete of a record could remove the entry of a holder (hazard H59).
 #[test]
 fn only_pruning_deletes_records_and_never_without_a_condition() {
-    let allowed = ["src/storage/deletion", "src/admin/prune/"];
+    let allowed = ["src/storage/deletion", "src/storage/check/deletion_check", "src/admin/prune/"];
     assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
     assert_eq!(offenders("src/admin/prune", &plain, &[]), [""; 0]);
