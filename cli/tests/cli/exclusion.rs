@@ -168,7 +168,9 @@ impl Contest<'_> {
         let mut turn = 0;
         let kills = matches!(self.trouble, Trouble::Killer | Trouble::Freezer);
         while kills && !self.over.load(Ordering::Acquire) {
-            thread::sleep(EXPIRING_TTL / 4);
+            // Each killed waiter holds the queue up for as much as a TTL. If we kept up the first
+            // pace, hardly any increment would ever finish.
+            thread::sleep(if turn < 24 { EXPIRING_TTL / 4 } else { EXPIRING_TTL * 2 });
             turn += 1;
             match self.trouble {
                 Trouble::None | Trouble::Storm => {}
