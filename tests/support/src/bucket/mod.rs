@@ -10,6 +10,7 @@
 //! `benches/` includes this folder as a module, and builds it with the library of older commits. It
 //! must therefore use only the library's public API, and nothing else of this crate.
 
+mod cloud;
 mod connection;
 mod limits;
 mod request;
@@ -33,6 +34,7 @@ use object_store::{
     UpdateVersion,
 };
 
+pub use self::cloud::Cloud;
 use self::connection::Connection;
 pub use self::connection::Line;
 pub use self::limits::{Counted, Limiter, Limits};
