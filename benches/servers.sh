@@ -156,7 +156,7 @@ start_proxy() { # program name [option…]
   await_ready "delayed-$name" grep -q '^listening on ' "$work/delayed-$name.log"
   address=$(sed -n 's/^listening on //p' "$work/delayed-$name.log")
   url=${LEASELOCK_TEST_MINISTACK/"$upstream"/$address}
-  # The path of a bulk deletion does not name the objects, whose writes are limited.
+  # Peers may delete in bulk, and such a path does not name the objects, whose writes are limited.
   export "PEERS_DELAYED_${name^^}=$url&aws_disable_bulk_delete=true"
 }
 

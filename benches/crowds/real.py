@@ -89,8 +89,7 @@ def main():
     with run_proxy(options.proxy, endpoint[1], ["--latency", "60", "--limits", options.store]) as proxy:
         bucket, query = options.emulator.replace(endpoint[1], proxy).split("?", 1)
         for scene in options.scene or HOLDS:
-            # The path of a bulk deletion does not name the objects, whose writes the proxy must limit.
-            url = f"{bucket}/crowds-{uuid.uuid4().hex}?{query}&aws_disable_bulk_delete=true"
+            url = f"{bucket}/crowds-{uuid.uuid4().hex}?{query}"
             check_store(url)
             before = count_requests(proxy)
             reports = run_crowd(scene, url, options.size, HOLDS[scene], options.limit)

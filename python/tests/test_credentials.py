@@ -79,7 +79,7 @@ def serve(tls):
                 self.end_headers()
                 self.wfile.write(text.encode())
 
-            do_GET = do_PUT = do_POST = respond
+            do_GET = do_PUT = do_POST = do_DELETE = respond
 
             def log_message(self, *_):
                 pass

@@ -31,9 +31,12 @@ pub trait ConditionalDelete: fmt::Debug + Send + Sync {
     async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()>;
 }
 
-/// The conditional delete of a bucket.
+/// The deletions of a bucket.
 #[async_trait]
 pub(super) trait HttpDelete: fmt::Debug + Send + Sync {
+    /// Deletes the object at `key`, whatever its version, by an ordinary `DELETE` and not by a batch.
+    async fn delete(&self, key: &Path) -> Result<()>;
+
     /// As [`ConditionalDelete::delete_if`], for the object that was read from `address`. The request
     /// carries `extensions` to our connector.
     async fn delete_if(

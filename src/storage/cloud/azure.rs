@@ -41,7 +41,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     connection_string::apply(string_option, url, &mut settings)?;
 
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
-    let (builder, address) = location::azure::locate(url, builder, &settings)?;
+    let (builder, address, container) = location::azure::locate(url, builder, &settings)?;
 
     // `object_store` knows all of Azure's logins, so we have no source of our own. Credentials are
     // only fetched for the first request, so missing ones are usually no error here.
@@ -52,7 +52,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     // Only the emulator works without the name of an account.
     let account = location::azure::account_in(url).or(settings.get("azure_storage_account_name"));
-    let provider = Azure { account: account.unwrap_or("devstoreaccount1").to_owned() };
+    let provider = Azure { account: account.unwrap_or("devstoreaccount1").to_owned(), container };
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),

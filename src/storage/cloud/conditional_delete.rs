@@ -1,4 +1,5 @@
-//! Sends a conditional `DELETE` to a bucket. This file can go once `object_store` has that request.
+//! Sends the kinds of `DELETE` that `object_store` lacks: one with a condition, and on Azure also a
+//! plain one. This file can go once it has both.
 //!
 //! We build and sign the request ourselves, and send it through the store's own connector with its
 //! credentials. To add a header to a deletion of `object_store` would be shorter, but if that ever
@@ -12,9 +13,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::header::CONTENT_LENGTH;
-use http::{Extensions, HeaderName, Method, StatusCode, Uri};
+use http::{Extensions, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use object_store::client::{HttpRequest, HttpRequestBody};
-use object_store::{Error, Result, UpdateVersion};
+use object_store::path::Path;
+use object_store::{Error, ObjectStoreExt, Result, UpdateVersion};
+use url::Url;
 
 use crate::storage::cloud::build::BuiltStore;
 use crate::storage::conditional_delete::{Deleter, HttpDelete, unsupported};
@@ -27,6 +30,11 @@ pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
     /// The header of the condition, and the part of `version` that it compares.
     fn condition(version: &UpdateVersion) -> (HeaderName, Option<&str>) {
         (http::header::IF_MATCH, version.e_tag.as_deref())
+    }
+
+    /// Where to send the plain `DELETE` of `key`. `None` if `object_store` sends one itself.
+    fn plain_delete_url(&self, _key: &Path) -> Option<Url> {
+        None
     }
 
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()>;
@@ -54,11 +62,20 @@ impl Provider for Amazon {
 #[derive(Debug)]
 pub(super) struct Azure {
     pub(super) account: String,
+    pub(super) container: Url,
 }
 
 #[cfg(feature = "azure-base")]
 impl Provider for Azure {
     type Credential = object_store::azure::AzureCredential;
+
+    /// `object_store` deletes even one blob by a batch. That needs the permission to write the
+    /// container, which a holder should not have, and OneLake refuses it.
+    fn plain_delete_url(&self, key: &Path) -> Option<Url> {
+        let mut url = self.container.clone();
+        url.path_segments_mut().expect("an endpoint has a path").extend(key.parts());
+        Some(url)
+    }
 
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
         object_store::azure::AzureAuthorizer::new(credential, &self.account).try_authorize(request)
@@ -80,7 +97,7 @@ impl Provider for Google {
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
         // An emulator has an empty token.
         if !credential.bearer.is_empty() {
-            let value = http::HeaderValue::try_from(format!("Bearer {}", credential.bearer));
+            let value = HeaderValue::try_from(format!("Bearer {}", credential.bearer));
             let mut value = value.map_err(generic)?;
             value.set_sensitive(true);
             request.headers_mut().insert(http::header::AUTHORIZATION, value);
@@ -112,6 +129,14 @@ impl<P: Provider> fmt::Debug for Bucket<P> {
 
 #[async_trait]
 impl<P: Provider> HttpDelete for Bucket<P> {
+    async fn delete(&self, key: &Path) -> Result<()> {
+        let Some(url) = self.provider.plain_delete_url(key) else {
+            return self.built.store.delete(key).await;
+        };
+        let request = plain_request(url.as_str())?;
+        self.built.store.send(|| self.sign_and_send(request.clone())).await
+    }
+
     async fn delete_if(
         &self,
         address: &Uri,
@@ -159,8 +184,15 @@ fn unsigned_request<P: Provider>(address: &Uri, version: &UpdateVersion) -> Resu
     let address = address.to_string();
     let url = address.split_once('?').map_or(&*address, |(url, _query)| url);
 
-    let request = http::Request::builder().method(Method::DELETE).uri(url);
-    let request = request.header(header, expected).header(CONTENT_LENGTH, 0);
+    let mut request = plain_request(url)?;
+    request.headers_mut().insert(header, HeaderValue::try_from(expected).map_err(generic)?);
+    Ok(request)
+}
+
+/// The unsigned request to delete whatever is at `url`.
+fn plain_request(url: &str) -> Result<HttpRequest> {
+    let request =
+        http::Request::builder().method(Method::DELETE).uri(url).header(CONTENT_LENGTH, 0);
     request.body(HttpRequestBody::empty()).map_err(generic)
 }
 
@@ -181,7 +213,7 @@ fn error_of(url: String, status: StatusCode, body: &str) -> Error {
 }
 
 fn generic(source: impl Into<BoxError>) -> Error {
-    Error::Generic { store: "conditional delete", source: source.into() }
+    Error::Generic { store: "delete", source: source.into() }
 }
 
 #[cfg(test)]

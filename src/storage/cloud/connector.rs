@@ -33,6 +33,7 @@ use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Connections, STORED_ENCODING, was_closed, was_unpacked};
 use crate::storage::time_bounds::{DateMonitor, RESOLUTION};
+use crate::storage::transport::error::NOT_FROM_THE_STORE;
 use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
 use crate::storage::transport::response::{
     Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
@@ -119,6 +120,14 @@ impl HttpService for ObservingClient {
             drop(response);
             request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
             response = self.send(&request).await?;
+        }
+
+        // `object_store` looks only at the status of a deletion. A ticket that a login page seemed
+        // to have deleted would hold up its queue until it expires (hazard H30).
+        let is_deleted = request.method() == Method::DELETE && response.status().is_success();
+        if is_deleted && is_html_page(&response) {
+            let cause = std::io::Error::other(NOT_FROM_THE_STORE);
+            return Err(HttpError::new(HttpErrorKind::Unknown, cause));
         }
 
         match explain_unusable(&request, &response) {
@@ -218,20 +227,12 @@ impl ObservingClient {
         };
         let usual = if is_write { &self.usual_for_writes } else { &self.usual_for_reads };
 
-        // The transport does not believe a login page, whose 200 acknowledges a write that was
-        // never made (hazard H30). But HTML alone does not make one. A user's object may be HTML,
-        // and then comes with a request id, and some stores label empty responses so. If we took
-        // those for login pages, we would distrust genuine responses.
-        let content_type = text(CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
-        let is_html_page =
-            content_type.starts_with("text/html") && has_body && !headers.keys().any(is_request_id);
-
         ObservedResponse {
             status: response.status().as_u16(),
             now,
             shape,
             usual: Arc::clone(usual),
-            is_html_page,
+            is_html_page: is_html_page(response),
             is_from_cache: is_from_cache(headers),
             is_replica: is_replica(headers),
             server: text(SERVER).unwrap_or_default().to_owned(),
@@ -305,6 +306,18 @@ fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
 fn was_never_sent(error: &HttpError) -> bool {
     error.kind() == HttpErrorKind::Connect
         || with_causes(error).contains("URL scheme is not allowed")
+}
+
+/// Whether this looks like a login page, whose 200 acknowledges a write that was never made (hazard
+/// H30). HTML alone does not make one. A user's object may be HTML, and then comes with a request id,
+/// and some stores label empty responses so. If we took those for login pages, we would distrust
+/// genuine responses.
+fn is_html_page(response: &HttpResponse) -> bool {
+    let headers = response.headers();
+    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    content_type.unwrap_or_default().to_ascii_lowercase().starts_with("text/html")
+        && !response.body().is_end_stream()
+        && !headers.keys().any(is_request_id)
 }
 
 /// Whether this header carries the id by which a provider's support finds a request, such as

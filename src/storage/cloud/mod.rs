@@ -9,7 +9,7 @@
 //! 3. [`build`] makes the client, without the retries and timeouts of `object_store`. It gets our
 //!    HTTP [`connector`], which observes each request and replaces dead [`connections`], and
 //!    [`credentials`] that survive a short outage of their source.
-//! 4. [`conditional_delete`] adds the one request that `object_store` lacks.
+//! 4. [`conditional_delete`] adds the deletions that `object_store` lacks.
 
 #[cfg(feature = "aws-base")]
 mod aws_profile;

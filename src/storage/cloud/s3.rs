@@ -58,7 +58,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         choice.require(&profile).map_err(invalid_profile)?;
     }
 
-    let builder = configured_builder!(AmazonS3Builder, settings);
+    // We delete one object at a time, and not every server knows the request for many.
+    let builder = configured_builder!(AmazonS3Builder, settings).with_disable_bulk_delete(true);
     let (builder, address) =
         location::s3::locate(url, builder, &settings, host_preferences(&profile))?;
     // The profile may choose the account, so it is part of the store's identity.

@@ -35,6 +35,10 @@ use crate::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
+/// The cause of an error for a response that came from something else than the store.
+pub(in crate::storage) const NOT_FROM_THE_STORE: &str =
+    "the response is not from the store, but from something like a login page or a proxy";
+
 /// Why a request did not succeed.
 #[derive(Debug)]
 pub(in crate::storage) enum RequestError {
@@ -81,9 +85,7 @@ impl RequestError {
     /// The error for a response that came from something else than the store. The request may have
     /// reached the store all the same.
     pub(in crate::storage) fn not_from_the_store() -> Self {
-        let cause =
-            "the response is not from the store, but from something like a login page or a proxy";
-        Self::Indeterminate(cause.into())
+        Self::Indeterminate(NOT_FROM_THE_STORE.into())
     }
 
     /// Classifies an error of `object_store`. There is an `exchange` for cloud stores only.

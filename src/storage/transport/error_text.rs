@@ -49,7 +49,8 @@ impl ErrorText {
         }
     }
 
-    /// The HTTP status. Azure's deletions are sent in batches, whose parts report it as their code.
+    /// The HTTP status. A store that the caller has built may delete in batches, whose parts on Azure
+    /// report it as their code.
     pub(super) fn status(&self) -> Option<u16> {
         if self.whole.contains(BEFORE_RESPONSE) {
             self.response().get(..3)?.parse().ok()

@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt, future};
 use http::Extensions;
@@ -462,9 +463,18 @@ impl Transport {
     pub(super) async fn delete(&self, key: &Path, timeout: Duration) -> Result<()> {
         let slot = self.wait_for_slot(Access::Write, timeout).await;
         let _slot = slot.map_err(|error| error.into_error(key))?;
-        match self.send(RequestKind::Delete, timeout, |_| self.objects.delete(key)).await {
+        match self.send(RequestKind::Delete, timeout, |_| self.plain_delete(key)).await {
             Ok(_) | Err(RequestError::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into_error(key)),
+        }
+    }
+
+    /// The request that deletes `key` without a condition. How the caller's own store sends it is up
+    /// to that store.
+    fn plain_delete<'a>(&'a self, key: &'a Path) -> BoxFuture<'a, object_store::Result<()>> {
+        match &self.deleter {
+            Some(Deleter::ByAddress(bucket)) => bucket.delete(key),
+            _ => Box::pin(self.objects.delete(key)),
         }
     }
 
@@ -491,9 +501,6 @@ impl Transport {
 
         let _slot = self.wait_for_slot(Access::Write, timeout).await?;
         match self.send(RequestKind::DeleteIf, timeout, request).await {
-            Ok(((), Some(response))) if response.is_html_page => {
-                Err(RequestError::not_from_the_store())
-            }
             Ok(_) => Ok(()),
             Err(RequestError::NotFound { .. }) => {
                 Err(RequestError::PreconditionFailed("nothing to delete".into()))
@@ -506,7 +513,7 @@ impl Transport {
     /// to delete, so the result is only logged, and counts in no metric or estimate.
     pub(super) async fn delete_best_effort(&self, key: &Path, timeout: Duration) {
         let Ok(_slot) = self.wait_for_slot(Access::Write, timeout).await else { return };
-        let deleted = clock::timeout(&*self.clock, timeout, self.objects.delete(key)).await;
+        let deleted = clock::timeout(&*self.clock, timeout, self.plain_delete(key)).await;
         tracing::trace!(%key, ?deleted, "deleted an object");
     }
 

@@ -4,6 +4,7 @@ mod changed_bucket;
 mod check_cache;
 mod check_crowds;
 mod conformance;
+mod deletions;
 mod diagnosis;
 mod policies;
 mod request_queue;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The hosts with `.dfs.` and with `.blob.` serve the same objects, so they count as one server.
-//! The *server* in a `StoreAddress` directs no request. It is compared and hashed into the store's
+//! The *server* in a `StoreAddress` is compared and hashed into the store's
 //! identity, so that a quorum can refuse a store that is listed twice under two spellings.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
@@ -26,7 +26,8 @@ use crate::types::error::Result;
 
 const ENDPOINT: &str = "azure_storage_endpoint";
 
-/// Gives the builder its URL and its endpoint. The builder already has the settings.
+/// Gives the builder its URL and its endpoint. The builder already has the settings. The last result
+/// is the URL of the container, to which the builder's store sends its requests.
 ///
 /// # Errors
 /// The URL and the endpoint could mean two places.
@@ -34,18 +35,15 @@ pub(in crate::storage::cloud) fn locate(
     url: &Url,
     mut builder: MicrosoftAzureBuilder,
     settings: &Settings<AzureConfigKey>,
-) -> Result<(MicrosoftAzureBuilder, StoreAddress)> {
+) -> Result<(MicrosoftAzureBuilder, StoreAddress, Url)> {
     let (container, path) = container_and_path(url, settings)?;
     let (account, server) = account_and_server(url, settings);
     let mut address = StoreAddress::new(url, server, container, path)?;
 
     // The builder knows only the URLs of Azure's public cloud. For a national one, we give it the
-    // parts. An endpoint in the settings may still replace this one below.
+    // parts.
     if names_account(url) && azure_domain(url).is_some_and(|domain| domain != "core.windows.net") {
-        builder = builder
-            .with_account(account)
-            .with_container_name(container)
-            .with_endpoint(format!("https://{}", address.server));
+        builder = builder.with_account(account).with_container_name(container);
     } else {
         builder = builder.with_url(url.as_str());
     }
@@ -55,11 +53,14 @@ pub(in crate::storage::cloud) fn locate(
         None => None,
     };
     // For the emulator the builder ignores the endpoint, so the checks of the other branch do not
-    // apply. `emulator_server` only makes sure that the endpoint names no other server. With
-    // neither the emulator nor an endpoint, the builder derives the account's host, and there is
-    // nothing to check.
+    // apply. `emulator_account` only makes sure that the endpoint names no other server. With
+    // neither the emulator nor an endpoint, requests go to the account's host, and there is nothing
+    // to check.
+    let mut service = format!("https://{}", address.server);
     if settings.is_on("azure_storage_use_emulator") {
-        address.server = emulator_server(url, endpoint.as_ref(), account)?;
+        let emulator = emulator_account(url, endpoint.as_ref(), account)?;
+        address.server = server_of(&emulator);
+        service = emulator.into();
     } else if let Some(endpoint) = endpoint {
         // The builder adds the container to each path. If the endpoint names it too, the records
         // would end up in a folder of that name, where other processes do not look. But the path of
@@ -84,9 +85,23 @@ pub(in crate::storage::cloud) fn locate(
         address.server = server;
         // The builder adds a slash of its own. With two, this spelling of the endpoint would
         // request other paths, and not find the records that other processes use.
-        builder = builder.with_endpoint(without_last_slash(&endpoint));
+        service = without_last_slash(&endpoint);
     }
-    Ok((builder, address))
+    if let Some(host) = private_link_host(url) {
+        service = format!("https://{host}");
+    }
+
+    let mut container_url = parse_endpoint(url, &service)?;
+    container_url.path_segments_mut().expect("an endpoint has a path").push(container);
+    Ok((builder.with_endpoint(service), address, container_url))
+}
+
+/// The host of `url` if it is the private link of a workspace of Microsoft Fabric, such as
+/// `WORKSPACE.z12.dfs.fabric.microsoft.com`. The builder prefers that to any endpoint.
+fn private_link_host(url: &Url) -> Option<&str> {
+    let host = url.host_str()?;
+    let (_workspace, rest) = host.split_once('.')?;
+    (rest.starts_with('z') && rest.ends_with("fabric.microsoft.com")).then_some(host)
 }
 
 /// The account that the URL itself names, if it does.
@@ -153,26 +168,27 @@ fn account_and_server<'a>(
     (account, format!("{account}.blob.{domain}"))
 }
 
-/// The server that the builder uses for the emulator Azurite. The defaults here, for the address
-/// and the account, are the builder's own. With others, we would refuse an endpoint that does name
-/// the emulator in use.
+/// The URL of the account that the builder uses in the emulator Azurite. The defaults here, for the
+/// address and the account, are the builder's own. With others, we would refuse an endpoint that
+/// does name the emulator in use.
 ///
 /// # Errors
 /// The `endpoint` is another server. The builder would ignore it, and silently keep the locks in
 /// the emulator.
-fn emulator_server(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<String> {
+fn emulator_account(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<Url> {
     let variable = std::env::var("AZURITE_BLOB_STORAGE_URL");
     let emulator = parse_endpoint(url, variable.as_deref().unwrap_or("http://127.0.0.1:10000"))?;
     let account = if account.is_empty() { "devstoreaccount1" } else { account };
-    let server = format!("{}/{account}", server_of(&emulator));
+    let mut with_account = emulator.clone();
+    with_account.path_segments_mut().expect("an endpoint has a path").push(account);
 
     // An endpoint may name the emulator with or without the account. Without an endpoint, nothing
     // can disagree.
     let agrees = endpoint
         .map(server_of)
-        .is_none_or(|named| named == server || named == server_of(&emulator));
+        .is_none_or(|named| named == server_of(&with_account) || named == server_of(&emulator));
     if agrees {
-        return Ok(server);
+        return Ok(with_account);
     }
     let fault = "its settings name both the emulator and the endpoint of another server";
     Err(refusal(url, fault, "unset azure_storage_use_emulator, or the endpoint"))
