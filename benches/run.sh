@@ -12,6 +12,7 @@
 #                                     the same with leaselock of that commit as another competitor
 #   benches/run.sh --competitor redis --competitor leaselock:file
 #                                     some competitors, by their names in benches/peers/competitor.rs
+#   benches/run.sh --dates exact      the distant stores keep the emulator's dates, instead of their cloud's; a trial
 #   benches/run.sh --report           the report again, from docs/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
@@ -29,6 +30,7 @@ report_only=0
 before=
 docs=docs
 options=()
+dates=()
 scenarios=()
 while [[ $# -gt 0 ]]; do
   case $1 in
@@ -41,6 +43,11 @@ while [[ $# -gt 0 ]]; do
         *) options+=("$1" "$2") docs=target/benches/trial ;;
       esac
       [[ $1 != --only && $1 != --update ]] || scenarios+=("$2")
+      shift
+      ;;
+    --dates)
+      [[ ${2-} == exact ]] || die "--dates takes 'exact'"
+      dates=("$1" "$2") docs=target/benches/trial
       shift
       ;;
     --report) report_only=1 ;;
@@ -116,10 +123,10 @@ eval "$(localstack/env.sh)"
 export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker PEERS_HOSTS=$work/hosts
 cargo build -q --profile verify -p leaselock-test-support --bin fault-proxy
 proxy=target/verify/fault-proxy
-for latency in 0 10 50; do start_proxy $proxy $latency --latency $latency; done
-start_proxy $proxy s3 --latency 60 --limits s3
-start_proxy $proxy strict --latency 60 --limits strict
-start_proxy $proxy gcs --latency 500 --limits gcs
+for latency in 0 10 50; do start_proxy $proxy $latency --latency $latency --profile s3 --limits none "${dates[@]}"; done
+start_proxy $proxy s3 --latency 60 --profile s3 --limits s3 "${dates[@]}"
+start_proxy $proxy strict --latency 60 --profile s3 --limits strict "${dates[@]}"
+start_proxy $proxy gcs --latency 500 --profile gcs --limits gcs "${dates[@]}"
 export PEERS_DATE PEERS_COMMIT
 PEERS_DATE=$(date -u +%F)
 PEERS_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)

@@ -103,7 +103,8 @@ fn compare(options: &Options) -> Result<()> {
 
 fn trial_of(scene: &Scene, case: Case, spread: f64, options: &Options) -> Trial {
     let Case { store, size, .. } = case;
-    let trial = Trial { workload: scene.workload, store, size, spread, seed: 1, time_limit: 0.0 };
+    let (workload, has_exact_dates) = (scene.workload, options.has_exact_dates);
+    let trial = Trial { workload, store, has_exact_dates, size, spread, seed: 1, time_limit: 0.0 };
     let default_limit = (3.0 * floor(&trial).unwrap_or_default()).max(300.0).ceil();
     Trial { time_limit: options.time_limit.unwrap_or(default_limit), ..trial }
 }

@@ -18,6 +18,7 @@ commas. Without options, it measures every case that has a target or is charted.
                        the same, with this program as built for a baseline
   --scenes LIST        only these scenes
   --stores LIST        these stores instead of each scene's own: s3, gcs, strict
+  --dates exact        only round the store's dates down, unlike its cloud
   --sizes LIST         these numbers of processes instead of each scene's own
   --max-size NUMBER    leave out larger crowds, which take most of the time
   --spreads LIST       seconds over which the starts are spread (default: 0,1)
@@ -34,6 +35,7 @@ pub(crate) struct Options {
     pub(crate) baseline_program: Option<PathBuf>,
     pub(crate) scenes: Vec<&'static Scene>,
     stores: Option<Vec<StoreModel>>,
+    pub(crate) has_exact_dates: bool,
     sizes: Option<Vec<usize>>,
     max_size: usize,
     pub(crate) spreads: Vec<f64>,
@@ -48,6 +50,7 @@ impl Options {
             baseline_program: None,
             scenes: SCENES.iter().collect(),
             stores: None,
+            has_exact_dates: false,
             sizes: None,
             max_size: usize::MAX,
             spreads: vec![0.0, 1.0],
@@ -63,6 +66,8 @@ impl Options {
                 "--baseline-program" => options.baseline_program = Some(value.into()),
                 "--scenes" => options.scenes = list(value, scene)?,
                 "--stores" => options.stores = Some(list(value, store)?),
+                "--dates" if value == "exact" => options.has_exact_dates = true,
+                "--dates" => return Err(format!("--dates takes 'exact', not '{value}'").into()),
                 "--sizes" => options.sizes = Some(list(value, |text| at_least(1, text))?),
                 "--max-size" => options.max_size = at_least(1, value)?,
                 "--spreads" => options.spreads = list(value, |text| at_least(0.0, text))?,

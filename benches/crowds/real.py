@@ -62,6 +62,7 @@ def main():
     parser.add_argument("--scene", action="append", choices=HOLDS, help="may be repeated (default: all)")
     parser.add_argument("--size", type=int, default=128, help="the number of processes (default: 128)")
     parser.add_argument("--store", choices=STORES, default="s3", help="the limit of an object (default: s3)")
+    parser.add_argument("--dates", choices=["exact"], help="keep the emulator's dates, instead of the cloud's")
     parser.add_argument("--limit", type=float, default=400, help="give a scene up after these seconds (default: 400)")
     parser.add_argument(
         "--emulator",
@@ -86,7 +87,10 @@ def main():
         parser.error(f"{options.proxy} is missing; --help says how to build it")
 
     is_safe = True
-    with run_proxy(options.proxy, endpoint[1], ["--latency", "60", "--limits", options.store]) as proxy:
+    cloud = ["--profile", "gcs" if options.store == "gcs" else "s3", "--limits", options.store]
+    if options.dates:
+        cloud += ["--dates", options.dates]
+    with run_proxy(options.proxy, endpoint[1], ["--latency", "60", *cloud]) as proxy:
         bucket, query = options.emulator.replace(endpoint[1], proxy).split("?", 1)
         for scene in options.scene or HOLDS:
             url = f"{bucket}/crowds-{uuid.uuid4().hex}?{query}"

@@ -1,9 +1,9 @@
-//! Gives the bucket of the tests the latency and the limits of a cloud. It loses no request and no
+//! Gives the bucket of the tests the latency and the profile of a cloud. It loses no request and no
 //! answer, and its listings are never stale.
 
 use std::time::Duration;
 
-use leaselock_benches::bucket::{Bucket, Limits, Request, Verb};
+use leaselock_benches::bucket::{Bucket, Cloud, Dates, Limits, Request, Verb};
 use serde::{Deserialize, Serialize};
 
 use super::clock::HostClock;
@@ -38,13 +38,16 @@ impl StoreModel {
         self.limits().write_interval.as_secs_f64()
     }
 
-    pub(super) fn new_bucket(self) -> Bucket {
+    pub(super) fn new_bucket(self, has_exact_dates: bool) -> Bucket {
         let bucket = Bucket::in_memory();
         bucket.stamp_by(&HostClock::EXACT);
+        bucket.imitate(if self == Self::Gcs { Cloud::Google } else { Cloud::S3 });
         bucket.configure(|profile| {
+            // These allow shorter bursts than the profile's, so that a small crowd meets them too.
             profile.limits = self.limits();
-            profile.dates_in_whole_seconds = true;
-            profile.page_size = Some(1000);
+            if has_exact_dates {
+                profile.dates = Some(Dates::WHOLE_SECONDS);
+            }
         });
         bucket
     }

@@ -31,6 +31,8 @@ const MAX_REQUESTS: u64 = 1_000_000;
 pub(crate) struct Trial {
     pub(crate) workload: Workload,
     pub(crate) store: StoreModel,
+    /// The store's dates are only rounded down, whatever its cloud does to them.
+    pub(crate) has_exact_dates: bool,
     /// The number of processes.
     pub(crate) size: usize,
     /// Each process starts at a random moment within this time.
@@ -123,7 +125,7 @@ pub(crate) fn run(trial: Trial) -> Outcome {
 
     let world = World {
         trial,
-        bucket: trial.store.new_bucket(),
+        bucket: trial.store.new_bucket(trial.has_exact_dates),
         connections: RefCell::default(),
         observer: Rc::default(),
     };

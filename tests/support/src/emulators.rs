@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 
 use tempfile::TempDir;
 
+use crate::bucket::Cloud;
 use crate::proxy::FaultProxy;
 
 /// A store to test against.
@@ -61,6 +62,16 @@ impl Backend {
         }
     }
 
+    /// The cloud that this store stands in for.
+    pub fn cloud(&self) -> Option<Cloud> {
+        match self {
+            Self::Ministack | Self::Minio => Some(Cloud::S3),
+            Self::Azurite => Some(Cloud::Azure),
+            Self::Gcs => Some(Cloud::Google),
+            Self::Memory | Self::File | Self::Bucket => None,
+        }
+    }
+
     /// Whether clients reach this store over HTTP.
     pub fn is_http(&self) -> bool {
         self.variable().is_some()
@@ -96,7 +107,7 @@ impl Backend {
             }
             _ => with_prefix(&self.required_url(), &format!("t-{}", random_hex())),
         };
-        TestUrl { url, backend: *self, dir }
+        TestUrl { url, backend: *self, dir, proxy: None }
     }
 
     #[track_caller]
@@ -126,6 +137,7 @@ pub struct TestUrl {
     url: String,
     backend: Backend,
     dir: Option<TempDir>,
+    proxy: Option<FaultProxy>,
 }
 
 impl TestUrl {
@@ -142,6 +154,21 @@ impl TestUrl {
     /// The directory behind a `file://` URL.
     pub fn dir(&self) -> Option<&std::path::Path> {
         self.dir.as_ref().map(TempDir::path)
+    }
+
+    /// Puts an emulator behind a proxy with the profile of its cloud, which runs until the result is
+    /// dropped. Other stores stay as they are.
+    #[must_use]
+    pub fn like_its_cloud(self) -> Self {
+        let Some(cloud) = self.backend.cloud() else { return self };
+        let (proxy, url) = self.proxied();
+        proxy.imitate(cloud);
+        Self { url, proxy: Some(proxy), ..self }
+    }
+
+    /// The proxy of [`like_its_cloud`](Self::like_its_cloud).
+    pub fn cloud_proxy(&self) -> Option<&FaultProxy> {
+        self.proxy.as_ref()
     }
 
     /// A new proxy in front of this store, and this URL through the proxy.

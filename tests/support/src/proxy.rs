@@ -1,5 +1,5 @@
 //! An HTTP/1.1 proxy in front of one store that injects faults, and can give the store the latency and the
-//! limits of a cloud.
+//! [`Profile`] of a cloud.
 //!
 //! [`FaultProxy`] has its own thread and runtime. It therefore works for every test, even for one that pauses
 //! tokio's time, blocks its thread, has no runtime, or runs in another process. A plan chooses the fault of
@@ -7,6 +7,8 @@
 //!
 //! A separate task forwards each request, so the request reaches the store even if the client disconnects.
 //! [`FaultProxy::in_flight`] counts the requests that have not finished.
+
+mod imitation;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
@@ -23,7 +25,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
-use crate::bucket::{Limiter, Limits};
+use crate::bucket::{Cloud, Limiter, Limits, Profile};
 
 /// The treatment of one request.
 ///
@@ -62,6 +64,8 @@ pub enum Fault {
     MissingDrives,
     /// Returns a web page, like a login page that intercepts every request. Does not forward the request.
     Page(u16),
+    /// Returns 200 with this XML. Does not forward the request.
+    Xml(&'static str),
     /// Closes the connection. Does not forward the request.
     CloseBefore,
     /// Resets the connection (RST). Does not forward the request.
@@ -101,6 +105,7 @@ impl Fault {
             Self::CommitThenCode(..) => "CommitThenCode",
             Self::MissingDrives => "MissingDrives",
             Self::Page(_) => "Page",
+            Self::Xml(_) => "Xml",
             Self::CloseBefore => "CloseBefore",
             Self::ResetBefore => "ResetBefore",
             Self::DelayBefore(_) => "DelayBefore",
@@ -193,7 +198,7 @@ struct Shared {
     upstream: SocketAddr,
     plan: Mutex<Arc<Plan>>,
     latency: Mutex<Duration>,
-    limits: Mutex<Limits>,
+    profile: Mutex<Profile>,
     limiter: Mutex<Limiter>,
     log: Mutex<VecDeque<Entry>>,
     counters: Mutex<RequestCounters>,
@@ -238,7 +243,7 @@ impl FaultProxy {
             upstream,
             plan: Mutex::new(Arc::new(|_: &RequestView| Fault::Pass)),
             latency: Mutex::default(),
-            limits: Mutex::default(),
+            profile: Mutex::default(),
             limiter: Mutex::default(),
             log: Mutex::default(),
             counters: Mutex::default(),
@@ -333,7 +338,17 @@ impl FaultProxy {
     /// From now on, the store seems to throttle the requests beyond these limits. An object is known by its
     /// path, so clients must not delete in bulk.
     pub fn limit(&self, limits: Limits) {
-        *lock(&self.shared.limits) = limits;
+        self.configure(|profile| profile.limits = limits);
+    }
+
+    /// From now on, the store seems to have the dates, the keys and the limits of this cloud.
+    pub fn imitate(&self, cloud: Cloud) {
+        self.configure(|profile| *profile = cloud.profile());
+    }
+
+    /// Changes how the store seems to behave. The faults of the plan come on top of that.
+    pub fn configure(&self, change: impl FnOnce(&mut Profile)) {
+        change(&mut lock(&self.shared.profile));
     }
 
     /// From now on, forwards every request.
@@ -396,6 +411,11 @@ impl FaultProxy {
     /// response is sent.
     pub fn log(&self) -> Vec<Entry> {
         lock(&self.shared.log).iter().cloned().collect()
+    }
+
+    /// Returns the log and empties it, without losing a request that finishes meanwhile.
+    pub fn take_log(&self) -> Vec<Entry> {
+        lock(&self.shared.log).drain(..).collect()
     }
 
     /// Empties the log. The counters keep their values.
@@ -735,6 +755,11 @@ impl Shared {
                 self.record(view, name, Some(status), None);
                 return Reply::Whole(page(status).bytes(&view.method));
             }
+            Fault::Xml(body) => {
+                self.record(view, name, Some(200), None);
+                let response = Response { body: body.into(), ..synthetic_response(200, None, "") };
+                return Reply::Whole(response.bytes(&view.method));
+            }
             Fault::CloseBefore => {
                 self.record(view, name, None, None);
                 return Reply::Close;
@@ -746,11 +771,11 @@ impl Shared {
             Fault::DelayBefore(time) => pause(time).await,
             Fault::StripPreconditions => request.strip_preconditions(),
             Fault::Twice => {
-                let _ = self.forward(&request).await;
+                let _ = self.forward(&request, view).await;
             }
             _ => {}
         }
-        let Ok(mut response) = self.forward(&request).await else {
+        let Ok(mut response) = self.forward(&request, view).await else {
             // The store cannot be reached or closed its connection, so the client's connection is closed too.
             self.record(view, name, None, None);
             return Reply::Close;
@@ -799,9 +824,31 @@ impl Shared {
         reply
     }
 
-    /// Returns the store's response, or the one that a store with our limits would give.
-    async fn forward(&self, request: &Request) -> io::Result<Response> {
-        let (limits, now) = (*lock(&self.limits), SystemClock.now().boot);
+    /// Returns the response that a store with our profile would give.
+    async fn forward(&self, request: &Request, view: &RequestView) -> io::Result<Response> {
+        let Profile { limits, dates, keys, .. } = *lock(&self.profile);
+        let mut request = request.clone();
+        let mut refusal = None;
+        if let Some(keys) = keys {
+            refusal = imitation::refuse_key(keys, &request);
+            imitation::change_key(keys, &mut request)?;
+        }
+
+        let mut response = match refusal {
+            Some(refusal) => refusal,
+            None => self.ask_within(limits, &request).await?,
+        };
+
+        if let Some(dates) = dates {
+            let share_of_lag = (draw(0, view.seq) % 1000) as f64 / 1000.0;
+            imitation::change_dates(dates, &request, &mut response, share_of_lag);
+        }
+        Ok(response)
+    }
+
+    /// Returns the store's response, unless the request is throttled.
+    async fn ask_within(&self, limits: Limits, request: &Request) -> io::Result<Response> {
+        let now = SystemClock.now().boot;
         let object = request.target.split('?').next().unwrap_or_default();
         let is_write = matches!(request.method.as_str(), "PUT" | "DELETE");
         let is_admitted = if is_write {
@@ -810,8 +857,7 @@ impl Shared {
             lock(&self.limiter).admit_read(&limits, now)
         };
         if !is_admitted {
-            // S3 and Google Cloud Storage both use this code.
-            return Ok(coded_response(limits.status, "SlowDown"));
+            return Ok(imitation::throttle(limits.status, request));
         }
 
         let response = self.ask_store(request).await?;
@@ -869,6 +915,7 @@ impl Shared {
 
 type Headers = Vec<(String, String)>;
 
+#[derive(Clone)]
 struct Request {
     method: String,
     target: String,
@@ -1583,6 +1630,29 @@ mod tests {
         assert_eq!(client.status("PUT /locks/b", "x").await, 200);
         let counts = client.send("GET /fault-proxy/requests", "").await.expect("a response");
         assert_eq!(counts.body, br#"{"PUT 200":3,"PUT 412":1,"PUT 503":1}"#);
+    }
+
+    #[tokio::test]
+    async fn s3_dates_an_error_up_to_two_seconds_before_the_success_that_preceded_it() {
+        let (_store, addr) = Upstream::start().await;
+        let proxy = FaultProxy::start(addr);
+        proxy.imitate(Cloud::S3);
+        let mut client = Client::new(&proxy).await;
+        assert_eq!(client.status(CREATE, "x").await, 200);
+        let mut date_of = async |head| {
+            let response = client.send(head, "").await.expect("a response");
+            httpdate::parse_http_date(header(&response.headers, "date").unwrap()).unwrap()
+        };
+
+        // Which of the two it is depends on the fraction of the second.
+        let (began, mut gaps) = (now(), std::collections::BTreeSet::new());
+        while !(gaps.contains(&1) && gaps.contains(&2)) {
+            assert!(began.elapsed().unwrap() < 6 * BEYOND_STALL, "{gaps:?}");
+            let success = date_of("GET /locks/a?x=1").await;
+            let error = date_of("GET /locks/missing").await;
+            gaps.insert(success.duration_since(error).unwrap_or_default().as_secs());
+        }
+        assert_eq!(gaps.last(), Some(&2));
     }
 
     #[tokio::test]

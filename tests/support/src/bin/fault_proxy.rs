@@ -8,14 +8,17 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leaselock_test_support::bucket::Limits;
+use leaselock_test_support::bucket::{Cloud, Limits, Profile};
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, draw};
 
 const USAGE: &str = "usage: fault-proxy --upstream 127.0.0.1:PORT [OPTION...]
 
 Forwards HTTP/1.1 to the store at --upstream, and delays, throttles or fails requests:
   --latency MS          every request takes this many milliseconds longer
-  --limits NAME         throttle as s3 or gcs do, or as a strict S3 that counts refused writes
+  --profile CLOUD       have the dates, the rules for keys and the limits of s3, azure or gcs
+  --dates exact         leave the store's dates as they are, in spite of the profile
+  --limits NAME         throttle otherwise: none; as s3 or gcs, but with bursts of only two writes;
+                        or as a strict S3 that counts refused writes
   --object-writes N     change these limits to N writes of one object a second
   --status-per-mille N  of 1000 requests, answer N with status 500 or 503
   --drop-per-mille N    of 1000 requests, close or reset the connection of N
@@ -28,7 +31,7 @@ in the background of a shell, keep its standard input open: sleep 600 | fault-pr
 struct Options {
     upstream: std::net::SocketAddr,
     latency: Duration,
-    limits: Limits,
+    profile: Profile,
     seed: u64,
     status: u64,
     drop: u64,
@@ -36,7 +39,8 @@ struct Options {
 
 fn options() -> Result<Option<Options>, String> {
     let (mut upstream, mut seed, mut status, mut drop) = (None, 1, 0, 0);
-    let (mut latency, mut limits, mut object_writes) = (Duration::ZERO, Limits::NONE, None);
+    let (mut latency, mut limits, mut object_writes) = (Duration::ZERO, None, None);
+    let (mut profile, mut has_exact_dates) = (Profile::default(), false);
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         if matches!(arg.as_str(), "-h" | "--help") {
@@ -56,13 +60,24 @@ fn options() -> Result<Option<Options>, String> {
                 upstream = Some(addr.map_err(|_| format!("--upstream: not IP:PORT: {value}"))?);
             }
             "--latency" => latency = Duration::from_millis(number()?),
+            "--profile" => {
+                profile = match value.as_str() {
+                    "s3" => Cloud::S3.profile(),
+                    "azure" => Cloud::Azure.profile(),
+                    "gcs" => Cloud::Google.profile(),
+                    _ => return Err(format!("--profile: not s3, azure or gcs: {value}")),
+                };
+            }
+            "--dates" if value == "exact" => has_exact_dates = true,
+            "--dates" => return Err(format!("--dates: not exact: {value}")),
             "--limits" => {
-                limits = match value.as_str() {
+                limits = Some(match value.as_str() {
+                    "none" => Limits::NONE,
                     "s3" => Limits::S3,
                     "gcs" => Limits::GCS,
                     "strict" => Limits::STRICT_S3,
-                    _ => return Err(format!("--limits: not s3, gcs or strict: {value}")),
-                };
+                    _ => return Err(format!("--limits: not none, s3, gcs or strict: {value}")),
+                });
             }
             "--object-writes" => object_writes = Some(number()?),
             "--seed" => seed = number()?,
@@ -75,11 +90,15 @@ fn options() -> Result<Option<Options>, String> {
     if status + drop > 1000 {
         return Err("--status-per-mille and --drop-per-mille are more than 1000 together".into());
     }
+    if has_exact_dates {
+        profile.dates = None;
+    }
+    profile.limits = limits.unwrap_or(profile.limits);
     if let Some(per_second) = object_writes {
         let nanos = 1_000_000_000_u64.checked_div(per_second).ok_or("--object-writes is 0")?;
-        limits.write_interval = Duration::from_nanos(nanos);
+        profile.limits.write_interval = Duration::from_nanos(nanos);
     }
-    Ok(Some(Options { upstream, latency, limits, seed, status, drop }))
+    Ok(Some(Options { upstream, latency, profile, seed, status, drop }))
 }
 
 fn random_faults(options: &Options) -> impl Fn(&RequestView) -> Fault + Send + Sync + 'static {
@@ -116,7 +135,7 @@ fn main() -> ExitCode {
     };
     let proxy = FaultProxy::start(options.upstream);
     proxy.answer_after(options.latency);
-    proxy.limit(options.limits);
+    proxy.configure(|profile| *profile = options.profile);
     proxy.plan(random_faults(&options));
     println!("listening on {}", proxy.addr());
     let _ = std::io::stdout().flush();

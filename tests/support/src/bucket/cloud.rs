@@ -1,4 +1,13 @@
 //! The real clouds, whose behaviour the bucket and the proxy imitate.
+//!
+//! `docs/reference/clouds.md` has the source of each fact, and says which ones are only assumed.
+
+use std::time::Duration;
+
+use super::limits::Limits;
+use super::profile::{Dates, Keys, Profile};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 /// A provider of object storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,4 +23,41 @@ pub enum Cloud {
 impl Cloud {
     /// All of them, for tests that run once for each.
     pub const ALL: [Self; 3] = [Self::S3, Self::Azure, Self::Google];
+
+    /// How it behaves when it is healthy.
+    pub fn profile(self) -> Profile {
+        match self {
+            Self::S3 => Profile {
+                dates: Some(Dates { rounds_up: true, max_lag: SECOND, ..Dates::WHOLE_SECONDS }),
+                keys: Some(Keys::up_to_1024_bytes("KeyTooLongError")),
+                limits: Limits { burst: 15, ..Limits::S3 },
+                versions_are_digests: true,
+                page_size: Some(1000),
+                ..Profile::default()
+            },
+            Self::Azure => Profile {
+                dates: Some(Dates { max_lag: SECOND, ..Dates::WHOLE_SECONDS }),
+                keys: Some(Keys {
+                    max_segments: Some(254),
+                    drops_trailing_dots: true,
+                    ..Keys::up_to_1024_bytes("OutOfRangeInput")
+                }),
+                limits: Limits::AZURE,
+                lists_bare_etags: true,
+                page_size: Some(5000),
+                deletes_only_existing: true,
+                ..Profile::default()
+            },
+            Self::Google => Profile {
+                dates: Some(Dates { lists_fractions: true, ..Dates::WHOLE_SECONDS }),
+                keys: Some(Keys::up_to_1024_bytes("InvalidObjectName")),
+                limits: Limits { burst: 4, ..Limits::GCS },
+                versions_are_digests: true,
+                has_generations: true,
+                page_size: Some(1000),
+                deletes_only_existing: true,
+                ..Profile::default()
+            },
+        }
+    }
 }

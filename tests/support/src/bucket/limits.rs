@@ -1,5 +1,5 @@
-//! When a store answers "slow down". The bucket and the proxy both use this model, which rests on
-//! the clouds' documents and on our assumptions, and not on measurements.
+//! When a store answers "slow down". The bucket and the proxy both use this model, which rests
+//! mostly on the clouds' documents and on our assumptions: see `docs/reference/clouds.md`.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -14,6 +14,8 @@ pub struct Limits {
     /// The time between two writes of one object, at the highest rate that it sustains. Zero means
     /// that there is no such limit.
     pub write_interval: Duration,
+    /// The writes that an object takes at once after a rest, at least 1. [`Counted::All`] ignores it.
+    pub burst: u32,
     /// The writes that count against `write_interval`.
     pub counted: Counted,
     /// The writes a second of all objects together. Those of a whole second may come at once.
@@ -27,7 +29,7 @@ pub struct Limits {
 /// The writes that count against the limit of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counted {
-    /// Those that change it. One write may come early.
+    /// Those that change it.
     Applied,
     /// Also those whose condition fails.
     Served,
@@ -40,6 +42,7 @@ impl Limits {
     /// Every request is served.
     pub const NONE: Self = Self {
         write_interval: Duration::ZERO,
+        burst: 2,
         counted: Counted::Applied,
         total_writes: None,
         total_reads: None,
@@ -48,6 +51,7 @@ impl Limits {
     /// Amazon documents the totals, for a prefix. We assume that an object takes 15 writes a second.
     pub const S3: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 15),
+        burst: 2,
         counted: Counted::Applied,
         total_writes: Some(3500),
         total_reads: Some(5500),
@@ -55,9 +59,19 @@ impl Limits {
     };
     /// The worst case for S3. We do not know whether the real one counts refused writes.
     pub const STRICT_S3: Self = Self { counted: Counted::All, ..Self::S3 };
+    /// What Microsoft documents for a blob and for an account, where reads count too.
+    pub const AZURE: Self = Self {
+        write_interval: Duration::from_nanos(1_000_000_000 / 3000),
+        burst: 3000,
+        counted: Counted::Applied,
+        total_writes: Some(20_000),
+        total_reads: Some(20_000),
+        status: 503,
+    };
     /// What Google documents for a new bucket.
     pub const GCS: Self = Self {
         write_interval: SECOND,
+        burst: 2,
         counted: Counted::Applied,
         total_writes: Some(1000),
         total_reads: Some(5000),
@@ -105,7 +119,8 @@ impl Limiter {
             recent.push_back(now);
             return recent.len() as u128 <= SECOND.as_nanos() / interval.as_nanos();
         }
-        self.object_writes.entry(object.to_owned()).or_default().admit(interval, interval, now)
+        let ahead = interval * (limits.burst - 1);
+        self.object_writes.entry(object.to_owned()).or_default().admit(interval, ahead, now)
     }
 
     /// Takes note that an admitted write has left `object` as it was. We count each write before we
@@ -130,10 +145,10 @@ impl LeakyBucket {
         per_second.is_none_or(|rate| self.admit(SECOND / rate, SECOND, now))
     }
 
-    /// `burst` is how far the requests may run ahead of one for each interval.
-    fn admit(&mut self, interval: Duration, burst: Duration, now: BootTime) -> bool {
+    /// `ahead` is how far the requests may run ahead of one for each interval.
+    fn admit(&mut self, interval: Duration, ahead: Duration, now: BootTime) -> bool {
         let now = now.since_origin();
-        if self.drained_at > now + burst {
+        if self.drained_at > now + ahead {
             return false;
         }
         self.drained_at = self.drained_at.max(now) + interval;
@@ -156,6 +171,15 @@ mod tests {
         assert_eq!([admit("a", 0), admit("a", 0), admit("a", 0)], [true, true, false]);
         assert!(admit("b", 0));
         assert_eq!([admit("a", 999), admit("a", 1000), admit("a", 1000)], [false, true, false]);
+    }
+
+    #[test]
+    fn object_takes_its_burst_at_once() {
+        for burst in [1, 4] {
+            let (limits, mut limiter) = (Limits { burst, ..Limits::GCS }, Limiter::default());
+            let admitted = (0..9).filter(|_| limiter.admit_write(&limits, "a", at(0))).count();
+            assert_eq!(admitted, burst as usize);
+        }
     }
 
     #[test]

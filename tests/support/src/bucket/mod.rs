@@ -3,7 +3,7 @@
 //! A [`Bucket`] is one *connection* to a *server*, and [`Bucket::connect`] makes another:
 //!
 //! - The server keeps the objects in some other store, and dates them by its clock. Its [`Profile`]
-//!   says how it differs from an ideal store, for example by its [`Limits`].
+//!   says how it differs from an ideal store, for example by its [`Limits`]. Each [`Cloud`] has one.
 //! - Each connection has its own latency, counts and faults. A hook chooses the [`Fate`] of each of
 //!   its requests, and there are shorter ways to order the common faults.
 //!
@@ -13,6 +13,7 @@
 mod cloud;
 mod connection;
 mod limits;
+mod profile;
 mod request;
 mod server;
 #[cfg(test)]
@@ -38,9 +39,9 @@ pub use self::cloud::Cloud;
 use self::connection::Connection;
 pub use self::connection::Line;
 pub use self::limits::{Counted, Limiter, Limits};
+pub use self::profile::{Dates, Keys, Profile};
 use self::request::STORE;
 pub use self::request::{Counts, FailKind, Fate, Request, Verb};
-pub use self::server::Profile;
 use self::server::Server;
 
 /// A connection to a server. Clones share it, so a test keeps one and passes another to the library.
@@ -109,6 +110,13 @@ impl Bucket {
     /// Changes how the server behaves.
     pub fn configure(&self, change: impl FnOnce(&mut Profile)) {
         change(&mut self.server().state().profile);
+    }
+
+    /// Gives the server the profile of this cloud. Call it before the first write.
+    ///
+    /// An `ObjectStore` does not show the `Date` of a response, so only the proxy has dates that lag.
+    pub fn imitate(&self, cloud: Cloud) {
+        self.configure(|profile| *profile = cloud.profile());
     }
 
     /// Gives the server this clock in place of the host's. It dates objects and measures limits by it.

@@ -139,6 +139,13 @@ pub(super) fn throttled(status: u16) -> Error {
     Error::Generic { store: STORE, source }
 }
 
+/// The error that `object_store`'s client makes of a 400 with this code.
+pub(super) fn bad_request(code: &str) -> Error {
+    let status = "Server returned non-2xx status code: 400 Bad Request";
+    let source = format!("{status}: <Error><Code>{code}</Code></Error>").into();
+    Error::Generic { store: STORE, source }
+}
+
 /// The number of requests of each kind. Refused and failed requests count as well.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {

@@ -14,33 +14,8 @@ use object_store::{
 };
 
 use super::limits::{Limiter, Limits};
-use super::request::{Request, Verb, throttled};
-
-/// How one kind of server differs from an ideal one, which is the default.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Profile {
-    /// How many requests it serves.
-    pub limits: Limits,
-    /// Objects are dated in whole seconds, as on every cloud.
-    pub dates_in_whole_seconds: bool,
-    /// The version of an object is a digest of its body, as on S3, so it can come back. Set this
-    /// before the first write.
-    pub versions_are_digests: bool,
-    /// The most objects that one request lists. Objects must then be kept in a store that lists them
-    /// in order.
-    pub page_size: Option<usize>,
-    /// Listings show the objects as they were this long ago. Set this before the first write.
-    pub listing_age: Duration,
-    /// Listings have no sizes, versions and dates, like those of a `ConditionalStore`.
-    pub lists_only_keys: bool,
-    /// The condition of a write is checked first, and the object is written a little later.
-    pub has_racy_writes: bool,
-    /// A deletion compares its condition with the version that was last read. That is right in
-    /// sequence, but not in a race.
-    pub has_racy_deletes: bool,
-    /// The update of a missing object creates it, as in older MinIO.
-    pub updates_create: bool,
-}
+use super::profile::Profile;
+use super::request::{Request, Verb, bad_request, throttled};
 
 pub(super) struct Server {
     objects: Arc<dyn ObjectStore>,
@@ -50,11 +25,13 @@ pub(super) struct Server {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) profile: Profile,
-    /// Without a clock, objects keep the dates that they have in `objects`.
+    /// Without a clock or a rule for dates, objects keep the dates that they have in `objects`.
     pub(super) clock: Option<Arc<dyn Clock>>,
     pub(super) listed_after_deletion: usize,
     limiter: Limiter,
     labels: HashMap<Path, Label>,
+    /// The number of applied writes, which is the latest generation.
+    writes: u64,
     /// The version of each object at its last read, for `has_racy_deletes`.
     last_read: HashMap<Path, Option<String>>,
     /// While listings are old: all objects after each change, and the time from which they are shown.
@@ -63,8 +40,9 @@ pub(super) struct State {
 
 /// What we show of an object in place of what `objects` says.
 struct Label {
-    date: Option<SystemTime>,
+    written: Option<SystemTime>,
     digest: Option<String>,
+    generation: Option<String>,
 }
 
 /// The answer to one request of a listing.
@@ -85,6 +63,15 @@ impl Server {
 
     fn profile(&self) -> Profile {
         self.state().profile
+    }
+
+    /// The key under which we keep the object that a client calls `key`.
+    fn stored_key(&self, key: &Path) -> Result<Path> {
+        match self.profile().keys {
+            None => Ok(key.clone()),
+            Some(keys) if keys.accepts(key.as_ref()) => Ok(Path::parse(keys.stored(key.as_ref()))?),
+            Some(keys) => Err(bad_request(keys.refusal)),
+        }
     }
 
     /// Lets `serve` answer the request, unless that is throttled.
@@ -118,6 +105,7 @@ impl Server {
     }
 
     pub(super) async fn get(&self, key: &Path, options: GetOptions) -> Result<GetResult> {
+        let key = &self.stored_key(key)?;
         // `objects` does not know our digests, so we compare those ourselves. Other conditions are
         // passed on, because `objects` may be another bucket, which counts conditional reads.
         let shows_digests = self.profile().versions_are_digests;
@@ -128,11 +116,11 @@ impl Server {
         }
         let mut found = self.objects.get_opts(key, passed_on).await?;
 
-        let mut state = self.state();
-        state.relabel(&mut found.meta);
-        if state.profile.has_racy_deletes {
-            state.last_read.insert(key.clone(), found.meta.e_tag.clone());
+        if self.profile().has_racy_deletes {
+            let version = self.version_of(&found.meta);
+            self.state().last_read.insert(key.clone(), version);
         }
+        self.state().relabel(&mut found.meta);
         if shows_digests {
             options.check_preconditions(&found.meta)?;
         }
@@ -141,12 +129,14 @@ impl Server {
 
     pub(super) async fn put(&self, request: &Request) -> Result<PutResult> {
         let Request { key, body, options, .. } = request;
+        let key = &self.stored_key(key)?;
         let mode = self.effective_mode(key, options.mode.clone()).await?;
         let options = PutOptions { mode, ..options.clone() };
         let mut result = self.objects.put_opts(key, body.clone().into(), options).await?;
 
         let label = self.state().new_label(body);
         result.e_tag = label.digest.clone().or(result.e_tag);
+        result.version = label.generation.clone().or(result.version);
         self.state().labels.insert(key.clone(), label);
         self.on_changed().await?;
         Ok(result)
@@ -155,7 +145,8 @@ impl Server {
     /// The condition with which `objects` has to write, so that we behave as the profile says.
     async fn effective_mode(&self, key: &Path, mode: PutMode) -> Result<PutMode> {
         let profile = self.profile();
-        if !(profile.has_racy_writes || profile.updates_create || profile.versions_are_digests) {
+        let has_own_versions = profile.versions_are_digests || profile.has_generations;
+        if !(profile.has_racy_writes || profile.updates_create || has_own_versions) {
             return Ok(mode);
         }
 
@@ -166,7 +157,7 @@ impl Server {
             }
             (PutMode::Update(_), None) if profile.updates_create => PutMode::Create,
             (PutMode::Update(expected), Some(stored))
-                if self.version_of(&stored) == expected.e_tag =>
+                if self.meets(self.version_of(&stored), &expected) =>
             {
                 PutMode::Update(UpdateVersion { e_tag: stored.e_tag, version: stored.version })
             }
@@ -181,18 +172,23 @@ impl Server {
     }
 
     pub(super) async fn delete(&self, key: &Path) -> Result<()> {
+        let key = &self.stored_key(key)?;
+        if self.profile().deletes_only_existing {
+            self.objects.head(key).await?;
+        }
         self.objects.delete(key).await?;
         self.state().labels.remove(key);
         self.on_changed().await
     }
 
     pub(super) async fn delete_if(&self, key: &Path, expected: &UpdateVersion) -> Result<()> {
+        let key = &self.stored_key(key)?;
         let current = if self.profile().has_racy_deletes {
             self.state().last_read.get(key).cloned().flatten()
         } else {
             self.objects.head(key).await.ok().and_then(|stored| self.version_of(&stored))
         };
-        if current.is_none() || current != expected.e_tag {
+        if !self.meets(current, expected) {
             return Err(another_version(key));
         }
         self.delete(key).await
@@ -247,17 +243,23 @@ impl Server {
 
     async fn current_objects(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
         let listing = self.objects.list(Some(folder)).map_ok(|mut object| {
-            self.state().relabel(&mut object);
+            self.state().relabel_listed(&mut object);
             object
         });
         listing.try_collect().await
     }
 
-    /// The version that clients see.
+    /// The version that clients see, and have to name in a condition.
     fn version_of(&self, stored: &ObjectMeta) -> Option<String> {
         let mut shown = stored.clone();
-        self.state().relabel(&mut shown);
-        shown.e_tag
+        let state = self.state();
+        state.relabel(&mut shown);
+        state.compared(UpdateVersion { e_tag: shown.e_tag, version: shown.version })
+    }
+
+    /// Whether an object with the version `current` meets the condition `expected`.
+    fn meets(&self, current: Option<String>, expected: &UpdateVersion) -> bool {
+        current.is_some() && current == self.state().compared(expected.clone())
     }
 }
 
@@ -266,25 +268,51 @@ impl State {
         self.clock.as_deref().unwrap_or(&SystemClock).now().boot
     }
 
-    fn new_label(&self, body: &[u8]) -> Label {
-        let mut date = self.clock.as_ref().map(|clock| SystemTime::from(clock.now().wall));
-        if let Some(date) = &mut date
-            && self.profile.dates_in_whole_seconds
-        {
-            let since_1970 = date.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            *date = SystemTime::UNIX_EPOCH + Duration::from_secs(since_1970.as_secs());
+    fn new_label(&mut self, body: &[u8]) -> Label {
+        self.writes += 1;
+        let is_dated = self.clock.is_some() || self.profile.dates.is_some();
+        let clock = self.clock.as_deref().unwrap_or(&SystemClock);
+        Label {
+            written: is_dated.then(|| clock.now().wall.into()),
+            digest: self.profile.versions_are_digests.then(|| digest(body)),
+            generation: self.profile.has_generations.then(|| self.writes.to_string()),
         }
-        Label { date, digest: self.profile.versions_are_digests.then(|| digest(body)) }
     }
 
+    /// Shows the object as a read does.
     fn relabel(&self, object: &mut ObjectMeta) {
         let Some(label) = self.labels.get(&object.location) else { return };
-        if let Some(date) = label.date {
+        if let Some(written) = label.written {
+            let date = self.profile.dates.map_or(written, |dates| dates.of_object(written));
             object.last_modified = date.into();
         }
         if label.digest.is_some() {
             object.e_tag = label.digest.clone();
         }
+        if label.generation.is_some() {
+            object.version = label.generation.clone();
+        }
+    }
+
+    /// Shows the object as a listing does.
+    fn relabel_listed(&self, object: &mut ObjectMeta) {
+        self.relabel(object);
+        let written = self.labels.get(&object.location).and_then(|label| label.written);
+        if let (Some(dates), Some(written)) = (self.profile.dates, written) {
+            object.last_modified = dates.of_listed_object(written).into();
+        }
+        if self.profile.lists_bare_etags {
+            object.e_tag = object.e_tag.as_ref().map(|e_tag| e_tag.replace('"', ""));
+        }
+        if self.profile.has_generations {
+            // `object_store` does not read them from a listing.
+            object.version = None;
+        }
+    }
+
+    /// The part of a version that the condition of a write or a deletion compares.
+    fn compared(&self, version: UpdateVersion) -> Option<String> {
+        if self.profile.has_generations { version.version } else { version.e_tag }
     }
 
     /// The objects in `folder` as they were `listing_age` ago.

@@ -254,3 +254,58 @@ async fn equal_bodies_have_equal_versions_where_these_are_digests() {
 
     assert!(store.delete_if(&path, &first).await.is_err());
 }
+
+fn imitation(cloud: Cloud) -> Bucket {
+    let store = Bucket::in_memory();
+    store.imitate(cloud);
+    store
+}
+
+#[tokio::test]
+async fn each_cloud_has_its_own_dates_and_listings() {
+    for (cloud, read_ms, listed_ms) in
+        [(Cloud::S3, 1000, 1000), (Cloud::Azure, 0, 0), (Cloud::Google, 0, 250)]
+    {
+        let (clock, store, path) = (ManualClock::new(), imitation(cloud), Path::from("a"));
+        store.stamp_by(&clock);
+        let whole_second = clock.now().wall.micros() / 1000;
+        clock.advance(SECOND / 4);
+        store.put(&path, "1".into()).await.expect("a write");
+
+        let read = store.head(&path).await.expect("the key");
+        let listed = store.list(None).next().await.expect("one object").expect("lists");
+
+        let millis = |object: &ObjectMeta| object.last_modified.timestamp_millis() - whole_second;
+        assert_eq!((millis(&read), millis(&listed)), (read_ms, listed_ms), "{cloud:?}");
+        assert_eq!(read.e_tag != listed.e_tag, cloud == Cloud::Azure, "{cloud:?}");
+    }
+}
+
+#[tokio::test]
+async fn each_cloud_has_its_own_rules_for_keys() {
+    for cloud in Cloud::ALL {
+        let store = imitation(cloud);
+        let takes = async |key: String| store.put(&key.into(), "1".into()).await.is_ok();
+        assert!(takes("k".repeat(1024)).await && !takes("k".repeat(1025)).await, "{cloud:?}");
+        assert_eq!(takes(["k"; 300].join("/")).await, cloud != Cloud::Azure, "{cloud:?}");
+
+        assert!(takes("Inc./7".into()).await);
+        assert_eq!(store.head(&"Inc/7".into()).await.is_ok(), cloud == Cloud::Azure, "{cloud:?}");
+        store.delete(&"Inc./7".into()).await.expect("the key");
+        assert_eq!(store.delete(&"Inc./7".into()).await.is_ok(), cloud == Cloud::S3, "{cloud:?}");
+    }
+}
+
+#[tokio::test]
+async fn generation_tells_equal_bodies_apart() {
+    let (store, path) = (imitation(Cloud::Google), Path::from("a"));
+    let first: UpdateVersion = store.put(&path, "1".into()).await.expect("a write").into();
+    let update = || store.put_opts(&path, "1".into(), PutMode::Update(first.clone()).into());
+
+    let second: UpdateVersion = update().await.expect("the current version").into();
+
+    assert_eq!(first.e_tag, second.e_tag);
+    assert!(matches!(update().await, Err(Error::Precondition { .. })));
+    assert!(store.delete_if(&path, &first).await.is_err());
+    store.delete_if(&path, &second).await.expect("the current version");
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use leaselock::{Lock, LockGuard, Store, TaskRuntime};
-use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::bucket::{Bucket, Dates};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -33,7 +33,7 @@ pub(crate) fn run<T>(story: impl AsyncFnOnce(&World) -> T) -> T {
     let world = World::default();
     let bucket = Bucket::in_memory();
     bucket.stamp_by(&Clocks { world: world.clone(), owner: Owner::Store });
-    bucket.configure(|profile| profile.dates_in_whole_seconds = true);
+    bucket.configure(|profile| profile.dates = Some(Dates::WHOLE_SECONDS));
     world.state().bucket = Some(bucket);
 
     let idle = world.clone();

@@ -1,0 +1,164 @@
+//! Changes requests and responses, so that an emulator seems to have the keys and dates of a profile.
+
+use std::io;
+use std::time::SystemTime;
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use object_store::azure::{AzureAccessKey, AzureAuthorizer, AzureCredential};
+use object_store::client::HttpRequestBody;
+use percent_encoding::percent_decode_str;
+
+use super::{Request, Response, coded_response, header, http_date, malformed, now};
+use crate::bucket::{Dates, Keys};
+
+/// The account of Azurite, and the key that Microsoft publishes for it.
+const AZURITE_ACCOUNT: &str = "devstoreaccount1";
+const AZURITE_KEY: &str =
+    "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+
+/// The response to a request whose key is beyond the limits, or `None` for any other request.
+pub(super) fn refuse_key(keys: Keys, request: &Request) -> Option<Response> {
+    let key = percent_decode_str(encoded_key(request)?).decode_utf8_lossy();
+    if keys.accepts(&key) { None } else { Some(coded_response(400, keys.refusal)) }
+}
+
+/// The response to a request that is throttled.
+pub(super) fn throttle(status: u16, request: &Request) -> Response {
+    coded_response(status, if is_for_azure(request) { "ServerBusy" } else { "SlowDown" })
+}
+
+/// Points the request at the key under which the cloud would keep its object.
+pub(super) fn change_key(keys: Keys, request: &mut Request) -> io::Result<()> {
+    let (path, query) = split_target(request);
+    let stored = keys.stored(path);
+    if stored == path {
+        return Ok(());
+    }
+    request.target = stored + query;
+
+    // The signature covers the path, and Azurite checks it.
+    let authorization = header(&request.headers, "authorization").unwrap_or_default();
+    if authorization.starts_with("SharedKey ") {
+        sign_for_azurite(request).map_err(malformed)?;
+    }
+    Ok(())
+}
+
+/// Replaces all dates of the response. See [`Dates::of_response`] for `share_of_lag`.
+pub(super) fn change_dates(
+    dates: Dates,
+    request: &Request,
+    response: &mut Response,
+    share_of_lag: f64,
+) {
+    for (name, value) in &mut response.headers {
+        if name.eq_ignore_ascii_case("date") {
+            *value = http_date(dates.of_response(now(), response.status, share_of_lag));
+        } else if name.eq_ignore_ascii_case("last-modified")
+            && let Ok(written) = httpdate::parse_http_date(value)
+        {
+            *value = http_date(dates.of_object(written));
+        }
+    }
+
+    if encoded_key(request).is_none()
+        && let Ok(listing) = str::from_utf8(&response.body)
+    {
+        response.body = with_listed_dates(dates, listing).into_bytes();
+    }
+}
+
+/// Changes the dates in a listing of S3 or Google. Azure's have another tag, and need no change.
+fn with_listed_dates(dates: Dates, listing: &str) -> String {
+    const TAG: &str = "<LastModified>";
+    let mut parts: Vec<_> = listing.split(TAG).map(str::to_owned).collect();
+    for part in &mut parts[1..] {
+        let end = part.find('<').unwrap_or_default();
+        if let Ok(written) = DateTime::parse_from_rfc3339(&part[..end]) {
+            let shown = DateTime::<Utc>::from(dates.of_listed_object(SystemTime::from(written)));
+            part.replace_range(..end, &shown.to_rfc3339_opts(SecondsFormat::Millis, true));
+        }
+    }
+    parts.join(TAG)
+}
+
+fn is_for_azure(request: &Request) -> bool {
+    header(&request.headers, "x-ms-version").is_some()
+}
+
+/// The path, and the query with its question mark.
+fn split_target(request: &Request) -> (&str, &str) {
+    let target = &request.target;
+    target.split_at(target.find('?').unwrap_or(target.len()))
+}
+
+/// The key as it was sent, or `None` if the request is for the whole bucket. The path of an emulator
+/// begins with the bucket, and that of Azurite with the account before it.
+fn encoded_key(request: &Request) -> Option<&str> {
+    let slashes = if is_for_azure(request) { 3 } else { 2 };
+    let key = split_target(request).0.splitn(slashes + 1, '/').nth(slashes)?;
+    if key.is_empty() { None } else { Some(key) }
+}
+
+fn sign_for_azurite(request: &mut Request) -> Result<(), Box<dyn std::error::Error>> {
+    let url = format!("http://azurite{}", request.target);
+    let mut builder = http::Request::builder().method(request.method.as_str()).uri(url);
+    for (name, value) in &request.headers {
+        if !name.eq_ignore_ascii_case("authorization") {
+            builder = builder.header(name, value);
+        }
+    }
+    let mut signed = builder.body(HttpRequestBody::empty())?;
+
+    let key = AzureCredential::AccessKey(AzureAccessKey::try_new(AZURITE_KEY)?);
+    AzureAuthorizer::new(&key, AZURITE_ACCOUNT).try_authorize(&mut signed)?;
+
+    request.headers.clear();
+    for (name, value) in signed.headers() {
+        request.headers.push((name.to_string(), value.to_str()?.to_owned()));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bucket::Cloud;
+    use crate::proxy::parse_request;
+
+    fn get(target: &str, headers: &str) -> Request {
+        parse_request(format!("GET {target} HTTP/1.1\r\n{headers}\r\n").as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn limit_counts_the_decoded_key_without_bucket_and_account() {
+        for (cloud, bucket, headers) in [
+            (Cloud::S3, "/locks", ""),
+            (Cloud::Azure, "/account/locks", "x-ms-version: 2023-11-03\r\n"),
+        ] {
+            let keys = cloud.profile().keys.unwrap();
+            let refusal = |bytes| {
+                let request = get(&format!("{bucket}/{}?a=b", "%25".repeat(bytes)), headers);
+                refuse_key(keys, &request).map(|response| response.status)
+            };
+            assert_eq!((refusal(1024), refusal(1025)), (None, Some(400)), "{cloud:?}");
+        }
+    }
+
+    #[test]
+    fn dots_leave_the_path_but_not_the_query() {
+        let mut request = get("/account/locks/a../b.c.?prefix=a./", "");
+        change_key(Cloud::Azure.profile().keys.unwrap(), &mut request).unwrap();
+        assert_eq!(request.target, "/account/locks/a/b.c?prefix=a./");
+    }
+
+    #[test]
+    fn listed_dates_are_rounded_up_on_s3_and_exact_at_google() {
+        let listing = |time| format!("<A><LastModified>2026-06-02T18:{time}Z</LastModified></A>");
+        for (cloud, shown) in [(Cloud::S3, "31:00.000"), (Cloud::Google, "30:59.250")] {
+            let dates = cloud.profile().dates.unwrap();
+            let changed = with_listed_dates(dates, &listing("30:59.250").repeat(2));
+            assert_eq!(changed, listing(shown).repeat(2));
+        }
+    }
+}
