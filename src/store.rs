@@ -337,6 +337,9 @@ impl Store {
     ///   the store denies. The [hint](Error::hint) names the permissions.
     /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear answer, or
     ///   many objects in a row got none.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the run has ended, but could not tell the age of some
+    ///   objects, because the store's dates are missing or contradict each other.
+    ///   [`PruneOptions::progress`] has the counts.
     /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety

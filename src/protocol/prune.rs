@@ -70,7 +70,7 @@ pub enum KeptReason {
     /// record could be smaller. A quorum with a faster clock can cause that. Time mends it.
     TokenAhead,
     /// The store did not tell its own time, or that of the object, or its dates contradict each
-    /// other.
+    /// other. A run that keeps an object for this reason fails at its end.
     NoTime,
     /// It is corrupt, or a newer version of the library has written something that this one does
     /// not understand.

@@ -22,15 +22,11 @@ use crate::platform::DirectoryStore;
 use crate::runtime::clock::{self, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::Backend;
-use crate::storage::time_bounds::{DateMonitor, RESOLUTION, StoreTimeBounds};
+use crate::storage::time_bounds::{DATE_MARGIN, DateMonitor, RESOLUTION, StoreTimeBounds};
 use crate::storage::transport::{Transport, uncached};
 use crate::storage::version::last_modified;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// How much the clocks of a store's front ends and of its storage may differ. This is an
-/// assumption. A larger value delays each takeover by the store's clock, and a smaller one risks an
-/// early takeover.
-const TOLERANCE: Duration = Duration::from_secs(2);
 /// The resolution of our own wall clock.
 const WALL_TICK: Duration = Duration::from_micros(1);
 /// The largest body in bytes that we download when we read a probe back. Only its date matters, so
@@ -91,7 +87,8 @@ impl StoreClock {
 
         // We need a second timestamp even for memory. The thread may have been descheduled between
         // reading its two clocks, and the monitor would take that gap for a jump of the store's.
-        self.monitor.observe(date, resolution, asked.boot, transport.now())
+        let now = StoreTimeBounds::from_date(date, resolution, asked.boot, transport.now());
+        self.monitor.observe(now).then_some(now)
     }
 
     /// The time of the caller's own store, which shows it only in the `Last-Modified` of objects.
@@ -110,11 +107,11 @@ impl StoreClock {
         }
 
         let probed = Box::pin(probe(transport, timeout)).await.ok()?;
-        let now = self.monitor.observe(probed.at_least, RESOLUTION, asked.boot, probed.at);
+        let now = self.monitor.observe(probed).then_some(probed);
 
-        // We cache only if our wall clock is beyond even the upper bound and the tolerance. An
-        // extrapolated time lags, so on a host with a good clock it would only delay takeovers.
-        let our_clock_is_ahead = now.is_some_and(|now| now.at_most.plus(TOLERANCE) < asked.wall);
+        // We cache only if our wall clock is beyond even the upper bound. An extrapolated time
+        // lags, so on a host with a good clock it would only delay takeovers.
+        let our_clock_is_ahead = probed.at_most < asked.wall;
         *self.cached_probe.lock() = if our_clock_is_ahead { now } else { None };
         now
     }
@@ -128,7 +125,7 @@ pub(super) fn margin(backend: &Backend) -> Duration {
     match backend {
         // Dates have whole seconds, and may come from several hosts. We assume the same of a store
         // that we do not know.
-        Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,
+        Backend::Cloud { .. } | Backend::Custom => DATE_MARGIN,
         // There is one clock, but the file system keeps no fractions of a second, or has not shown
         // any yet. A write may then look a whole tick older than it is.
         Backend::Directory(directory) if directory.tick() >= RESOLUTION => directory.tick(),
@@ -189,9 +186,9 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // The date is rounded down, and may have been taken as early as `sent`.
-    let at_most = written_at.plus(RESOLUTION).plus(received.since(sent));
-    Ok(StoreTimeBounds { at_least: written_at, at_most, at: received })
+    // A directory needs no margin for ages, but its dates are still rounded.
+    let margin = margin(transport.backend()).max(RESOLUTION);
+    Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }
 
 #[cfg(test)]
@@ -202,7 +199,7 @@ mod tests {
 
     #[test]
     fn time_margin_covers_whole_seconds_and_several_hosts() {
-        assert_eq!(margin(&Backend::Custom), Duration::from_secs(3));
+        assert_eq!(margin(&Backend::Custom), Duration::from_secs(4));
         assert_eq!(margin(&Backend::Memory), Duration::ZERO);
     }
 
@@ -214,6 +211,6 @@ mod tests {
         assert_eq!(clock.fetch_without_request(&transport, TIMEOUT).await, None);
 
         let now = clock.fetch(&transport, TIMEOUT).await.unwrap();
-        assert!(now.at_least.plus(RESOLUTION) <= now.at_most);
+        assert!(now.at_least.plus(DATE_MARGIN) <= now.at_most);
     }
 }

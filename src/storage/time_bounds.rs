@@ -1,12 +1,15 @@
 //! What a date from the store tells us about the store's clock, and whether to believe it.
 //!
 //! A contender may take over a lease without watching it for a whole TTL if the store's own clock
-//! shows that the last renewal is old enough. We never learn that clock exactly, because dates are
-//! rounded down and take time to reach us. So we work with a lower and an upper bound,
-//! [`StoreTimeBounds`].
+//! shows that the last renewal is old enough. But a store consists of many hosts, whose dates are
+//! rounded and often lag. We call the time of the host that is furthest ahead *the store's time*,
+//! and assume that every date is less than [`DATE_MARGIN`] behind it. Three things follow:
 //!
-//! A store consists of many hosts, though. If the front end that answers us is ahead of the one
-//! that dated the renewal, a live lease looks expired. [`DateMonitor`] notices such disagreements.
+//! - A date bounds the store's time from both sides: [`StoreTimeBounds`].
+//! - The difference of two dates overstates an age by less than the margin, so a contender waits
+//!   that much longer.
+//! - Dates that are further apart show that the assumption is wrong for this store, where a live
+//!   lease could then look expired. [`DateMonitor`] looks out for them.
 
 use std::time::Duration;
 
@@ -16,6 +19,15 @@ use crate::types::time::micros;
 
 /// The resolution of the headers `Date` and `Last-Modified`, which have whole seconds.
 pub(super) const RESOLUTION: Duration = Duration::from_secs(1);
+/// How far the clock that makes a date may be behind the store's time.
+///
+/// The worst that we know is 2 s: S3 rounds the dates of successes up, and those of errors down from
+/// a clock that is up to a second old (recordings of google/go-cloud, 2026). The third second is for
+/// what those few recordings have not shown. A larger value delays each takeover by the store's
+/// clock, and a smaller one would turn that clock off on healthy stores.
+const MAX_LAG: Duration = Duration::from_secs(3);
+/// How far a `Date` or `Last-Modified` of a bucket may be behind the store's time.
+pub(super) const DATE_MARGIN: Duration = RESOLUTION.saturating_add(MAX_LAG);
 /// How long we ignore the store's clock after its dates have contradicted each other. The value is
 /// a judgment call. A shorter time may end before we meet the wrong front end again, and a longer
 /// one keeps takeovers slow after a clock was set once.
@@ -41,6 +53,19 @@ pub struct StoreTimeBounds {
 }
 
 impl StoreTimeBounds {
+    /// The bounds that follow from a `date` which the store made between `sent` and `received`, and
+    /// which may be up to `margin` behind its time.
+    pub(super) fn from_date(
+        date: WallTime,
+        margin: Duration,
+        sent: BootTime,
+        received: BootTime,
+    ) -> Self {
+        // The date may have been made as early as `sent`, and the clock has run on since.
+        let at_most = date.plus(margin).plus(received.since(sent));
+        Self { at_least: date, at_most, at: received }
+    }
+
     /// Moves the bounds forward to `now` by our own clock. `None` if they are too old for that.
     ///
     /// The protocol assumes that the rates of two clocks differ by 13 % at most. So the lower bound
@@ -63,11 +88,11 @@ impl StoreTimeBounds {
     }
 }
 
-/// Checks that all dates from one store could have come from a single clock (hazard H24).
+/// Checks that all dates from one store are within their margin of a single clock (hazard H24).
 ///
 /// Each date confines the offset between the store's clock and our monotonic clock to a range. With
 /// a single clock, all these ranges overlap, apart from a slow drift. If a new one does not, then
-/// the store's front ends disagree or its clock was set, and we ignore its time for an hour.
+/// the store's hosts disagree too much or its clock was set, and we ignore its time for an hour.
 /// Takeovers still work then, but contenders have to watch a lease for its whole TTL.
 #[derive(Debug, Default)]
 pub(super) struct DateMonitor {
@@ -91,20 +116,23 @@ struct OffsetRange {
 }
 
 impl DateMonitor {
-    /// Takes in a `date` that the store read from its clock between `sent` and `received`, and
-    /// rounded down to `resolution`. Returns the bounds that follow from it, or `None` while we
-    /// distrust the store's clock.
-    pub(super) fn observe(
+    /// Takes in the `Date` of a response to a request that was `sent` and `received` at these
+    /// times. Returns the store's time, or `None` while we distrust its clock.
+    #[cfg(any(feature = "__http", feature = "__internals"))]
+    pub(super) fn on_response(
         &self,
         date: WallTime,
-        resolution: Duration,
         sent: BootTime,
         received: BootTime,
     ) -> Option<StoreTimeBounds> {
-        // The date may have been read as early as `sent`, and the clock has run on since.
-        let at_most = date.plus(resolution).plus(received.since(sent));
-        let bounds = StoreTimeBounds { at_least: date, at_most, at: received };
+        let now = StoreTimeBounds::from_date(date, DATE_MARGIN, sent, received);
+        self.observe(now).then_some(now)
+    }
 
+    /// Takes in the `bounds` that follow from one date, and returns whether we trust the store's
+    /// clock.
+    pub(super) fn observe(&self, bounds: StoreTimeBounds) -> bool {
+        let now = bounds.at;
         let mut state = self.state.lock();
         let mut offset = OffsetRange::from_bounds(bounds);
         if let Some(earlier) = state.offset {
@@ -114,22 +142,29 @@ impl DateMonitor {
             if common.low <= common.high {
                 offset = common;
             } else {
+                // On a store that keeps contradicting itself, one warning has to do for all requests.
+                if state.is_trusted(now) {
+                    tracing::warn!(
+                        apart_us = common.low - common.high,
+                        "the store's dates contradict each other: ignoring its clock for an hour, \
+                         so takeovers are slower, no retention ends and nothing is pruned"
+                    );
+                }
                 // We start again from the new date alone. If the clock was only set once, later
                 // dates will agree with that, and our trust returns.
-                tracing::warn!(
-                    apart_us = common.low - common.high,
-                    "the store's front ends disagree about the time: ignoring the store's clock \
-                     for an hour"
-                );
-                state.last_disagreement = Some(received);
+                state.last_disagreement = Some(now);
             }
         }
         state.offset = Some(offset);
+        state.is_trusted(now)
+    }
+}
 
-        // A date that agrees does not restore our trust at once. It may just have come from the
-        // same wrong front end as the last, and could make a live lease look expired.
-        let is_trusted = state.last_disagreement.is_none_or(|at| received.since(at) > DISTRUST_FOR);
-        is_trusted.then_some(bounds)
+impl MonitorState {
+    /// A date that agrees does not restore our trust at once. It may just have come from the same
+    /// wrong host as the last, and could make a live lease look expired.
+    fn is_trusted(&self, now: BootTime) -> bool {
+        self.last_disagreement.is_none_or(|at| now.since(at) > DISTRUST_FOR)
     }
 }
 
@@ -172,27 +207,41 @@ mod tests {
         WallTime::from_micros(seconds * 1_000_000)
     }
 
-    #[test]
-    fn response_bounds_the_time_from_both_sides() {
-        let now =
-            DateMonitor::default().observe(date(1000), RESOLUTION, boot(500), boot(700)).unwrap();
-        assert_eq!(now.at_least, date(1000));
-        assert_eq!(now.at_most, WallTime::from_micros(1_001_200_000));
-        assert_eq!(now.at, boot(700));
+    /// The bounds from a response that took 10 ms, and has a date of `seconds`.
+    fn response(seconds: i64, sent_millis: u64) -> StoreTimeBounds {
+        let (sent, received) = (boot(sent_millis), boot(sent_millis + 10));
+        StoreTimeBounds::from_date(date(seconds), DATE_MARGIN, sent, received)
     }
 
     #[test]
-    fn dates_from_one_clock_always_agree() {
+    fn response_bounds_the_time_from_both_sides() {
+        let now = response(1000, 500);
+        assert_eq!(now.at_least, date(1000));
+        assert_eq!(now.at_most, WallTime::from_micros(1_004_010_000));
+        assert_eq!(now.at, boot(510));
+    }
+
+    /// How many of 1,000 responses are believed, if every second one lags by `lag_millis`.
+    fn believed_with_lag(lag_millis: i64) -> usize {
         let monitor = DateMonitor::default();
-        for step in 0..1000_u64 {
-            let at = step * 37;
+        let mut believed = 0;
+        for step in 0..1000 {
             // The store's clock is 5,000.4 s ahead of ours.
-            let sent_date = date((5_000_400 + at as i64) / 1000);
-            assert!(
-                monitor.observe(sent_date, RESOLUTION, boot(at), boot(at + 3)).is_some(),
-                "{step}"
-            );
+            let sent = step * 37;
+            let shown = 5_000_400 + sent - step % 2 * lag_millis;
+            if monitor.observe(response(shown / 1000, sent as u64)) {
+                believed += 1;
+            }
         }
+        believed
+    }
+
+    #[test]
+    fn dates_may_lag_by_what_the_margin_covers_and_no_more() {
+        for lag in [0, 1000, 2000, 3000] {
+            assert_eq!(believed_with_lag(lag), 1000, "{lag} ms");
+        }
+        assert!(believed_with_lag(3200) < 100);
     }
 
     #[test]
@@ -206,8 +255,9 @@ mod tests {
                 let date = WallTime::from_micros((read + ahead) as i64 / 1_000);
                 let [sent, received] =
                     [sent, received].map(|at| BootTime::new(Duration::from_nanos(at)));
-                let now = monitor.observe(date, Duration::from_micros(1), sent, received);
-                assert!(now.is_some(), "read at {read} ns, {ahead} ns ahead");
+                let tick = Duration::from_micros(1);
+                let bounds = StoreTimeBounds::from_date(date, tick, sent, received);
+                assert!(monitor.observe(bounds), "read at {read} ns, {ahead} ns ahead");
             }
         }
     }
@@ -215,22 +265,18 @@ mod tests {
     #[test]
     fn store_clock_is_ignored_for_an_hour_after_a_disagreement() {
         let monitor = DateMonitor::default();
-        assert!(monitor.observe(date(1000), RESOLUTION, boot(0), boot(10)).is_some());
-        assert!(monitor.observe(date(1009), RESOLUTION, boot(100), boot(110)).is_none());
-        assert!(monitor.observe(date(1009), RESOLUTION, boot(200), boot(210)).is_none());
-        let later = 2 * 60 * 60 * 1000;
-        assert!(
-            monitor.observe(date(1009 + 7200), RESOLUTION, boot(later), boot(later + 10)).is_some()
-        );
+        assert!(monitor.observe(response(1000, 0)));
+        assert!(!monitor.observe(response(1009, 100)));
+        assert!(!monitor.observe(response(1009, 200)));
+        assert!(monitor.observe(response(1009 + 7200, 7_200_000)));
     }
 
     #[test]
     fn slow_drift_is_no_disagreement() {
         let monitor = DateMonitor::default();
-        assert!(monitor.observe(date(0), RESOLUTION, boot(0), boot(1)).is_some());
+        assert!(monitor.observe(response(0, 0)));
         // Ten hours later, the store's clock is 20 s further ahead of ours.
-        let later = 36_000_000;
-        assert!(monitor.observe(date(36_020), RESOLUTION, boot(later), boot(later + 1)).is_some());
+        assert!(monitor.observe(response(36_020, 36_000_000)));
     }
 
     #[test]

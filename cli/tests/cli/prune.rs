@@ -51,6 +51,14 @@ impl OldStore {
         });
     }
 
+    #[allow(clippy::disallowed_methods, reason = "the proxy stands in for the store's clock")]
+    fn lag_every_second_date(&self, lag: Duration) {
+        self.inject(move |request| {
+            let date = http_date(SystemTime::now() + AHEAD - lag);
+            request.seq.is_multiple_of(2).then_some(Fault::AddResponseHeader("Date", date))
+        });
+    }
+
     /// Runs a command at the real time, and returns what it has printed.
     #[track_caller]
     fn succeed(&self, arguments: &[&str]) -> String {
@@ -221,6 +229,37 @@ fn log_shows_the_progress_and_an_interrupted_run_still_reports() {
     store.inject(|_| None);
     assert_code(&finish(&mut store.prune(&["a/"])), 0);
     assert_eq!(store.locks(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs an emulator and the feature test-clock"]
+fn dates_that_lag_stop_no_pruning() {
+    let store = OldStore::with_locks(Backend::Ministack, &["a", "b"]);
+    store.lag_every_second_date(Duration::from_secs(2));
+
+    let output = finish(&mut store.prune(&[]));
+
+    assert_code(&output, 0);
+    assert_eq!(stderr(&output).matches("dates").count(), 0, "{}", stderr(&output));
+    assert_eq!(store.locks(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs an emulator and the feature test-clock"]
+fn run_that_cannot_tell_the_age_of_records_says_so_and_is_78() {
+    let store = OldStore::with_locks(Backend::Ministack, &["a", "b"]);
+    let expect_failure = || {
+        let output = finish(&mut store.prune(&[]));
+        assert_code(&output, 78);
+        assert!(stdout(&output).contains("2  age unknown"), "{}", stdout(&output));
+        assert!(stderr(&output).contains("could not tell the age of 2"), "{}", stderr(&output));
+        assert_eq!(store.locks(), ["a", "b"]);
+    };
+
+    store.inject(|_| Some(Fault::StripResponseHeader("Date")));
+    expect_failure();
+    store.lag_every_second_date(Duration::from_secs(60));
+    expect_failure();
 }
 
 #[test]

@@ -391,8 +391,9 @@ impl Store {
     ///
     /// Each call begins with a test of the store, which takes up to 15 s. If
     /// the store cannot delete safely, as MinIO cannot, the call deletes no
-    /// lock and no key, and raises `UnfitStore`. It raises `PermissionDenied`
-    /// at the first request that the store denies.
+    /// lock and no key, and raises `UnfitStore`. It raises that at its end too
+    /// if the store's dates did not show how old some object is. It raises
+    /// `PermissionDenied` at the first request that the store denies.
     #[pyo3(
         signature = (
             prefix = String::new(), *, older_than = None, also = Vec::new(), dry_run = false,

@@ -62,7 +62,13 @@ pub(crate) async fn run(
         unknown_in_a_row: AtomicU32::new(0),
     };
     client.call_cancellable(Box::pin(walk.run())).await.map_err(explain_denial)?;
-    Ok(progress.report())
+
+    // A nightly job rarely reads the counts, and nobody would notice that the store keeps growing.
+    let report = progress.report();
+    match report.kept.get(&KeptReason::NoTime) {
+        Some(&objects) => Err(ages_unknown(objects)),
+        None => Ok(report),
+    }
 }
 
 /// One pass through the store.
@@ -177,6 +183,16 @@ impl Walk {
 /// A store in memory never makes us wait, and the thread of this task also renews the leases.
 async fn let_others_run() {
     tokio::task::yield_now().await;
+}
+
+fn ages_unknown(objects: u64) -> Error {
+    let message = format!(
+        "pruning could not tell the age of {objects} of the objects, because the store's dates are \
+         missing or contradict each other"
+    );
+    let hint = "these objects were kept; run `leaselock doctor`, and look for a cache or a proxy that \
+                changes the Date header, or for a server of the store whose clock is wrong";
+    Error::new(ErrorKind::UnfitStore, message).with_hint(hint)
 }
 
 /// Locks need fewer permissions than pruning, so a denial comes as a surprise.

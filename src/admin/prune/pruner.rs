@@ -326,8 +326,8 @@ impl Pruner {
     pub(super) async fn prune_scratch(&self, listed: &ObjectMeta) -> Result<Fate> {
         // Even a verifier that allows any age must not spoil a check that is running.
         let age = self.rules.older_than.max(PruneOptions::MIN_AGE);
-        if !self.is_older_than(listed, age).await? {
-            return Ok(Fate::Kept(KeptReason::Recent));
+        if let Some(reason) = self.reason_to_keep_object(listed, age).await? {
+            return Ok(Fate::Kept(reason));
         }
         self.delete_own_object(&listed.location).await?;
         Ok(Fate::Deleted(PrunedKind::Scratch))
@@ -341,7 +341,7 @@ impl Pruner {
         let mut arrivals = Vec::new();
         while let Some(listed) = listing.try_next().await? {
             if let Some(OwnObject::Arrival(_)) = key::own_object(&store.prefix, &listed.location) {
-                if !self.is_older_than(&listed, self.rules.older_than).await? {
+                if self.reason_to_keep_object(&listed, self.rules.older_than).await?.is_some() {
                     return Ok(None);
                 }
                 arrivals.push(listed.location);
@@ -380,16 +380,24 @@ impl Pruner {
         written.is_some_and(|written| now.since(written) < self.rules.older_than)
     }
 
-    /// Whether an object that is no record certainly has this `age`. It takes a read, because a
-    /// listing does not tell the store's time.
-    async fn is_older_than(&self, listed: &ObjectMeta, age: Duration) -> Result<bool> {
+    /// Why an object that is no record stays, or `None` if it certainly has this `age`. That takes
+    /// a read, because a listing does not tell the store's time.
+    async fn reason_to_keep_object(
+        &self,
+        listed: &ObjectMeta,
+        age: Duration,
+    ) -> Result<Option<KeptReason>> {
         if self.is_listed_as_young(listed) {
-            return Ok(false);
+            return Ok(Some(KeptReason::Recent));
         }
         let Some(found) = self.store().read_candidate(&listed.location).await? else {
-            return Ok(false);
+            return Ok(Some(KeptReason::Recent));
         };
-        Ok(self.times_of(&found.read).await.is_some_and(|time| time.is_older_than(age)))
+        Ok(match self.times_of(&found.read).await {
+            Some(time) if time.is_older_than(age) => None,
+            Some(_) => Some(KeptReason::Recent),
+            None => Some(KeptReason::NoTime),
+        })
     }
 
     /// When the object in `read` was written and what time it is, if the store tells both.

@@ -209,7 +209,9 @@ pub(in crate::machine) fn waiting_since(
     let our_time = cx.now.wall.minus(cx.now.boot.since(store.at));
     let margin = cx.env.store().margin;
     let behind = store.at_least.since(our_time);
-    let ahead = our_time.since(store.at_most);
+    // The upper bound is that of the worst date. Correcting towards it would put us behind the
+    // waiters that arrive in the next few seconds.
+    let ahead = our_time.since(store.at_most.minus(margin));
     if behind > margin {
         since.plus(behind)
     } else if ahead > margin {
@@ -222,6 +224,7 @@ pub(in crate::machine) fn waiting_since(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Env;
     use crate::machine::testing::{START, TTL, TestEnv, absent, id, later, request};
     use crate::protocol::testing::writer;
     use crate::record::Kind;
@@ -274,10 +277,11 @@ mod tests {
         let hour = Duration::from_secs(3600);
         for at_store in [START.wall, START.wall.plus(hour), START.wall.minus(hour)] {
             let mut snapshot = polled_after(Duration::ZERO);
-            let time = StoreTimeBounds { at_least: at_store, at_most: at_store, at: START.boot };
+            let mut env = TestEnv::new();
+            let at_most = at_store.plus(env.store().margin);
+            let time = StoreTimeBounds { at_least: at_store, at_most, at: START.boot };
             snapshot.on_store_time(Some(time));
 
-            let mut env = TestEnv::new();
             let cx = Context::new(later(TTL), &mut env);
             assert_eq!(waiting_since(&request(1, Wait::Forever), &snapshot, &cx), at_store);
         }

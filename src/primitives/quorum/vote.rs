@@ -9,6 +9,7 @@
 //! cancelled, and one that succeeds is a guard, which releases the member when it is dropped.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -22,9 +23,9 @@ use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// By how much a member's token floor may exceed the proposal. New records start their tokens from
-/// the store's time in microseconds, so this is one second.
-const FLOOR_TOLERANCE: u64 = 1_000_000;
+/// By how much the clocks of two members, and the moments at which they answer, may differ without
+/// costing the first holder of a new lock a vote.
+const FLOOR_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// What a round last heard from one member. A *floor* is a token that none of the member's tokens
 /// exceeds.
@@ -99,8 +100,9 @@ impl MemberVote {
         // the record's counter. But a deleted record has none, and only the floor, which is then
         // the store's time, bounds the tokens that it had issued. A vote far below that could
         // repeat one. We cannot demand the exact floor: for a new lock, the last store to answer
-        // usually has the latest time (hazard H9).
-        if floor.get().saturating_sub(proposed.get()) > FLOOR_TOLERANCE {
+        // usually has the latest time, and the floor includes the margin of its dates (hazard H9).
+        let above_proposal = Duration::from_micros(floor.get().saturating_sub(proposed.get()));
+        if above_proposal > FLOOR_TOLERANCE + self.target.client.store.time_margin() {
             report(MemberReport::Refused(snapshot.info(&self.target.name)));
             return;
         }

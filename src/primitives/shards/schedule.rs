@@ -56,8 +56,9 @@ impl Sighting {
         // Nudges from other members rewrite the session, so the object may be younger than the
         // renewal. The entry then has the time of the renewal.
         let renewed_at = snapshot.last_modified().map(|written| entry.written_by_store(written));
+        // A fresh renewal can be dated after the response that shows it, because dates lag.
         let age = renewed_at
-            .filter(|renewed_at| *renewed_at <= time)
+            .filter(|renewed_at| *renewed_at <= time.plus(margin))
             .map(|renewed_at| time.since(renewed_at));
 
         Self {
@@ -116,7 +117,7 @@ impl SilenceDetector {
             *sighting;
 
         // The next renewal needs time to reach the store, whose times may be in whole seconds.
-        let overdue_after = interval + ttl / 30 + margin / 3;
+        let overdue_after = interval + ttl / 30 + margin.min(Duration::from_secs(1));
         let overdue_by_age_at = sighting.reaches_age(overdue_after);
         let overdue_by_observation_at = first_seen.plus(overdue_after + interval / 10);
 

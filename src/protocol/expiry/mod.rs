@@ -129,7 +129,7 @@ pub struct StoreTime {
     /// When the record was last written by the store's clock, rounded down to its resolution.
     pub last_modified: WallTime,
     /// By how much the record may be younger than it seems, because timestamps are rounded and the
-    /// store's front ends disagree. Zero for exact timestamps.
+    /// store's hosts disagree. Zero for exact timestamps.
     pub margin: Duration,
 }
 

@@ -32,7 +32,7 @@ use object_store::client::{
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Connections, STORED_ENCODING, was_closed, was_unpacked};
-use crate::storage::time_bounds::{DateMonitor, RESOLUTION};
+use crate::storage::time_bounds::DateMonitor;
 use crate::storage::transport::error::NOT_FROM_THE_STORE;
 use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
 use crate::storage::transport::response::{
@@ -207,12 +207,8 @@ impl ObservingClient {
         let is_write = request.method() == Method::PUT;
         let has_body = !response.body().is_end_stream();
 
-        // The monitor turns the date into bounds of the store's time, or gives `None` while it
-        // distrusts that clock. Without bounds, a contender has to watch a lease for its whole TTL.
-        let now = match date_of(headers) {
-            Some(date) => self.dates.observe(date, RESOLUTION, sent, received),
-            None => None,
-        };
+        // Without the store's time, a contender has to watch a lease for its whole TTL.
+        let now = date_of(headers).and_then(|date| self.dates.on_response(date, sent, received));
 
         // The transport learns which headers the store usually sends, and suspects a response that
         // lacks some of coming from a proxy. It then reads a write back before it believes the

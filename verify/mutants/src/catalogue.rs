@@ -184,7 +184,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a contender trusts the store's clock to the second",
         &[edit(
             "src/storage/clock.rs",
-            "=> RESOLUTION + TOLERANCE,",
+            "=> DATE_MARGIN,",
             "=> Duration::ZERO,",
         )],
     ),

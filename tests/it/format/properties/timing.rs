@@ -182,11 +182,11 @@ fn linear_clock() -> impl Strategy<Value = LinearClock> {
 /// A store with separate clocks for answers and objects, or with one clock for both.
 fn store_clocks() -> impl Strategy<Value = StoreClocks> {
     let second = 1_000_000_000_i64;
-    let http = (linear_clock(), -2 * second..=2 * second).prop_map(|(clock, offset)| StoreClocks {
+    let http = (linear_clock(), -3 * second..=3 * second).prop_map(|(clock, offset)| StoreClocks {
         clock,
         offset,
         resolution: 1_000_000_000,
-        margin: Duration::from_secs(3),
+        margin: Duration::from_secs(4),
     });
     let own = (linear_clock(), prop::sample::select(vec![1000, 4_000_000, 10_000_000])).prop_map(
         |(clock, resolution)| StoreClocks { clock, offset: 0, resolution, margin: Duration::ZERO },
@@ -316,9 +316,9 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
         let trusted_for = worst_case(140_000, store).expect_err("14 % are not");
         assert!(trusted_for < holder_validity(Duration::from_secs(3600)) / 50, "{trusted_for:?}");
     }
-    // This is what the margin of three seconds is for.
+    // This is what the margin of four seconds is for.
     let second = 1_000_000_000;
-    let shifted = StoreClocks { offset: 2 * second, resolution: 1_000_000_000, ..clocks };
+    let shifted = StoreClocks { offset: 3 * second, resolution: 1_000_000_000, ..clocks };
     let sloppy = StoreClocks { margin: Duration::ZERO, ..shifted };
     let late = Read { at_store: 3590 * second as u64, received: 3590 * second as u64 };
     let take_over = |clocks: StoreClocks| {
@@ -337,9 +337,9 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
         };
         scenario.run(&record(ttl))
     };
-    assert!(take_over(sloppy).is_err(), "1 s of rounding and 2 s of offset");
+    assert!(take_over(sloppy).is_err(), "1 s of rounding and 3 s of offset");
     assert_eq!(
-        take_over(StoreClocks { margin: Duration::from_secs(3), ..shifted }),
+        take_over(StoreClocks { margin: Duration::from_secs(4), ..shifted }),
         Ok(Some(ExpiryRule::Observation))
     );
 }

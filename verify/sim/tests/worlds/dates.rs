@@ -67,11 +67,35 @@ pub(crate) fn newcomer_enters_the_morning_after_a_crash_behind_a_proxy() -> Verd
     })
 }
 
+pub(crate) fn errors_with_earlier_dates_delay_no_takeover() -> Verdict {
+    block_on(async {
+        let site = Site::with_lagging_errors(2);
+        let _dead = site.holder().await;
+        site.clock.advance(seconds(3600));
+
+        let store = site.process().await;
+        // A new lock begins with a 404, and goes on with a success.
+        let _other = store.lock("new").auto_renew(false).acquire().await.expect("acquires");
+        let attempt = store.lock("x").try_acquire().await;
+        promise(attempt.acquired().is_some(), "the lease of an hour ago still holds".to_owned())
+    })
+}
+
+pub(crate) fn first_token_is_not_below_the_stores_time_although_its_date_lags() -> Verdict {
+    block_on(async {
+        let site = Site::with_lagging_errors(3);
+        let (token, time) = (site.holder().await.token().get(), site.clock.now().wall.micros());
+        promise(token > time as u64, format!("the token {token} at the time {time}"))
+    })
+}
+
 /// As much of S3 as a lock without a queue needs.
 struct Site {
     clock: ManualClock,
     listener: TcpListener,
     errors: (i64, i64),
+    /// By how many seconds the `Date` of an error is behind that of a success.
+    lag_of_errors: i64,
     headers: &'static str,
     objects: Mutex<HashMap<String, Stored>>,
 }
@@ -85,9 +109,17 @@ struct Stored {
 
 impl Site {
     fn new(errors: (i64, i64), headers: &'static str) -> Arc<Self> {
+        Self::start(errors, 0, headers)
+    }
+
+    fn with_lagging_errors(seconds: i64) -> Arc<Self> {
+        Self::start((0, 0), seconds, "")
+    }
+
+    fn start(errors: (i64, i64), lag_of_errors: i64, headers: &'static str) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
         let (clock, objects) = (ManualClock::new(), Mutex::default());
-        let site = Arc::new(Self { clock, listener, errors, headers, objects });
+        let site = Arc::new(Self { clock, listener, errors, lag_of_errors, headers, objects });
         let server = Arc::clone(&site);
         std::thread::spawn(move || {
             for stream in server.listener.incoming().flatten() {
@@ -146,7 +178,9 @@ impl Site {
             ("PUT", _) => (412, Stored::default()),
             _ => (404, Stored::default()),
         };
-        let (Stored { version, stamp, body }, date) = (shown, self.date(self.errors.1));
+        let Stored { version, stamp, body } = shown;
+        let lag = if status >= 400 { self.lag_of_errors } else { 0 };
+        let date = self.date(self.errors.1 - lag);
         let head = format!(
             "HTTP/1.1 {status} -\r\nDate: {date}\r\nLast-Modified: {stamp}\r\nETag: \"{version}\"\r\n\
              Content-Length: {}\r\nConnection: close\r\n{}\r\n",

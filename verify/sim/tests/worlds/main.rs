@@ -40,6 +40,8 @@ worlds! {
     dates::date_ahead_of_last_modified_ends_no_lease,
     dates::date_ahead_of_last_modified_ends_no_result,
     dates::newcomer_enters_the_morning_after_a_crash_behind_a_proxy,
+    dates::errors_with_earlier_dates_delay_no_takeover,
+    dates::first_token_is_not_below_the_stores_time_although_its_date_lags,
     newcomers::store_clock_that_is_set_ends_no_lease,
     newcomers::newcomer_enters_at_once_after_a_death,
     newcomers::newcomer_enters_at_once_after_holder_and_waiters_died,
