@@ -603,8 +603,15 @@ impl LeaseState {
 impl LeaseState {
     /// Whether work may rely on the lease right now. This checks the clocks, and does not allocate.
     pub(crate) fn is_held(&self) -> bool {
-        self.refresh();
-        self.inner.lock().phase.is_held()
+        // Programs ask this in their inner loops, so we refresh and look under one lock.
+        let now = self.clock.now();
+        let mut is_held = false;
+        self.inner.modify(|inner| {
+            let has_changed = self.advance(inner, now);
+            is_held = inner.phase.is_held();
+            has_changed
+        });
+        is_held
     }
 
     /// The phase right now. This checks the clocks.

@@ -210,8 +210,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "an overdue lease counts as held",
         &[edit(
             "src/lease/state/lease_state.rs",
-            "self.inner.lock().phase.is_held()",
-            "self.inner.lock().phase.is_live()",
+            "is_held = inner.phase.is_held();",
+            "is_held = inner.phase.is_live();",
         )],
     ),
     tested(
