@@ -17,6 +17,7 @@ use crate::runtime::rng::SeededRandomness;
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
 use crate::storage::open;
+pub use crate::storage::simulated_connector::SimulatedConnector;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;

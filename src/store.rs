@@ -430,6 +430,15 @@ impl StoreBuilder {
         self
     }
 
+    /// Treats a store of your own as a cloud, whose responses have dates. The store has to report
+    /// each read and write to a [`SimulatedConnector`](crate::internals::SimulatedConnector).
+    #[cfg(feature = "__internals")]
+    #[doc(hidden)]
+    pub fn simulate_cloud(mut self, has_digest_etags: bool) -> Self {
+        self.options.simulate_cloud(has_digest_etags);
+        self
+    }
+
     /// Gives a store of your own a conditional delete, so that simulations can prune it. It has to
     /// pass the check at the start of each run, on objects whose names begin `.leaselock/check-`.
     #[cfg(feature = "__internals")]

@@ -13,7 +13,7 @@ use crate::storage::transport::queue::RequestQueue;
 
 /// The kind of a store.
 #[derive(Clone, Debug)]
-pub(super) enum Backend {
+pub(crate) enum Backend {
     /// The memory of this process.
     Memory,
     /// A directory, on a local disk or on a network share.

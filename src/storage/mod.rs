@@ -49,6 +49,8 @@ mod replica;
 mod retry;
 #[cfg(feature = "__http")]
 mod shared_clients;
+#[cfg(feature = "__internals")]
+pub(crate) mod simulated_connector;
 mod tickets;
 mod time_bounds;
 mod transport;

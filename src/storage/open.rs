@@ -87,7 +87,9 @@ pub(crate) fn object_store(
     let printable = objects.to_string();
     reject_remaining_options(&options, "a store that you built yourself has no options")?;
     let prefix = full_prefix(&Path::default(), &options)?;
-    Ok((assemble(OpenedStore::custom(objects, prefix), options), printable))
+    let backend = options.own_backend.clone();
+    let opened = OpenedStore { backend, ..OpenedStore::custom(objects, prefix) };
+    Ok((assemble(opened, options), printable))
 }
 
 /// A store on `objects` that are in this process, and that are dated by the clock of `options`.

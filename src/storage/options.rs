@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::ConditionalDelete;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;
@@ -23,6 +24,8 @@ pub(crate) struct OpenOptions {
     pub(crate) check: bool,
     /// Whether the caller's own store uses the check cache. Only simulations of a bucket set this.
     pub(crate) simulates_bucket: bool,
+    /// What the caller's own store counts as. Only the simulation changes this.
+    pub(crate) own_backend: Backend,
     /// The conditional delete of the caller's own store. Only simulations and the fake store have one.
     pub(crate) conditional_delete: Option<Arc<dyn ConditionalDelete>>,
     /// The program's own source of credentials, which overrides all others. Without it, they are
@@ -43,10 +46,18 @@ impl Default for OpenOptions {
             prefix: None,
             check: true,
             simulates_bucket: false,
+            own_backend: Backend::Custom,
             conditional_delete: None,
             #[cfg(feature = "__http")]
             credentials: None,
             may_share_client: false,
         }
+    }
+}
+
+#[cfg(feature = "__internals")]
+impl OpenOptions {
+    pub(crate) fn simulate_cloud(&mut self, has_digest_etags: bool) {
+        self.own_backend = Backend::Cloud { has_digest_etags };
     }
 }

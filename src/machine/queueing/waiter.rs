@@ -224,7 +224,7 @@ pub(in crate::machine) fn waiting_since(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Env;
+    use crate::machine::Environment;
     use crate::machine::testing::{START, TTL, TestEnv, absent, id, later, request};
     use crate::protocol::testing::writer;
     use crate::record::Kind;

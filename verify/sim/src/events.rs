@@ -10,7 +10,7 @@ use std::collections::BinaryHeap;
 use leaselock::HolderId;
 
 use crate::clock::Time;
-use crate::objects::Reply;
+use crate::objects::DatedReply;
 
 /// Something that happens at one instant.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) enum Event {
     /// A request, or a duplicate of it, reaches the store.
     Arrive { request: u64, copy: usize },
     /// An answer reaches the process that sent the request.
-    Answer { request: u64, reply: Reply },
+    Answer { request: u64, reply: DatedReply },
     /// A scheduled fault.
     Fault(usize),
     /// A paused process of this incarnation resumes.

@@ -43,6 +43,7 @@
 
 mod checker;
 mod clock;
+mod cloud;
 mod counts;
 mod events;
 mod host;

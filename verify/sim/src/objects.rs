@@ -12,6 +12,7 @@ use chrono::{DateTime, Utc};
 use leaselock::clock::WallTime;
 use object_store::path::Path;
 use object_store::{Attributes, Error, ObjectMeta, PutMode};
+use rand::rngs::SmallRng;
 
 use crate::clock::{ClockControl, Time};
 use crate::options::Mutant;
@@ -30,6 +31,21 @@ pub(crate) enum Operation {
 
 /// Answer of the store, or a failure.
 pub(crate) type Reply = Result<Answer, Error>;
+
+/// A reply as it reaches its process.
+#[derive(Debug)]
+pub(crate) struct DatedReply {
+    pub(crate) reply: Reply,
+    /// `None` if the store sends no dates, or if the reply is not the store's.
+    pub(crate) date: Option<WallTime>,
+}
+
+impl DatedReply {
+    /// A failure that the network or the client has made.
+    pub(crate) fn failed(how: Failure, key: &str) -> Self {
+        Self { reply: Err(failure(how, &key.into())), date: None }
+    }
+}
 
 /// Answer to a request that succeeded.
 #[derive(Clone, Debug)]
@@ -203,6 +219,13 @@ impl Objects {
         let mut digest = DefaultHasher::new();
         body.hash(&mut digest);
         format!("\"{:016x}\"", digest.finish())
+    }
+
+    /// The `Date` of an answer that leaves at `now`, if this store sends one.
+    pub(crate) fn date(&self, reply: &Reply, now: Time, rng: &mut SmallRng) -> Option<WallTime> {
+        let lag = self.plan.cloud?.date_lag(reply.is_ok(), rng);
+        let date = self.stamp(now, -(lag.as_micros() as i64));
+        Some(WallTime::from_micros(date.timestamp_micros()))
     }
 
     fn stamp(&self, now: Time, ahead: i64) -> DateTime<Utc> {

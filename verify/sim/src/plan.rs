@@ -15,6 +15,7 @@ use leaselock::internals::record::Kind;
 use rand::rngs::SmallRng;
 
 use crate::clock::{ClockControl, EPOCH, Rate, Time};
+use crate::cloud::Cloud;
 use crate::rng::Draw;
 use faults::Fault;
 
@@ -126,6 +127,9 @@ pub(crate) struct ProcessPlan {
 pub(crate) struct StorePlan {
     pub(crate) rate: Rate,
     pub(crate) wall_offset: i64,
+    /// The cloud whose dates and versions it has. Without one it stands for a user's own
+    /// `ObjectStore`, whose answers have no dates.
+    pub(crate) cloud: Option<Cloud>,
     /// Whether its timestamps have whole seconds.
     pub(crate) whole_seconds: bool,
     /// Largest clock difference between its hosts.

@@ -84,8 +84,7 @@ impl Process {
             (0..handles).for_each(|handle| started.open_quorum(&plan, handle as u64));
         }
         if plan.processes[process].has_lease_store {
-            let world = Arc::clone(world);
-            let objects = Arc::new(SimStore { world, process, incarnation, role: Role::User });
+            let objects = started.connect(Role::User);
             let seed = number(plan.seed, &[31, process as u64, incarnation.into()]);
             let leases = seeded_lease_store(objects, started.clock.shared(), seed);
             started.lease_store = Some(Arc::new(leases));
@@ -134,19 +133,30 @@ impl Process {
 
     fn open(&self, plan: &Plan, handle: u64, prefix: Option<&'static str>, role: Role) -> Store {
         let (process, incarnation) = (self.clock.process, self.incarnation);
-        let world = Arc::clone(&self.clock.world);
-        let objects = Arc::new(SimStore { world, process, incarnation, role });
+        let objects = self.connect(role);
         let numbers = [6, process as u64, incarnation.into(), handle];
-        let opening = Store::from_object_store(Arc::clone(&objects) as _)
+        let mut builder = Store::from_object_store(Arc::clone(&objects) as _)
             .conditional_delete(objects)
             .clock(self.clock.shared())
             .seed(number(plan.seed, &numbers))
             .check_preconditions(plan.store.checked && role != Role::Pruner)
             .late_renewals(plan.processes[process].renews_late && role == Role::User)
             .runtime(LibraryRuntime::Current)
-            .prefix(prefix.unwrap_or_default())
-            .open();
-        self.runtime.block_on(opening).expect("opening sends nothing and has valid options")
+            .prefix(prefix.unwrap_or_default());
+        if let Some(cloud) = plan.store.cloud {
+            builder = builder.simulate_cloud(cloud.has_digest_etags());
+        }
+        self.runtime.block_on(builder.open()).expect("opening sends nothing and has valid options")
+    }
+
+    fn connect(&self, role: Role) -> Arc<SimStore> {
+        Arc::new(SimStore {
+            world: Arc::clone(&self.clock.world),
+            process: self.clock.process,
+            incarnation: self.incarnation,
+            role,
+            connector: Arc::default(),
+        })
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -166,6 +166,7 @@ const SOMETIMES: &[&str] = &[
     "arrival objects created",
     "arrival objects deleted",
     "listings that missed an arrival",
+    "answers with a date",
     "latches opened",
     "rounds of a barrier",
     "latch calls: open",

@@ -12,6 +12,7 @@ use super::{
     schedule,
 };
 use crate::clock::Rate;
+use crate::cloud::Cloud;
 use crate::options::Options;
 use crate::rng::{Draw, number, stream};
 
@@ -63,6 +64,7 @@ impl Plan {
         plan.latches = latches(&mut stream(seed, &[14]), &plan);
         plan.shards = shards(&mut stream(seed, &[20]), &plan);
         plan.store.updates_create = stream(seed, &[21]).chance(15);
+        plan.store.choose_cloud(&mut stream(seed, &[42]));
         plan.add_crowd(&mut stream(seed, &[22]));
         plan.add_late_renewals(&mut stream(seed, &[41]));
         plan.add_lease_stores();
@@ -253,12 +255,23 @@ fn store(rng: &mut SmallRng, rates: &Rates) -> StorePlan {
     StorePlan {
         rate: rates.one(rng),
         wall_offset: rng.up_to(Duration::from_secs(2)).as_micros() as i64,
+        cloud: None,
         whole_seconds: rng.chance(60),
         skew: if rng.chance(30) { Duration::from_secs(1) } else { Duration::ZERO },
         digests: rng.chance(50),
         ignores_if_none_match: rng.chance(15),
         checked: rng.chance(10),
         updates_create: false,
+    }
+}
+
+impl StorePlan {
+    fn choose_cloud(&mut self, rng: &mut SmallRng) {
+        self.cloud = rng.one_of(&[Some(Cloud::S3), Some(Cloud::Azure), Some(Cloud::Google), None]);
+        if let Some(cloud) = self.cloud {
+            self.whole_seconds = true;
+            self.digests = cloud.has_digest_etags();
+        }
     }
 }
 

@@ -4,19 +4,21 @@
 //! and waits for the answer, which may never come.
 
 use std::fmt;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use leaselock::internals::ConditionalDelete;
+use leaselock::clock::BootTime;
+use leaselock::internals::{ConditionalDelete, SimulatedConnector};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
-    ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
-    UpdateVersion,
+    CopyOptions, Error, Extensions, GetOptions, GetResult, GetResultPayload, ListResult,
+    MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload,
+    PutResult, Result, UpdateVersion,
 };
 
-use crate::objects::{Answer, Operation};
+use crate::objects::{Answer, DatedReply, Operation};
 use crate::world::{Shared, lock};
 
 /// Connects one process to the store. Dropping the future does not recall a request that was sent.
@@ -26,6 +28,7 @@ pub(crate) struct SimStore {
     pub(crate) process: usize,
     pub(crate) incarnation: u32,
     pub(crate) role: Role,
+    pub(crate) connector: Arc<SimulatedConnector>,
 }
 
 /// Who uses a store handle.
@@ -51,12 +54,31 @@ impl fmt::Display for SimStore {
 
 impl SimStore {
     async fn request(&self, operation: Operation) -> Result<Answer> {
+        self.observed_request(operation, &Extensions::new()).await
+    }
+
+    /// Sends a request, and shows its fate and its date to the library as the HTTP connector would.
+    async fn observed_request(
+        &self,
+        operation: Operation,
+        extensions: &Extensions,
+    ) -> Result<Answer> {
+        self.connector.on_send(extensions);
+        let sent = self.now();
+        let DatedReply { reply, date } = self.send(operation).await;
+        if let Some(date) = date {
+            self.connector.on_response(extensions, date, sent, self.now());
+        }
+        reply
+    }
+
+    async fn send(&self, operation: Operation) -> DatedReply {
         // The check before pruning takes hundreds of requests. On the network, they would make up a
         // large part of the run, and the pruner would never meet the users that wake up with it.
         if self.role == Role::Pruner && operation.is_check() {
             let mut world = lock(&self.world);
             let now = world.now;
-            return world.objects.serve(&operation, now, 0);
+            return DatedReply { reply: world.objects.serve(&operation, now, 0), date: None };
         }
 
         let operator = self.role == Role::Operator;
@@ -66,6 +88,10 @@ impl SimStore {
             // No answer will ever come. A real connection may hang forever, too.
             Err(_) => std::future::pending().await,
         }
+    }
+
+    fn now(&self) -> BootTime {
+        lock(&self.world).read_clock(self.process).boot
     }
 }
 
@@ -78,8 +104,9 @@ impl ObjectStore for SimStore {
         options: PutOptions,
     ) -> Result<PutResult> {
         let (key, body) = (location.clone(), Bytes::from(payload));
-        let PutOptions { mode, attributes, .. } = options;
-        match self.request(Operation::Put { key, body, attributes, mode }).await? {
+        let PutOptions { mode, attributes, extensions, .. } = options;
+        let put = Operation::Put { key, body, attributes, mode };
+        match self.observed_request(put, &extensions).await? {
             Answer::Written { e_tag } => {
                 Ok(PutResult { e_tag: Some(e_tag), version: None, extensions: Default::default() })
             }
@@ -96,8 +123,8 @@ impl ObjectStore for SimStore {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let (key, if_none_match) = (location.clone(), options.if_none_match);
-        match self.request(Operation::Get { key, if_none_match }).await? {
+        let get = Operation::Get { key: location.clone(), if_none_match: options.if_none_match };
+        match self.observed_request(get, &options.extensions).await? {
             Answer::Found { meta, attributes, body } => Ok(GetResult {
                 range: 0..meta.size,
                 payload: GetResultPayload::Stream(stream::iter([Ok(body)]).boxed()),

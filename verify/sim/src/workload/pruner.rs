@@ -1,7 +1,7 @@
 //! Pruners, which run the real `Store::prune` beside the users.
 
-use leaselock::Store;
-use leaselock::prune::PruneOptions;
+use leaselock::prune::{KeptReason, PruneOptions, PruneProgress};
+use leaselock::{ErrorKind, Store};
 
 use crate::process::SimClock;
 use crate::world::lock;
@@ -9,15 +9,21 @@ use crate::world::lock;
 /// A pruner runs once over the whole store, which includes the members of a quorum.
 pub(crate) async fn prune(store: Store, clock: SimClock) {
     let pruning = lock(&clock.world).plan.pruning.expect("only such a run has pruners");
+    let progress = PruneProgress::new();
     let options = PruneOptions::new()
+        .progress(&progress)
         .older_than(PruneOptions::MIN_AGE)
         .payloads(pruning.payloads)
         .crashes(pruning.crashes);
     let result = store.prune("", &options).await;
 
     let mut world = lock(&clock.world);
+    let lacked_time = progress.report().kept.contains_key(&KeptReason::NoTime);
     let report = match result {
         Ok(report) => report,
+        // The clocks of a pruner and the store may run at such different rates that it distrusts the
+        // store's.
+        Err(error) if error.kind() == ErrorKind::UnfitStore && lacked_time => progress.report(),
         Err(error) => return world.judge_error(clock.process, "pruning", error.kind()),
     };
     world.count("runs of a pruner");

@@ -194,10 +194,12 @@ impl World {
         self.note(None, Kind::Fault, || format!("a person deletes {key}"));
     }
 
-    /// Age below which nobody deletes a record: 1 s for the resolution of timestamps, 2 s for the
-    /// differences between the store's hosts, and the time of its creation.
+    /// Age below which nobody deletes a record: how far the store's dates can be apart, and the time
+    /// of its creation. Dates are rounded down by 1 s, and the hosts that date objects differ by 2 s.
+    /// The dates of a cloud's answers can be a further second behind those.
     fn youth(&self) -> Time {
-        Duration::from_secs(3) + self.plan.round_trip() * 4
+        let seconds = if self.plan.store.cloud.is_some() { 4 } else { 3 };
+        Duration::from_secs(seconds) + self.plan.round_trip() * 4
     }
 
     pub(crate) fn begin_shutdown(&mut self, process: usize, restart: Duration) {

@@ -4,7 +4,7 @@ use tokio::sync::oneshot;
 
 use super::route::Route;
 use crate::clock::Time;
-use crate::objects::{Operation, Reply};
+use crate::objects::{DatedReply, Operation};
 
 /// A request that was sent.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct Request {
     pub(crate) nth: u64,
     pub(crate) route: Route,
     pub(crate) sent: Time,
-    pub(crate) answer: Option<oneshot::Sender<Reply>>,
+    pub(crate) answer: Option<oneshot::Sender<DatedReply>>,
     /// Whether the store applied a copy of it.
     pub(crate) applied: bool,
 }
@@ -29,5 +29,5 @@ pub(crate) struct QueuedRequest {
     pub(crate) incarnation: u32,
     pub(crate) operator: bool,
     pub(crate) operation: Operation,
-    pub(crate) answer: oneshot::Sender<Reply>,
+    pub(crate) answer: oneshot::Sender<DatedReply>,
 }

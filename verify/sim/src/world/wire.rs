@@ -19,7 +19,7 @@ use super::route::{FaultWindow, Response, Route, plain};
 use crate::checker::{Latches, Writer};
 use crate::events::Event;
 use crate::host::State;
-use crate::objects::{Answer, Operation, Reply, failure};
+use crate::objects::{Answer, DatedReply, Operation, Reply};
 use crate::plan::Plan;
 use crate::plan::faults::{
     Failure, Fault, FaultKind, FaultTime, ListingFault, NetworkFaults, Target,
@@ -41,7 +41,7 @@ impl World {
         incarnation: u32,
         operator: bool,
         operation: Operation,
-    ) -> oneshot::Receiver<Reply> {
+    ) -> oneshot::Receiver<DatedReply> {
         let (sender, receiver) = oneshot::channel();
         let host = &self.hosts[process];
         if host.state != State::Dead && host.incarnation == incarnation {
@@ -70,7 +70,7 @@ impl World {
             self.events.add(self.now + *there, Event::Arrive { request: number, copy });
         }
         if let Response::Failed { failure: how, after } = route.response {
-            let reply = Err(failure(how, &operation.key().into()));
+            let reply = DatedReply::failed(how, operation.key());
             self.events.add(self.now + after, Event::Answer { request: number, reply });
         }
         self.count_route(&route);
@@ -235,7 +235,11 @@ impl World {
                 (Err(_), None) => self.counts.add("conditional deletes that found nothing"),
             }
         }
-        self.answer_of(number, copy, reply);
+        let date = self.objects.date(&reply, self.now, &mut rng);
+        if date.is_some() {
+            self.counts.add("answers with a date");
+        }
+        self.answer_of(number, copy, DatedReply { reply, date });
     }
 
     fn spoil_listing(
@@ -334,7 +338,7 @@ impl World {
         }
     }
 
-    fn answer_of(&mut self, number: u64, copy: usize, reply: Reply) {
+    fn answer_of(&mut self, number: u64, copy: usize, reply: DatedReply) {
         let Some(request) = self.requests.get(&number) else { return };
         let process = request.process;
         let lists = matches!(request.operation, Operation::List { .. });
@@ -355,7 +359,7 @@ impl World {
             }
             self.note(Some(process), Kind::Lost, || format!("the answer to #{number}"));
             if lists {
-                let reply = Err(failure(Failure::Generic, &"".into()));
+                let reply = DatedReply::failed(Failure::Generic, "");
                 self.events.add(self.now + LISTING, Event::Answer { request: number, reply });
             }
             return;
@@ -364,7 +368,7 @@ impl World {
     }
 
     /// An answer reaches its process. The caller sends it on after it has unlocked the world.
-    pub(crate) fn answer(&mut self, number: u64) -> Option<(usize, oneshot::Sender<Reply>)> {
+    pub(crate) fn answer(&mut self, number: u64) -> Option<(usize, oneshot::Sender<DatedReply>)> {
         let request = self.requests.get_mut(&number)?;
         let (process, incarnation) = (request.process, request.incarnation);
         let sender = request.answer.take()?;

@@ -1,0 +1,31 @@
+//! How the real clouds date their answers. docs/reference/clouds.md has the sources.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+
+use crate::rng::Draw;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cloud {
+    S3,
+    Azure,
+    Google,
+}
+
+impl Cloud {
+    pub(crate) fn has_digest_etags(self) -> bool {
+        self == Self::S3
+    }
+
+    /// How far the clock that dates an answer is behind the one that dates objects.
+    pub(crate) fn date_lag(self, is_success: bool, rng: &mut SmallRng) -> Duration {
+        match self {
+            Self::S3 if !is_success => SECOND + rng.up_to(SECOND),
+            Self::Azure => rng.up_to(SECOND),
+            Self::S3 | Self::Google => Duration::ZERO,
+        }
+    }
+}
