@@ -429,7 +429,10 @@ impl Transport {
         // itself, and the key without its last character sorts before the key.
         let mut offset = key.to_string();
         offset.pop();
-        let listing = self.objects.list_with_offset(key.parent().as_ref(), &Path::from(offset));
+        let folder = key.parent();
+        // The key is encoded already. If it were encoded again, the offset could sort after it.
+        let offset = Path::parse(offset).ok().or_else(|| folder.clone()).unwrap_or_default();
+        let listing = self.objects.list_with_offset(folder.as_ref(), &offset);
         // Other keys may sort between the offset and ours. After those, the first one decides,
         // because MinIO lists in order.
         let mut from_key = listing.try_filter(|meta| future::ready(meta.location >= *key));

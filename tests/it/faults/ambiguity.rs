@@ -340,14 +340,19 @@ async fn denied_access_is_the_reason_of_the_loss(proxied: &ProxiedStore) {
 async fn missing_record_that_minio_lists_is_not_created_again() {
     let test_store = TestStore::on(Backend::Minio);
     let proxied = ProxiedStore::new(Arc::new(test_store));
-    let _held = proxied.open().await.lock("x").acquire().await.expect("acquires");
-    let reads_record = |path: &str| path.ends_with("/x.lock");
-    proxied.proxy.plan(move |request| match request.is_get() && reads_record(&request.path) {
-        true => Fault::MissingDrives,
-        false => Fault::Pass,
-    });
-    let error = proxied.open().await.lock("x").try_acquire().await.expect_err("is unclear");
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+    // The key of the second name has a percent sign, which must not be encoded again for the listing.
+    for name in ["x", "#x"] {
+        proxied.proxy.plan(|_| Fault::Pass);
+        let _held = proxied.open().await.lock(name).acquire().await.expect("acquires");
+        let reads_record = |path: &str| path.ends_with("x.lock");
+        proxied.proxy.plan(move |request| match request.is_get() && reads_record(&request.path) {
+            true => Fault::MissingDrives,
+            false => Fault::Pass,
+        });
+        let error = proxied.open().await.lock(name).try_acquire().await.expect_err("is unclear");
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+        assert!(format!("{error:#}").contains("lists this object"), "{error:#}");
+    }
     // A user may not be allowed to list.
     proxied.proxy.plan(|request| match request.query.contains("list-type") {
         true => Fault::Status(403),
