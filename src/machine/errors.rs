@@ -56,8 +56,8 @@ pub(crate) fn unreadable(name: &str, error: RecordError) -> Error {
     // The usual remedy, a forced break, would take the lock from a holder that has done no wrong.
     if error.is_other_place() {
         unreadable = unreadable.with_hint(
-            "use the same store URL and the same name everywhere; if the record is only a copy, a \
-             forced break with `now` replaces it",
+            "use the same store URL and the same name everywhere, so that all processes agree on \
+             where the prefix ends and the name begins",
         );
     }
     unreadable.caused_by(error)

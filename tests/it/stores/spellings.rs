@@ -322,6 +322,8 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
             let error = contender.try_acquire().await.expect_err("is held");
             assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
             assert!(format!("{error:#}").contains("another prefix"), "{error:#}");
+            // A break would replace a record that is sound and held.
+            assert!(error.hint().is_some_and(|hint| !hint.contains("break")), "{error:?}");
         }
         guard.confirm().await.expect("was not touched");
         guard.release().await.expect("releases");
