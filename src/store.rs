@@ -133,8 +133,10 @@ impl Store {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }
 
-    /// The lock called `name`, such as `payments/42`: segments separated by `/`, at most 512 bytes.
-    /// The first use of the lock checks the name.
+    /// The lock called `name`, such as `payments/42`: segments separated by `/`. The first use of the
+    /// lock refuses a name that some store would change or could not hold, such as one with a dot at
+    /// an end of a segment, or with more than 489 bytes together with the store's prefix. Each byte
+    /// outside ASCII counts as three. [`escape`](crate::escape) makes a valid segment from any text.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
         Lock::new(self.client.target(Kind::Lock, name))
     }
@@ -293,7 +295,7 @@ impl Store {
     }
 
     /// A listing of the locks and of the work that runs [once](Self::once) whose names start with
-    /// `prefix`, which may be any text.
+    /// `prefix`, which may be any text. Only a dot before a slash is refused, as it is in a name.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
     }
@@ -333,6 +335,7 @@ impl Store {
     ///
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the age is less than an hour.
+    /// - [`InvalidName`](ErrorKind::InvalidName): `prefix` has a dot before a slash.
     /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the run stops at the first request that
     ///   the store denies. The [hint](Error::hint) names the permissions.
     /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear answer, or

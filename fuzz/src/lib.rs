@@ -150,7 +150,8 @@ pub fn lock_name(input: &[u8]) {
     let (prefix, name) = text.split_once('\n').unwrap_or(("team/locks", text));
     let Ok(prefix) = Path::parse(prefix) else { return };
     if let Ok(key) = key_of(Kind::Lock, &prefix, name) {
-        assert!(!name.is_empty() && name.len() <= 512);
+        assert!(!name.is_empty() && key.as_ref().len() <= 489 + ".lock".len());
+        assert!(!key.as_ref().contains("./") && !key.as_ref().contains('\\'), "{key}");
         let below: Vec<_> =
             key.prefix_match(&prefix).expect("the key is below the prefix").collect();
         assert_eq!(below.len(), name.split('/').count());

@@ -94,7 +94,8 @@ impl Fence {
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
     /// - [`Lost`](ErrorKind::Lost): the guard's lease has ended.
     /// - [`Conflict`](ErrorKind::Conflict): writers without a fence kept changing the object.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
+    ///   change it.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
     ///   metadata.
     /// - Errors of the store.

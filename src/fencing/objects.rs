@@ -96,13 +96,14 @@ impl Objects {
     /// Reads an object. Returns `None` if there is none, or only a claim on its path.
     ///
     /// # Errors
-    /// The store did not answer, or the object's fencing metadata is corrupt
+    /// The store did not answer, some store would change the path
+    /// ([`InvalidName`](ErrorKind::InvalidName)), or the object's fencing metadata is corrupt
     /// ([`UnreadableRecord`](ErrorKind::UnreadableRecord)).
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn read(&self, path: impl Into<Path>) -> Result<Option<Object>> {
-        let current = ObjectRequests::for_reading(&self.access, &path.into()).read().await?;
+        let current = ObjectRequests::for_reading(&self.access, &path.into())?.read().await?;
         Ok(current
             .filter(|stored| !is_empty(stored.fence_metadata.as_ref()))
             .map(|stored| Object { stored }))
@@ -118,7 +119,8 @@ impl Objects {
     /// # Errors
     /// - [`Conflict`](ErrorKind::Conflict): other writers were faster until the timeout.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
+    ///   change it.
     /// - Errors of the store.
     ///
     /// # Cancel safety
@@ -139,7 +141,8 @@ impl Objects {
     /// # Errors
     /// - [`AlreadyExists`](ErrorKind::AlreadyExists): there is another object.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the object may have been written.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
+    ///   change it.
     /// - Errors of the store.
     ///
     /// # Cancel safety

@@ -71,8 +71,13 @@ pub(super) struct ObjectRequests<'a> {
 
 impl<'a> ObjectRequests<'a> {
     /// Begins an operation that only reads. Its timeout starts now.
-    pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Self {
+    ///
+    /// # Errors
+    /// Some store would take the path for that of another object, which may even be a record.
+    pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
         let ObjectAccess { client, store, timeout, etags_are_unique } = access;
+        key::check_prefix(&store.prefix)?;
+        key::check_unchanged(path)?;
         let key = store.prefix.parts().chain(path.parts()).collect();
 
         // Without a client there are no timers, so failed requests could only be retried in a tight
@@ -81,15 +86,15 @@ impl<'a> ObjectRequests<'a> {
         let attempts = if client.is_some() { u32::MAX } else { 1 };
         let retry = RetryPolicy { request: *timeout / 2, until, attempts };
 
-        Self { access, path, key, retry, backoff: store.backoff(), pad: !etags_are_unique }
+        Ok(Self { access, path, key, retry, backoff: store.backoff(), pad: !etags_are_unique })
     }
 
     /// Begins an operation that writes, and checks the store unless that was done before.
     ///
     /// # Errors
-    /// The path belongs to the library. The store is unfit, or does not answer.
+    /// The path is invalid, or belongs to the library. The store is unfit, or does not answer.
     pub(super) async fn for_writing(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
-        let requests = Self::for_reading(access, path);
+        let requests = Self::for_reading(access, path)?;
         let store = Arc::clone(&access.store);
 
         // Overwriting a record would corrupt its lock.
@@ -104,7 +109,7 @@ impl<'a> ObjectRequests<'a> {
         // A store that ignores conditions or drops metadata would accept every late write. The
         // check can be slow, so the timeout starts again after it.
         access.run(async move { store.ensure_verified_for_objects().await }).await?;
-        Ok(Self::for_reading(access, path))
+        Self::for_reading(access, path)
     }
 
     /// Writes bodies exactly as they are given.

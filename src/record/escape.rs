@@ -8,8 +8,8 @@ use sha2::{Digest, Sha256};
 
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The longest escaped part in bytes. It leaves room for three such parts in a name of 512 bytes,
-/// and for some text of the user's own in a segment of 200.
+/// The longest escaped part in bytes. It leaves room for some text of the user's own in the same
+/// segment, and for three such parts in a name below a short prefix.
 const MAX_ESCAPED: usize = 150;
 
 /// Escapes any text or bytes into a valid part of a lock's name or a key, such that different
@@ -59,8 +59,8 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let mut part = String::new();
     for (index, &byte) in bytes.iter().enumerate() {
         let stays = match byte {
-            // No part of a name may begin with a dot, and none before a slash may end like the key
-            // of a record.
+            // No part of a name may begin or end with a dot, and none before a slash may end like
+            // the key of a record.
             b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock" | b".once"),
             b'-' | b'_' | b'@' => true,
             _ => byte.is_ascii_alphanumeric(),

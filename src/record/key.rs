@@ -13,6 +13,8 @@
 //!
 //! Two processes exclude each other only if they arrive at the same key. So we refuse names that
 //! some store would change or could not hold, and names that a person could not tell from another.
+//! The rules are those of the strictest store, so that a program which was tested on one store works
+//! on all. They also leave room for a ticket's key, which is only needed once somebody waits.
 
 use object_store::path::{Path, PathPart};
 use percent_encoding::percent_decode_str;
@@ -23,11 +25,23 @@ use crate::record::ticket::Ticket;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 
-/// The longest name in bytes.
-const MAX_BYTES: usize = 512;
-/// The longest segment in bytes. A file name has at most 255 bytes, and percent-encoding and the
-/// store's own suffixes need some of them.
-const MAX_SEGMENT: usize = 200;
+/// The most bytes of a prefix, a slash and an encoded name together.
+///
+/// With a hierarchical namespace, Google Cloud Storage allows 512 bytes for the path of a folder,
+/// and that of a queue adds to the name. Even the longest ticket then stays far below the 1,024
+/// bytes that all clouds allow for a key.
+const MAX_BYTES: usize = 512 - ".leaselock/queue/".len() - ".lock/".len();
+/// The most segments of a prefix and a name together. Such a bucket allows 50 levels of folders, of
+/// which a queue adds two. Azure allows 61 segments with a hierarchical namespace, and 254 without.
+const MAX_SEGMENTS: usize = 50 - 2;
+/// The longest encoded segment in bytes. File systems and MinIO allow 255, of which the suffix of a
+/// record takes five, and the directory store one.
+const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
+/// The longest prefix in bytes. It leaves room for the library's own objects, and for any text that
+/// was [escaped](crate::escape).
+const MAX_PREFIX_BYTES: usize = 256;
+/// The most segments of a prefix.
+const MAX_PREFIX_SEGMENTS: usize = 32;
 /// The folder of the library's own objects, such as sessions and probes. No name begins with a dot,
 /// so no lock can be in it.
 pub(crate) const SCRATCH: &str = ".leaselock";
@@ -37,15 +51,29 @@ const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 /// The key of the record of this `kind` and `name` below `prefix`.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
+/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks, or
+/// [`InvalidUrl`](ErrorKind::InvalidUrl) if the prefix breaks one.
 pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
-    if let Some(fault) = name_fault(name) {
+    // A `LeaseStore` is not opened, so nothing has checked its prefix yet.
+    check_prefix(prefix)?;
+
+    let refusal = |fault: String, hint: &str| {
         let what = match kind {
             Kind::Once => "the key of work that is run once".to_owned(),
             kind => format!("the name of {}", kind.described()),
         };
         let message = format!("{:?} cannot be {what}: {fault}", shorten(name));
-        return Err(Error::new(ErrorKind::InvalidName, message));
+        Error::new(ErrorKind::InvalidName, message).with_hint(hint)
+    };
+    if let Some(fault) = size_fault(prefix, name) {
+        let hint = "use a shorter name, or `escape`, which makes one part of at most 150 bytes from \
+                    any text; each byte outside ASCII and each sign such as % or # counts as three";
+        return Err(refusal(fault, hint));
+    }
+    if let Some(fault) = name_fault(name) {
+        let hint =
+            "a name is a path such as etl/nightly, and `escape` makes a valid part from any text";
+        return Err(refusal(fault, hint));
     }
 
     let folder: &[&str] = if kind == Kind::Session { &[SCRATCH, "sessions"] } else { &[] };
@@ -54,6 +82,30 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
     // `PathPart::from` percent-encodes. The prefix is already encoded, and must not be again.
     let below_prefix = folder.iter().copied().chain(file.split('/')).map(PathPart::from);
     Ok(prefix.parts().chain(below_prefix).collect())
+}
+
+/// Refuses a prefix that some store would change, that looks like another, or that leaves too little
+/// room for names. Unlike a name, a prefix goes into keys without being encoded.
+///
+/// # Errors
+/// [`InvalidUrl`](ErrorKind::InvalidUrl), with the rule that the prefix breaks.
+pub(crate) fn check_prefix(prefix: &Path) -> Result<()> {
+    let Some(fault) = prefix_fault(prefix) else { return Ok(()) };
+    let message =
+        format!("{:?} cannot be the prefix of a store: {fault}", shorten(prefix.as_ref()));
+    Err(Error::new(ErrorKind::InvalidUrl, message)
+        .with_hint("choose another prefix, such as team/locks, for all users of these locks"))
+}
+
+/// Refuses the path of a user's object or of a folder if some store would take it for another path.
+///
+/// # Errors
+/// [`InvalidName`](ErrorKind::InvalidName), with what the store would change.
+pub(crate) fn check_unchanged(path: &Path) -> Result<()> {
+    let Some(fault) = path.as_ref().split('/').find_map(changed_by_azure) else { return Ok(()) };
+    let message = format!("the path {:?} cannot be used: {fault}", shorten(path.as_ref()));
+    Err(Error::new(ErrorKind::InvalidName, message)
+        .with_hint("leave that character out, or let `escape` make a valid part from the text"))
 }
 
 /// The folder of the tickets of the lock whose record is at `key`.
@@ -189,13 +241,65 @@ pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
     first_part.is_some_and(|part| part.as_ref() == SCRATCH)
 }
 
-/// Says why `name` is not allowed, or returns `None` if it is.
+/// Says why `prefix` is not allowed, or returns `None` if it is.
+fn prefix_fault(prefix: &Path) -> Option<String> {
+    let text = prefix.as_ref();
+    if text.len() > MAX_PREFIX_BYTES {
+        let bytes = text.len();
+        return Some(format!("it has {bytes} bytes, and at most {MAX_PREFIX_BYTES} are allowed"));
+    }
+    let parts = prefix.parts().count();
+    if parts > MAX_PREFIX_SEGMENTS {
+        return Some(format!(
+            "it has {parts} parts, and at most {MAX_PREFIX_SEGMENTS} are allowed"
+        ));
+    }
+    // Azure refuses these, and a listing in XML cannot carry all of them.
+    if text.chars().any(|character| character.is_control() || is_noncharacter(character)) {
+        return Some("it contains a control character or a noncharacter".to_owned());
+    }
+    if text.split('/').take(2).eq([".well-known", "acme-challenge"]) {
+        return Some("Google Cloud Storage allows no objects there".to_owned());
+    }
+    text.split('/').find_map(|segment| {
+        if segment.len() > MAX_SEGMENT_BYTES {
+            return Some(format!("a part between slashes has more than {MAX_SEGMENT_BYTES} bytes"));
+        }
+        changed_by_azure(segment).or_else(|| look_alike_fault(segment))
+    })
+}
+
+/// Says why some key of `name` would be too long or too deep, or returns `None` if none would.
+fn size_fault(prefix: &Path, name: &str) -> Option<String> {
+    let encoded_bytes = |segment: &str| PathPart::from(segment).as_ref().len();
+    let (prefix_bytes, condition) = match prefix.as_ref().len() {
+        0 => (0, ""),
+        bytes => (bytes + "/".len(), " below this store's prefix"),
+    };
+
+    let parts = name.split('/').count();
+    let bytes = name.split('/').map(encoded_bytes).sum::<usize>() + parts - 1;
+    let room = MAX_BYTES - prefix_bytes;
+    if bytes > room {
+        return Some(format!("it takes {bytes} bytes, and at most {room} are allowed{condition}"));
+    }
+    let room = MAX_SEGMENTS - prefix.parts().count();
+    if parts > room {
+        return Some(format!("it has {parts} parts, and at most {room} are allowed{condition}"));
+    }
+
+    let segment = name.split('/').find(|segment| encoded_bytes(segment) > MAX_SEGMENT_BYTES)?;
+    Some(format!(
+        "the part {:?} takes {} bytes, and at most {MAX_SEGMENT_BYTES} are allowed",
+        shorten(segment),
+        encoded_bytes(segment)
+    ))
+}
+
+/// Says why `name` is not allowed whatever its size, or returns `None` if it is.
 fn name_fault(name: &str) -> Option<String> {
     if name.is_empty() {
         return Some("it is empty".to_owned());
-    }
-    if name.len() > MAX_BYTES {
-        return Some(format!("it has {} bytes, and at most {MAX_BYTES} are allowed", name.len()));
     }
     if name.chars().any(char::is_control) {
         return Some("it contains a control character".to_owned());
@@ -225,11 +329,8 @@ fn segment_fault(segment: &str) -> Option<String> {
     if segment.is_empty() {
         return Some("it begins or ends with '/', or contains \"//\"".to_owned());
     }
-    if segment.len() > MAX_SEGMENT {
-        return Some(format!("a part between slashes has more than {MAX_SEGMENT} bytes"));
-    }
-    if let Some(fault) = look_alike(segment) {
-        return Some(format!("the part {segment:?} has {fault}, so it looks like another name"));
+    if let Some(fault) = look_alike_fault(segment) {
+        return Some(fault);
     }
     // This also keeps users out of `SCRATCH`.
     if segment.starts_with('.') {
@@ -238,7 +339,29 @@ fn segment_fault(segment: &str) -> Option<String> {
              same thing on every store"
         ));
     }
-    None
+    // The store sees only the encoded form, in which a backslash does no harm.
+    changed_by_azure(PathPart::from(segment).as_ref())
+}
+
+/// Says how Azure would change this segment of a key, or returns `None` if it would keep it.
+///
+/// It does so without an error, so two keys would be one object: `Acme Inc/7` would count as done
+/// after `Acme Inc./7` has run. Windows changes the names of files in the same ways.
+fn changed_by_azure(encoded: &str) -> Option<String> {
+    let fault = if encoded.ends_with('.') {
+        "ends in a dot, which Azure drops"
+    } else if encoded.contains('\\') {
+        "has a backslash, which Azure takes for a slash"
+    } else {
+        return None;
+    };
+    Some(format!("the part {:?} {fault}", percent_decode_str(encoded).decode_utf8_lossy()))
+}
+
+/// The [`look_alike`] of a segment, as a sentence.
+fn look_alike_fault(segment: &str) -> Option<String> {
+    let fault = look_alike(segment)?;
+    Some(format!("the part {segment:?} has {fault}, so it looks like another name"))
 }
 
 /// Says what makes `text` look like a different text, or returns `None` if nothing does.
@@ -285,6 +408,12 @@ fn is_invisible(character: char) -> bool {
     )
 }
 
+/// Whether Unicode has set `character` aside as one that is not meant for interchange.
+fn is_noncharacter(character: char) -> bool {
+    let code = u32::from(character);
+    (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE
+}
+
 /// Cuts a long name for an error message.
 fn shorten(name: &str) -> String {
     if name.len() <= 80 {
@@ -323,7 +452,7 @@ mod tests {
     #[test]
     fn names_that_stores_disagree_about_are_refused_with_the_reason() {
         let long = "x".repeat(513);
-        let wide = "x".repeat(201);
+        let wide = "x".repeat(250);
         let cases = [
             ("", "empty"),
             ("/a", "begins or ends"),
@@ -336,7 +465,8 @@ mod tests {
             ("a\nb", "control"),
             ("a\0b", "control"),
             (long.as_str(), "513 bytes"),
-            (wide.as_str(), "200 bytes"),
+            (wide.as_str(), "250 bytes"),
+            ("Acme Inc./7", "ends in a dot"),
             ("a.lock/b", ".lock"),
             ("a.once/b", ".once"),
         ];

@@ -10,6 +10,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 use url::Url;
 
+use crate::record::key;
 use crate::runtime::clock::Clock;
 use crate::runtime::rng::Randomness;
 use crate::storage::RecordStore;
@@ -356,12 +357,15 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
 /// the store are below it, so processes only share locks if it is equal.
 ///
 /// # Errors
-/// The prefix from the options has an empty segment, a `.` or `..`, or a control character.
+/// The prefix from the options has an empty segment, a `.` or `..`, or a control character. Or
+/// the whole prefix breaks a [rule](key::check_prefix).
 fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = Path::parse(options.prefix.as_deref().unwrap_or_default()).map_err(|error| {
         Error::new(ErrorKind::InvalidUrl, "the prefix is not a valid path").caused_by(error)
     })?;
-    Ok(from_url.parts().chain(below.parts()).collect())
+    let prefix = from_url.parts().chain(below.parts()).collect();
+    key::check_prefix(&prefix)?;
+    Ok(prefix)
 }
 
 /// Refuses any store option that the caller has not consumed, with a message that begins with

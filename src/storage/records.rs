@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
@@ -38,8 +38,12 @@ pub(super) fn list(
 ) -> BoxStream<'static, Result<ListedRecord>> {
     // Keys encode names byte by byte, so the start of a name becomes the start of its key.
     let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+    let folder = Path::from(folder);
+    if let Err(error) = key::check_unchanged(&folder) {
+        return stream::once(ready(Err(error))).boxed();
+    }
     let root = transport.prefix().clone();
-    let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
+    let folder: Path = root.parts().chain(folder.parts()).collect();
     let objects = transport.list_matching(&folder, &PathPart::from(start));
 
     let prefix = prefix.to_owned();

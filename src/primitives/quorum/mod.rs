@@ -221,8 +221,12 @@ impl QuorumLock {
         &self.quorum.members[0].store.clock
     }
 
-    /// Refuses an invalid name before any store gets a request.
+    /// Refuses an invalid name before any store gets a request. A name that is too long for the prefix
+    /// of only one member would otherwise work until another member fails.
     fn check_name(&self) -> Result<()> {
-        key::key_of(Kind::Lock, &self.quorum.members[0].store.prefix, &self.name).map(drop)
+        for member in self.quorum.members.iter() {
+            key::key_of(Kind::Lock, &member.store.prefix, &self.name)?;
+        }
+        Ok(())
     }
 }

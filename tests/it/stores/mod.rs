@@ -6,6 +6,7 @@ mod check_crowds;
 mod conformance;
 mod deletions;
 mod diagnosis;
+mod names;
 mod policies;
 mod request_queue;
 mod s3_dialects;

@@ -275,7 +275,7 @@ async fn name_that_a_directory_cannot_hold_ends_the_call() {
     let store = open(&format!("file://{}", folder.path().display())).await;
 
     let _longest = store.lock("é".repeat(41)).acquire().await.expect("fits");
-    for (name, reason) in [("é".repeat(42), "257 bytes"), ("file/x".into(), "not a directory")] {
+    for (name, reason) in [("é".repeat(42), "252 bytes"), ("file/x".into(), "not a directory")] {
         let error = store.lock(name).acquire().await.expect_err(reason);
         assert_says(&error, ErrorKind::InvalidName, &[reason]);
     }
