@@ -127,22 +127,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_vectors_of_the_protocol_hold() {
-        let (_, table) = include_str!("../../docs/PROTOCOL.md")
-            .split_once("| description | what is digested | digest begins with |")
-            .unwrap();
-        let rows: Vec<_> = table.lines().skip(2).take_while(|row| row.starts_with('|')).collect();
-        assert!(rows.len() >= 5);
-
-        for row in rows {
-            let cells: Vec<_> = row.split('`').skip(1).step_by(2).collect();
-            let [request, digested, digest] = cells[..] else { panic!("{row}") };
-            assert_eq!(of_text(request.as_bytes()), sha256_hex(digested.as_bytes()), "{row}");
-            assert!(of_text(digested.as_bytes()).starts_with(digest), "{row}");
-        }
-    }
-
-    #[test]
     fn different_requests_have_different_fingerprints() {
         for (one, other) in [
             ("[9007199254740992]", "[9007199254740993]"),

@@ -33,6 +33,8 @@ mod owner;
 mod payload;
 mod pending_break;
 pub(crate) mod salvage;
+#[cfg(test)]
+mod tests;
 mod ticket;
 
 pub use crate::record::arrival::{Arrival, arrival_name, member_of_arrival};
