@@ -39,6 +39,7 @@ if sys.platform == "win32":
         "test_file_descriptors.py",
         "test_greenlets.py",
         "test_machine.py",
+        "test_minimal_client.py",
         "test_payment_service.py",
         "test_pickle.py",
     ]

@@ -1,0 +1,276 @@
+"""A client for plain locks and for work that runs once on S3, which follows "A minimal client" in docs/PROTOCOL.md.
+
+It shows that those rules are enough, so it must use nothing of leaselock, and do nothing that the page does not say.
+The numbers in the comments are those of the rules. A real client would renew in the background, and check its names.
+"""
+
+import datetime
+import email.utils
+import json
+import re
+import secrets
+import socket
+import time
+import uuid
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+#: Seconds by which a bucket's `Date` may be behind its time.
+MARGIN = 4
+
+
+class Unreadable(Exception):
+    """The record is corrupt, or not for this client. The argument is the field at fault."""
+
+
+class Lost(Exception):
+    """The lease has ended."""
+
+
+def key_of(name, kind):
+    """The key below the prefix."""
+    encoded = ""
+    for byte in name.encode():
+        stays = byte < 128 and chr(byte) not in '"#%*<>?[\\]^`{|}~'
+        encoded += chr(byte) if stays else f"%{byte:02X}"
+    return f"{encoded}.{kind}"
+
+
+def session_key(key, entry):
+    if entry.get("ticket") is None:
+        return f".leaselock/sessions/{entry['session']}.session"
+    return f".leaselock/queue/{key}/{entry['ticket']}.session"
+
+
+def expires_by_itself(entry):
+    return entry.get("session") is None or entry.get("final") is True
+
+
+def whole(least, most):
+    return lambda value: type(value) is int and least <= value <= most
+
+
+def text(pattern):
+    return lambda value: isinstance(value, str) and re.fullmatch(pattern, value, re.DOTALL)
+
+
+def list_of(most):
+    return lambda value: isinstance(value, list) and len(value) <= most
+
+
+ID = text(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+TIME = text(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
+TOKEN = whole(0, 2**52)
+
+
+def require(fields, path, **rules):
+    for name, rule in rules.items():
+        if not isinstance(fields, dict) or not rule(fields.get(name)):
+            raise Unreadable(path + name)
+
+
+def require_owner(fields, path):
+    require(fields.get("owner"), path + "owner.", label=text(".*"), host=text(".*"))
+
+
+def parse(key, body):
+    """The record at `key`. Of the optional fields, it only checks those that this client goes by."""
+    try:
+        record = json.loads(body)
+    except ValueError:
+        raise Unreadable("") from None
+    require(record, "", format=whole(1, 1), kind=text(key.rpartition(".")[2]), token=TOKEN, nonce=text("[0-9a-fA-F]{32}"))
+    require(record, "", holders=list_of(1), limit=whole(1, 1), history=list_of(16), place=lambda it: it in (None, key))
+    issued = whole(0, record["token"])
+
+    for entry in record["holders"]:
+        path = "holders[0]."
+        require(entry, path, id=ID, token=issued, mode=text("exclusive"), permits=whole(1, 1), renewals=whole(0, 2**64))
+        require(entry, path, ttl_ms=whole(1000, 86_400_000), acquired_at=TIME, renewed_at=TIME, expires_at=TIME)
+        require_owner(entry, path)
+        if entry.get("session") is not None or entry.get("ticket") is not None:
+            require(entry, path, session=ID)
+        if entry.get("ticket") is not None:
+            require(entry, path, ticket=text(f".*{entry['session']}.*"))
+
+    for index, past in enumerate(record["history"]):
+        require(past, f"history[{index}].", id=ID, token=TOKEN, to=TIME, ended=text(".*"), **{"from": TIME})
+        require_owner(past, f"history[{index}].")
+
+    if record["kind"] == "once" and (done := record.get("done")) is not None:
+        if record["holders"]:
+            raise Unreadable("done")
+        require(done, "done.", at=TIME, token=issued)
+        require_owner(done, "done.")
+        if "result" not in done and done.get("result_missing") is None:
+            raise Unreadable("done.result")
+    return record
+
+
+def timestamp(seconds_from_now=0):
+    return datetime.datetime.fromtimestamp(time.time() + seconds_from_now, datetime.timezone.utc).isoformat()
+
+
+def remove_entry(record, ended):
+    """Rule 6."""
+    entry = record["holders"].pop()
+    past = {name: entry[name] for name in ("id", "token", "owner")}
+    past.update({"from": entry["acquired_at"], "to": timestamp(), "ended": ended})
+    if pending := break_of(record, entry["id"]):
+        record["breaks"].remove(pending)
+        past.update(by=pending.get("by"), reason=pending.get("reason"))
+        if ended != "finished":
+            past["ended"] = "broken"
+    record["history"] = [*record["history"], past][-16:]
+    record.pop("place", None)
+
+
+def break_of(record, entry_id):
+    return next((pending for pending in record.get("breaks") or [] if pending["id"] == entry_id), None)
+
+
+class Client:
+    """One contender. `s3` is a client of boto3, and `monotonic` returns seconds."""
+
+    def __init__(self, s3, bucket, prefix, monotonic=time.monotonic):
+        self.s3, self.bucket, self.monotonic = s3, bucket, monotonic
+        self.prefix = prefix + "/" if prefix else ""
+        self.seen = {}
+        self.latest_store_time = None
+
+    def read(self, key):
+        """Rule 1. Returns the record and its version, which are None if there is no object."""
+        sent = self.monotonic()
+        try:
+            answer = self.s3.get_object(Bucket=self.bucket, Key=self.prefix + key)
+        except self.s3.exceptions.NoSuchKey as missing:
+            headers = missing.response["ResponseMetadata"]["HTTPHeaders"]
+            if int(headers.get("age", 0)) > 0:
+                raise
+            date = email.utils.parsedate_to_datetime(headers["date"]).timestamp()
+            self.latest_store_time = date + MARGIN + (self.monotonic() - sent)
+            return None, None
+        return parse(key, answer["Body"].read()), answer["ETag"]
+
+    def write(self, key, record, version):
+        """Rule 2. Returns whether the write is acknowledged."""
+        record["nonce"] = secrets.token_hex(16)
+        condition = {"IfMatch": version} if version else {"IfNoneMatch": "*"}
+        attributes = {"ContentType": "application/json", "CacheControl": "no-store"}
+        try:
+            self.s3.put_object(Bucket=self.bucket, Key=self.prefix + key, Body=json.dumps(record), **condition, **attributes)
+        except (BotoCoreError, ClientError):
+            found, _ = self.read(key)
+            return found is not None and found["nonce"] == record["nonce"]
+        return True
+
+    def try_acquire(self, name, ttl=30, kind="lock"):
+        """Rule 3. Returns a lease, or None if the lock is busy or the work is done."""
+        key = key_of(name, kind)
+        record, version = self.read(key)
+        if record is None:
+            counter = int(self.latest_store_time * 1_000_000)
+            record = {"format": 1, "kind": kind, "token": counter, "holders": [], "limit": 1, "history": []}
+        if kind == "once" and record.get("done") is not None:
+            return None
+        if record["holders"]:
+            if not self.has_ended(key, record["holders"][0]):
+                return None
+            remove_entry(record, "expired")
+
+        record["token"] += 1
+        entry = {"id": str(uuid.uuid4()), "token": record["token"], "mode": "exclusive", "permits": 1, "renewals": 0}
+        entry.update(ttl_ms=ttl * 1000, acquired_at=timestamp(), owner={"label": "minimal", "host": socket.gethostname()})
+        record["holders"] = [{**entry, **times_of_renewal(ttl)}]
+        sent = self.now()
+        return Lease(self, key, entry, sent) if self.write(key, record, version) else None
+
+    def has_ended(self, key, entry):
+        """Rule 8."""
+        if expires_by_itself(entry):
+            return self.has_expired(key, entry)
+        key = session_key(key, entry)
+        session, version = self.read(key)
+        if session is None or not session["holders"]:
+            return True
+        if not self.has_expired(key, session["holders"][0]):
+            return False
+        remove_entry(session, "expired")
+        return self.write(key, session, version)
+
+    def has_expired(self, key, entry):
+        """Rule 7, for an entry that has just been read."""
+        state, now = (entry["id"], entry["token"], entry["renewals"]), self.monotonic()
+        if key not in self.seen or self.seen[key][0] != state:
+            self.seen[key] = (state, now)
+        return now - self.seen[key][1] >= 1.02 * entry["ttl_ms"] / 1000 + 0.05
+
+    def now(self):
+        return self.monotonic(), time.time()
+
+
+def times_of_renewal(ttl):
+    return {"renewed_at": timestamp(), "renews_at": timestamp(ttl / 3), "expires_at": timestamp(ttl)}
+
+
+class Lease:
+    """A hold of a lock. Its user calls `renew` after each third of the TTL."""
+
+    def __init__(self, client, key, entry, sent):
+        self.client, self.key, self.sent = client, key, sent
+        self.id, self.token, self.ttl = entry["id"], entry["token"], entry["ttl_ms"] / 1000
+        self.is_in_time = self.is_trusted = True
+
+    def is_held(self):
+        return self.is_trusted and self.is_before_deadline()
+
+    def is_before_deadline(self):
+        """Rule 4."""
+        now = self.client.now()
+        if max(now[0] - self.sent[0], now[1] - self.sent[1]) >= 0.9 * self.ttl:
+            self.is_in_time = False
+        return self.is_in_time
+
+    def read(self):
+        record, version = self.client.read(self.key)
+        if record is None or [entry["id"] for entry in record["holders"]] != [self.id]:
+            self.is_trusted = False
+            raise Lost("the entry is gone")
+        return record, version
+
+    def renew(self):
+        """Rule 5."""
+        while self.is_held():
+            record, version = self.read()
+            if break_of(record, self.id):
+                self.is_trusted = False
+                raise Lost("the lease was broken")
+            entry = record["holders"][0]
+            entry.update(times_of_renewal(self.ttl), renewals=entry["renewals"] + 1)
+            sent = self.client.now()
+            if self.client.write(self.key, record, version) and self.is_held():
+                self.sent = sent
+                return
+        raise Lost("the lease has ended")
+
+    def release(self):
+        """Rule 6. An entry that is gone may have left by an earlier attempt, so that is no error."""
+        self.is_trusted = False
+        while self.is_before_deadline():
+            try:
+                record, version = self.read()
+            except Lost:
+                return
+            remove_entry(record, "released")
+            if self.client.write(self.key, record, version):
+                return
+
+    def finish(self, result):
+        """Records the success of work that runs once."""
+        self.is_trusted = False
+        while True:
+            record, version = self.read()
+            record["done"] = {"result": result, "at": timestamp(), "token": self.token, "owner": record["holders"][0]["owner"]}
+            remove_entry(record, "finished")
+            if self.client.write(self.key, record, version):
+                return
