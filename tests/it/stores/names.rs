@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::internals::record::Kind;
@@ -10,15 +11,15 @@ use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Outcome;
 use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Lock, Store, escape};
-use leaselock_test_support::bucket::{Bucket, Fate};
-use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
+use leaselock_test_support::bucket::{Bucket, Cloud, Fate};
+use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use object_store::path::Path;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-/// Says which store would refuse or change `key`.
+/// Says which store would refuse or change `key`. This includes kinds of stores that have no profile.
 fn trouble_with(key: &str) -> Option<&'static str> {
     let parts: Vec<_> = key.split('/').collect();
     let folder_bytes = key.rfind('/').map_or(0, |slash| slash + 1);
@@ -75,14 +76,15 @@ async fn listed(store: &Store, start: &str) -> Result<Vec<String>, Error> {
 }
 
 /// Uses `name` in all the ways that make keys. Returns false if the prefix or the name is refused.
-async fn is_used_without_trouble(prefix: &str, name: &str) -> bool {
+async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool {
     let world = World::new();
+    world.bucket.imitate(cloud);
     let first_use = async {
         let store = world.process(prefix).await?;
         let guard = store.lock(name).try_acquire().await?;
         Ok::<_, Error>((store, guard))
     };
-    let (store, guard) = match first_use.await {
+    let (store, guard) = match world.clock.passing(first_use).await {
         Ok(used) => used,
         Err(error) => {
             assert!([ErrorKind::InvalidName, ErrorKind::InvalidUrl].contains(&error.kind()));
@@ -93,7 +95,7 @@ async fn is_used_without_trouble(prefix: &str, name: &str) -> bool {
 
     let waiter = with_longest_ticket(&world.process(prefix).await.expect("opens"), name);
     let waiting = tokio::spawn(async move { waiter.acquire().await });
-    run_ready_tasks().await;
+    world.clock.pass(Duration::from_secs(3)).await;
     assert_eq!(store.lock(name).inspect().await.expect("reads").waiters.len(), 1);
     let others = async {
         guard.release().await.expect("releases");
@@ -141,14 +143,15 @@ fn longest_name<'a>(prefix: &Path, text: &'a str) -> &'a str {
 fn every_name_is_refused_at_once_or_fits_every_store_in_a_queue() {
     let (refused, used, longest) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let config = Config { cases: 150, failure_persistence: None, ..Config::default() };
+    let cases = (prop::sample::select(Cloud::ALL.to_vec()), text(2), text(6));
 
-    let outcome = TestRunner::new(config).run(&(text(2), text(6)), |(prefix, text)| {
+    let outcome = TestRunner::new(config).run(&cases, |(cloud, prefix, text)| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("starts");
         let path = Path::parse(&prefix).unwrap_or_default();
 
         for name in [text.as_str(), longest_name(&path, &text)] {
-            if runtime.block_on(is_used_without_trouble(&prefix, name)) {
+            if runtime.block_on(is_used_without_trouble(cloud, &prefix, name)) {
                 used.set(used.get() + 1);
                 let key = key_of(Kind::Lock, &path, name).expect("was used");
                 longest.set(longest.get().max(key.as_ref().len()));
@@ -170,7 +173,7 @@ async fn any_escaped_text_is_a_name_below_the_longest_and_deepest_prefix() {
     assert_eq!((prefix.len(), prefix.split('/').count()), (256, 32));
     for text in ["Acme Inc.", "..", "a\\b/c.lock", &"語".repeat(400), &".".repeat(400)] {
         let name = escape(text).expect("is not empty");
-        assert!(is_used_without_trouble(&prefix, &name).await, "{name}");
+        assert!(is_used_without_trouble(Cloud::Azure, &prefix, &name).await, "{name}");
     }
 }
 
