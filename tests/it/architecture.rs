@@ -100,7 +100,7 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
 #[test]
 fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers() {
     let simulation = "shrink report svg sim workload process world checker checker/ledger \
-                      events host objects trace counts plan clock rng options";
+                      events host objects trace counts plan cloud clock rng options";
     let model = "catalogue fence latch locks locks/worlds locks/world locks/driver locks/judge \
                  locks/state locks/config locks/terms locks/shared check";
     let directory = "list folders directory path object version threads file_system error pauses";

@@ -29,6 +29,7 @@
 //! | `checker` | the promises. It is told what happens, and cannot reach the world |
 //! | `events`, `host`, `objects`, `trace`, `counts` | the parts of the world, as plain data |
 //! | `plan` | all that is drawn from the seed before a run begins, with its faults |
+//! | `cloud` | how the real clouds date their answers |
 //! | `clock`, `rng`, `options` | times, random numbers, and the options of a run |
 //!
 //! # Example
