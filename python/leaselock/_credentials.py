@@ -46,6 +46,36 @@ def fetch(provider: Any) -> tuple[dict[str, str], float | None]:
     return values, expiry
 
 
+def check_picklable(provider: Any) -> None:
+    """Raise a `TypeError` that says what to do, if the store that is being pickled has a `provider` that cannot be.
+
+    A pickler does not tell an object that one of its parts has failed, so we have to try beforehand. cloudpickle and
+    dill can pickle more than `pickle` can, such as lambdas. Only the stack shows that one of them is at work.
+    """
+    import pickle
+    import sys
+    from traceback import walk_stack
+
+    modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())][1:]
+    # The module `copy` asks an object the same question as a pickler, but pickles nothing.
+    if modules and modules[0].get("__name__") == "copy":
+        return
+    dumps = pickle.dumps
+    for module in modules:
+        if {"cloudpickle", "dill"} & set(module.get("__name__", "").split(".")) and "dumps" in module:
+            dumps = module["dumps"]
+            break
+
+    try:
+        dumps(provider)
+    except Exception as error:
+        raise TypeError(
+            "this store cannot be pickled, because its credential_provider cannot. Pass a function that is defined at "
+            "the top level of a module, such as `def credentials(): return boto3.Session().get_credentials()`, or "
+            "open the store in each process"
+        ) from error
+
+
 def _call(provider: Any) -> tuple[Any, Any]:
     """The credentials as a mapping, and their expiry if the function returns that beside them."""
     given = provider()

@@ -1,9 +1,12 @@
 """Stores and locks in other processes, as joblib, Dask and Ray send them."""
 
 import pickle
+import threading
 from copy import copy as shallow_copy, deepcopy
 from datetime import timedelta
 
+import boto3
+import cloudpickle
 import joblib
 import pytest
 
@@ -86,3 +89,27 @@ def test_processes_of_joblib_share_a_lock(store):
     work = [joblib.delayed(hold)(lock), joblib.delayed(decorated)()] * 2
     tokens = joblib.Parallel(n_jobs=2, backend="loky")(work)
     assert len(set(tokens)) == 4
+
+
+def credentials():
+    return {"access_key_id": "id", "secret_access_key": "secret"}
+
+
+def test_provider_that_cannot_be_pickled_is_explained():
+    for provider in [boto3.Session().get_credentials, lambda: credentials()]:
+        store = leaselock.open("s3://lake", credential_provider=provider)
+        for thing in [store, store.lock("x"), store.once("x")]:
+            with pytest.raises(TypeError, match="credential_provider.*top level of a module.*in each process") as raised:
+                pickle.dumps(thing)
+            assert raised.value.__cause__
+
+    mutex = threading.Lock()
+    with pytest.raises(TypeError, match="credential_provider"):
+        cloudpickle.dumps(leaselock.open("s3://lake", credential_provider=lambda: mutex and credentials()))
+
+
+def test_provider_is_only_refused_if_the_pickler_would_fail():
+    assert copy(leaselock.open("s3://lake", credential_provider=credentials)).url == "s3://lake"
+    store = leaselock.open("s3://lake", credential_provider=lambda: credentials())
+    for again in [pickle.loads(cloudpickle.dumps(store)), shallow_copy(store), deepcopy(store)]:
+        assert again.url == store.url

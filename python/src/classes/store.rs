@@ -458,6 +458,9 @@ impl Store {
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
         let StoreConfig { url, options, prefix, check, credential_provider } = self.shared.config();
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
+        if let Some(provider) = provider {
+            py.import("leaselock._credentials")?.call_method1("check_picklable", (provider,))?;
+        }
 
         let open = py.import("leaselock._leaselock")?.getattr("open")?;
         pickle::recipe(open, (url, options, prefix, check, provider), None)
