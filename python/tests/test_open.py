@@ -5,6 +5,8 @@ import os
 import pickle
 import re
 import socket
+import subprocess
+import sys
 import threading
 import time
 from datetime import datetime, timedelta, timezone
@@ -324,3 +326,21 @@ def test_variable_does_not_redirect_a_url_that_names_its_server(monkeypatch, url
     monkeypatch.setenv(variable, "https://store.test")
     with pytest.raises(leaselock.InvalidUrl, match="another server"):
         leaselock.open(url)
+
+
+@unix_only
+@pytest.mark.parametrize("emulator", ["ministack", "azurite", "gcs"])
+def test_program_under_the_command_has_its_keys_or_learns_why_not(emulator, command, tmp_path):
+    url = url_on(emulator, tmp_path)
+    program = "import leaselock, os; print(leaselock.open(os.environ['LEASELOCK_STORE']).lock('outer').locked())"
+    # A program that loses its keys or its server must reach neither the host's identity nor a real cloud.
+    closed = "http://127.0.0.1:1"
+    variables = {"HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true", "HTTPS_PROXY": closed}
+    variables.update(IDENTITY_ENDPOINT=closed, GCE_METADATA_HOST="127.0.0.1:1", GCE_METADATA_IP="127.0.0.1:1")
+
+    def run(*arguments, **more):
+        line = [command, *arguments, "--no-check", "run", "outer", "--", sys.executable, "-c", program]
+        return subprocess.run(line, env={**os.environ, **variables, **more}, capture_output=True, text=True, timeout=PATIENCE)
+
+    assert run(LEASELOCK_STORE=url).stdout == "True\n"
+    assert re.search(r"MissingCredentials: .*LEASELOCK_STORE: .*_key \(from --store\)", run("--store", url).stderr)

@@ -4,6 +4,7 @@
 //! settings that are unknown or ambiguous. We are strict about those, because two processes that
 //! end up in different places would both acquire "the" lock, and neither would see an error.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use object_store::path::Path;
@@ -29,10 +30,14 @@ use crate::storage::urls::{
 use crate::storage::{cloud, shared_clients};
 use crate::types::error::{Error, ErrorKind, Result};
 
+/// `leaselock run` keeps secret options out of the URL that it gives to its child. For each one it
+/// writes `withheld.NAME=ORIGIN` instead, which says where it has got that option from.
+const WITHHELD: &str = "withheld.";
+
 /// Opens the store at the URL `text`, and returns it with a form of the URL that is safe to print.
 ///
 /// # Errors
-/// The URL or an option is invalid, or a directory cannot be used.
+/// The URL or an option is invalid, a withheld option is missing, or a directory cannot be used.
 pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, String)> {
     let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
     // az://CONTAINER@ACCOUNT… is another spelling of the form with `abfss`, which alone keeps the
@@ -47,6 +52,7 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     // errors may quote `url`.
     options.store_options.extend(options_in(&url));
     remove_secrets(&mut url);
+    require_withheld_options(&mut options)?;
 
     let mut opened = match scheme_of(text, &url)? {
         ObjectStoreScheme::Local => open_directory(&url, &mut options)?,
@@ -198,6 +204,37 @@ fn reject_misleading(text: &str, url: &Url) -> Result<()> {
         _ => return Ok(()),
     };
     Err(invalid_url(&redacted(text), fault))
+}
+
+/// Takes the notes about [`WITHHELD`] options out of `options`, and checks that the caller has given
+/// each of them again.
+///
+/// Without its key we would go on to whatever identity the host has. A connection string or a key
+/// of Google may also name the server, so not even a provider of credentials can replace them.
+fn require_withheld_options(options: &mut OpenOptions) -> Result<()> {
+    let all = std::mem::take(&mut options.store_options);
+    let (notes, given): (BTreeMap<_, _>, _) =
+        all.into_iter().partition(|(name, _)| name.starts_with(WITHHELD));
+    options.store_options = given;
+
+    let mut missing = Vec::new();
+    for (note, origin) in &notes {
+        let name = &note[WITHHELD.len()..];
+        if !options.store_options.keys().any(|given| given.eq_ignore_ascii_case(name)) {
+            missing.push(format!("{} (from {})", name.escape_debug(), origin.escape_debug()));
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the `leaselock` that has started this program has kept secrets out of LEASELOCK_STORE: {}",
+        missing.join(", ")
+    );
+    Err(Error::new(ErrorKind::MissingCredentials, message).with_hint(
+        "pass these options here too, or give the outer command its keys in the provider's \
+         variables, such as AWS_SECRET_ACCESS_KEY, which this program inherits",
+    ))
 }
 
 /// The kind of store that `url` names. `text` is the URL as the user wrote it.

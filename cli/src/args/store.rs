@@ -10,6 +10,10 @@ use url::{Url, form_urlencoded};
 use crate::output::exit::CliError;
 use crate::output::redact;
 
+/// In the child's URL, `withheld.NAME=ORIGIN` stands for a secret option that we have left out. The
+/// library refuses such a URL unless it gets that option in another way.
+const WITHHELD: &str = "withheld.";
+
 #[derive(Debug, Default)]
 pub(crate) struct StoreSettings {
     options: Vec<StoreOption>,
@@ -22,6 +26,8 @@ pub(crate) struct StoreOption {
     /// In lower case.
     pub(crate) name: String,
     pub(crate) value: String,
+    /// The option, the variable or the line of the file that has set it.
+    pub(crate) origin: String,
     pub(crate) is_from_command_line: bool,
 }
 
@@ -38,53 +44,75 @@ impl StoreSettings {
     }
 
     /// The names and values of the options for the store at `url`.
-    ///
-    /// We leave out the options of other providers, so that secrets stay with their provider, and
-    /// `--store file:///…` works in spite of a configured `aws_region`. What the user has typed on
-    /// the command line is meant for this store, so we always pass that on.
     pub(crate) fn options(&self, url: &str) -> impl Iterator<Item = (&str, &str)> {
-        let foreign = foreign_prefixes(url);
-        let applies = move |option: &&StoreOption| {
-            let prefix = option.name.split('_').next().unwrap_or_default();
-            option.is_from_command_line || !foreign.contains(&prefix)
-        };
-        self.options.iter().filter(applies).map(|option| (&*option.name, &*option.value))
+        self.options_for(url).into_iter().map(|option| (&*option.name, &*option.value))
     }
 
-    /// The URL by which the child can find the store: `opened`, with all options but the secret
-    /// ones. `url` is what the user gave, and `opened` is what the library reports for it, without
-    /// options.
+    /// The options that apply to the store at `url`.
+    ///
+    /// What the user has typed on the command line is meant for this store, so we always pass that
+    /// on. Of the rest we leave out the options of other providers, so that secrets stay with their
+    /// provider, and `--store file:///…` works in spite of a configured `aws_region`. And a secret
+    /// that an outer command has withheld must come from where that command has found it. One from
+    /// another place, such as another profile, would make us act as somebody else.
+    fn options_for(&self, url: &str) -> Vec<&StoreOption> {
+        let foreign = foreign_prefixes(url);
+        let in_url = options_in(url);
+        let applies = |option: &&StoreOption| {
+            let prefix = option.name.split('_').next().unwrap_or_default();
+            let outer_origin = in_url.get(&format!("{WITHHELD}{}", option.name));
+            let is_other_secret = outer_origin.is_some_and(|origin| *origin != option.origin);
+            option.is_from_command_line || !(foreign.contains(&prefix) || is_other_secret)
+        };
+        self.options.iter().filter(applies).collect()
+    }
+
+    /// The URL by which the child can find the store: `opened`, with its options. `url` is what the
+    /// user gave, and `opened` is what the library reports for it, without options.
     ///
     /// Without an option such as the endpoint, a nested command would look for the lock on another
-    /// server. It has to find credentials by itself, because the URL may end up in logs.
-    pub(crate) fn address(&self, url: &str, opened: &str) -> String {
+    /// server. Secrets are [`WITHHELD`], because the URL may end up in logs. The exception is a `url`
+    /// that `is_inherited`: the child would have had its secrets in this very variable without us.
+    pub(crate) fn address(&self, url: &str, opened: &str, is_inherited: bool) -> String {
         // This is only defensive. Options cannot be added to something that is no URL.
         let Ok(mut address) = Url::parse(opened) else { return opened.to_owned() };
-        let mut options: BTreeMap<_, _> =
-            self.options(url).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
 
-        // Options in the URL win over the configured ones. In a store's URL a plus sign is a plus
-        // sign, but this parser would read it as a space.
-        let query = Url::parse(url).ok().and_then(|url| Some(url.query()?.replace('+', "%2B")));
-        let own = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
-        options.extend(own.map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())));
+        // Each value, with its origin unless the child may see it whatever it is. Options in the URL
+        // win over the configured ones.
+        let mut options = BTreeMap::new();
+        for option in self.options_for(url) {
+            options.insert(option.name.clone(), (option.value.clone(), Some(&*option.origin)));
+        }
+        let url_origin = self.url_origin.as_deref().unwrap_or("--store");
+        for (name, value) in options_in(url) {
+            let is_public = is_inherited || name.starts_with(WITHHELD);
+            options.insert(name, (value, if is_public { None } else { Some(url_origin) }));
+        }
 
-        // If we remove a secret, we also remove the ids. The library would take a key's id without
-        // its secret for half of a pair. Without any secret, an id stands for itself, as that of a
-        // managed identity does, and the child needs it.
-        let has_secrets = options.keys().any(|name| redact::is_secret(name));
-        options.retain(|name, _| {
-            let is_id_of_secret = has_secrets && name.ends_with("_id");
-            !redact::is_secret(name) && !is_id_of_secret
-        });
+        // The id of a key goes with its secret, or it would win over that of a pair which the child
+        // is given. Without any secret, an id stands for itself, as that of a managed identity does.
+        let has_secrets = options
+            .iter()
+            .any(|(name, (value, origin))| origin.is_some() && is_secret(name, value));
+        let mut passed = BTreeMap::new();
+        for (name, (value, origin)) in options {
+            let is_id_of_secret = has_secrets && name.ends_with("_id") && !name.contains("kms");
+            match origin {
+                Some(origin) if is_id_of_secret || is_secret(&name, &value) => {
+                    passed.insert(format!("{WITHHELD}{name}"), origin.to_owned());
+                }
+                // An outer command's note must not replace ours about the same option.
+                _ => {
+                    passed.entry(name).or_insert(value);
+                }
+            }
+        }
 
-        // A value such as an endpoint may itself be a URL with a password. Without options we set
-        // no query, which would leave a bare `?`. The serializer writes a space as `+`, which a
-        // store's URL would read as a plus sign.
-        if !options.is_empty() {
-            let shown = options.iter().map(|(name, value)| (name, redact::redact(value)));
+        // Without options we set no query, which would leave a bare `?`. The serializer writes a
+        // space as `+`, which a store's URL would read as a plus sign.
+        if !passed.is_empty() {
             let query =
-                form_urlencoded::Serializer::new(String::new()).extend_pairs(shown).finish();
+                form_urlencoded::Serializer::new(String::new()).extend_pairs(passed).finish();
             address.set_query(Some(&query.replace('+', "%20")));
         }
         address.into()
@@ -99,6 +127,28 @@ impl StoreSettings {
             None => failure,
         }
     }
+}
+
+/// The options in the query of `url`, with their names in lower case.
+fn options_in(url: &str) -> BTreeMap<String, String> {
+    // In a store's URL a plus sign is a plus sign, but this parser would read it as a space.
+    let query = Url::parse(url).ok().and_then(|url| Some(url.query()?.replace('+', "%2B")));
+    let options = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
+    options.map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())).collect()
+}
+
+/// Whether the child must not see this option.
+///
+/// Messages may hide too much, but here that would stop a nested command. The store has accepted the
+/// option, so we can trust its name to tell a switch or a path from a secret. An empty value only
+/// cancels a variable, and a value such as an endpoint may itself be a URL with a password.
+fn is_secret(name: &str, value: &str) -> bool {
+    let harmless =
+        ["_enabled", "_file", "application_credentials", "credential_type", "skip_signature"];
+    if value.is_empty() || harmless.iter().any(|ending| name.ends_with(ending)) {
+        return false;
+    }
+    redact::is_secret(name) || redact::redact(value) != value
 }
 
 /// The prefixes of the options that belong to other providers than that of `url`. A prefix is the
@@ -126,9 +176,20 @@ mod tests {
         for (url, opened, address) in [
             ("s3://b/a+b", "s3://b/a+b", "s3://b/a+b"),
             (
-                "s3://b/p?aws_access_key_id=i&AWS_ENDPOINT=http://u:S@h:1&aws_secret_access_key=S",
+                "s3://b/p?aws_access_key_id=i&AWS_ENDPOINT=http://h:1&aws_secret_access_key=S",
                 "s3://b/p",
-                "s3://b/p?aws_endpoint=http%3A%2F%2Fh%3A1",
+                "s3://b/p?aws_endpoint=http%3A%2F%2Fh%3A1&withheld.aws_access_key_id=--store\
+                 &withheld.aws_secret_access_key=--store",
+            ),
+            (
+                "s3://b?aws_endpoint=http://u:S@h:1",
+                "s3://b",
+                "s3://b?withheld.aws_endpoint=--store",
+            ),
+            (
+                "s3://b?aws_skip_signature=true&aws_token=&withheld.aws_secret=file",
+                "s3://b",
+                "s3://b?aws_skip_signature=true&aws_token=&withheld.aws_secret=file",
             ),
             (
                 "az://c?azure_client_id=i&x=a+b%20c",
@@ -136,7 +197,7 @@ mod tests {
                 "az://c?azure_client_id=i&x=a%2Bb%20c",
             ),
         ] {
-            assert_eq!(StoreSettings::default().address(url, opened), address, "{url}");
+            assert_eq!(StoreSettings::default().address(url, opened, false), address, "{url}");
         }
     }
 
@@ -144,7 +205,8 @@ mod tests {
     fn configured_option_stays_with_its_provider() {
         let mut settings = StoreSettings::default();
         let (name, value) = ("aws_region".to_owned(), "r".to_owned());
-        settings.add_option(StoreOption { name, value, is_from_command_line: false });
+        let origin = "leaselock.toml:1".to_owned();
+        settings.add_option(StoreOption { name, value, origin, is_from_command_line: false });
 
         for (url, count) in [("s3://b", 1), ("https://h/b", 1), ("gs://b", 0), ("file:///d", 0)] {
             assert_eq!(settings.options(url).count(), count, "{url}");

@@ -17,6 +17,7 @@ use crate::output::format;
 use crate::sys::process::Environment;
 
 const DONE_FILE: &str = "LEASELOCK_DONE_FILE";
+const STORE: &str = "LEASELOCK_STORE";
 
 /// The done file of the `run --once` in whose job this process runs, if there is one.
 pub(super) fn outer_done_file() -> Option<PathBuf> {
@@ -48,17 +49,18 @@ impl ChildEnvironment {
     }
 
     /// Names the stores with their options, so that a `leaselock` in the child locks in the same
-    /// place. The URL alone could lead to another endpoint. Secrets are left out, so the child
-    /// needs credentials of its own. The stores of a quorum get one line each.
+    /// place. The URL alone could lead to another endpoint. The stores of a quorum get one line each.
     pub(super) fn set_stores(&mut self, global: &GlobalArgs, stores: &[Store]) {
         let given_urls = global.stores();
+        let inherited = std::env::var(STORE).unwrap_or_default();
         let mut addresses = Vec::new();
         for (index, store) in stores.iter().enumerate() {
             // The user has given no URL for the default store.
             let given_url = given_urls.get(index).copied().unwrap_or_default();
-            addresses.push(global.store_settings.address(given_url, store.url()));
+            let is_inherited = inherited.lines().any(|line| line.trim() == given_url);
+            addresses.push(global.store_settings.address(given_url, store.url(), is_inherited));
         }
-        self.set("LEASELOCK_STORE", addresses.join("\n"));
+        self.set(STORE, addresses.join("\n"));
     }
 
     /// Names the file in which the child can read the state of its lease. `None` means that it

@@ -12,6 +12,7 @@ use crate::support::{assert_code, finish, leaselock, report, stderr, stdout};
 
 mod errors;
 mod files;
+mod nested;
 mod no_store;
 mod secrets;
 
