@@ -35,6 +35,7 @@ unix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix")
 # These files test what only Unix has, or need packages and programs that we do not install for Windows.
 if sys.platform == "win32":
     collect_ignore = [
+        "test_botocore.py",
         "test_credentials.py",
         "test_file_descriptors.py",
         "test_greenlets.py",

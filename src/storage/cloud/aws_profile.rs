@@ -4,11 +4,12 @@
 //! region and the server, hold keys, or lead to them through a role, single sign-on or a program.
 //! `object_store` reads none of that, and `reqsign` does not show the parts that choose the server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use ini::{Ini, ParseOption, Properties};
-
+use crate::storage::cloud::aws_profile::syntax::{Quoting, Section};
 use crate::storage::cloud::settings::variable;
+
+mod syntax;
 
 /// Which profile a store uses, and where the files are.
 #[derive(Clone, Debug)]
@@ -27,7 +28,8 @@ impl ProfileChoice {
     /// The profile that the `option` names, or else the environment.
     ///
     /// # Errors
-    /// Two variables name different profiles. The AWS tools do not agree on which of them wins.
+    /// Two variables name different profiles, and the AWS tools do not agree on which of them wins.
+    /// Or a variable has a path that we cannot follow.
     pub(super) fn new(option: Option<String>) -> Result<Self, String> {
         let (name, named_by) =
             match (option, variable("AWS_PROFILE"), variable("AWS_DEFAULT_PROFILE")) {
@@ -46,8 +48,8 @@ impl ProfileChoice {
         Ok(Self {
             name,
             named_by,
-            config_file: file_path("AWS_CONFIG_FILE", "~/.aws/config"),
-            credentials_file: file_path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
+            config_file: file_path("AWS_CONFIG_FILE", "~/.aws/config")?,
+            credentials_file: file_path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")?,
         })
     }
 
@@ -65,19 +67,21 @@ impl ProfileChoice {
     /// # Errors
     /// A file is malformed.
     pub(super) fn load(&self, name: &str) -> Result<Profile, String> {
-        let config_file = read_ini(self.config_file.as_ref())?;
-        let credentials = read_ini(self.credentials_file.as_ref())?.section(Some(name)).cloned();
+        let config_file = read(self.config_file.as_deref())?;
+        let credentials = read(self.credentials_file.as_deref())?;
 
-        let mut config = section(&config_file, "profile", name);
-        if name == "default" && config.is_none() {
-            config = config_file.section(Some(name)).cloned();
-        }
-        let mut profile = Profile { name: name.to_owned(), config, credentials, services: None };
-        if let Some(services) = profile.get("services") {
-            let absent = || format!("~/.aws/config has no section [services {services}]");
-            profile.services =
-                Some(section(&config_file, "services", services).ok_or_else(absent)?);
-        }
+        let mut profile = Profile {
+            name: name.to_owned(),
+            config: section(&config_file, "profile", name),
+            credentials: titled(credentials, name),
+            services: None,
+            sso_session: None,
+        };
+        let referred_to = |kind, key| section(&config_file, kind, profile.get(key)?);
+        let services = referred_to("services", "services");
+        let sso_session = referred_to("sso-session", "sso_session");
+        profile.services = services.filter(|section| !section.is_empty());
+        profile.sso_session = sso_session;
         Ok(profile)
     }
 
@@ -85,7 +89,7 @@ impl ProfileChoice {
     /// is normal, as on a host with a role.
     pub(super) fn require(&self, profile: &Profile) -> Result<(), String> {
         match self.named_by {
-            Some(origin) if profile.config.is_none() && profile.credentials.is_none() => {
+            Some(origin) if !profile.exists() => {
                 Err(format!("~/.aws has no profile {:?}: check {origin}", self.name))
             }
             _ => Ok(()),
@@ -96,10 +100,12 @@ impl ProfileChoice {
 /// One profile. It has no `Debug`, because it may hold secrets.
 pub(super) struct Profile {
     name: String,
-    config: Option<Properties>,
-    credentials: Option<Properties>,
+    config: Option<Section>,
+    credentials: Option<Section>,
     /// The section to which the key `services` refers, with an endpoint for each service.
-    services: Option<Properties>,
+    services: Option<Section>,
+    /// The section to which the key `sso_session` refers.
+    sso_session: Option<Section>,
 }
 
 impl Profile {
@@ -107,9 +113,18 @@ impl Profile {
         &self.name
     }
 
-    /// The value of a key, from the file `credentials` or else from `config`.
+    pub(super) fn exists(&self) -> bool {
+        self.config.is_some() || self.credentials.is_some()
+    }
+
+    /// The value of a key, from the file `credentials` or else from `config`. As for boto3, a key
+    /// with an empty value is there, and hides the one in the other file.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         value_in(self.credentials.as_ref(), key).or(value_in(self.config.as_ref(), key))
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.get(key).is_some()
     }
 
     pub(super) fn has_keys_in_credentials_file(&self) -> bool {
@@ -126,21 +141,38 @@ impl Profile {
 
     /// The value of a key in the indented lines below `s3 =`.
     pub(super) fn get_for_s3(&self, key: &str) -> Option<&str> {
-        nested_value(self.get("s3")?, key)
+        syntax::value_in_table(self.get("s3")?, key)
     }
 
-    /// The endpoint for S3 alone, or else that for all services.
-    pub(super) fn endpoint(&self) -> Option<&str> {
-        let for_s3 = value_in(self.services.as_ref(), "s3");
-        for_s3.and_then(|lines| nested_value(lines, "endpoint_url")).or(self.get("endpoint_url"))
+    /// The value of a key in the section of the profile's session of single sign-on.
+    pub(super) fn get_for_sso_session(&self, key: &str) -> Option<&str> {
+        value_in(self.sso_session.as_ref(), key)
     }
 
-    /// Whether a switch is on, by its variable (`AWS_` and the key in capitals) or else by its key.
-    pub(super) fn is_on(&self, key: &str) -> bool {
-        match variable(&format!("AWS_{}", key.to_ascii_uppercase())) {
-            Some(value) => is_true(&value),
-            None => self.get(key).is_some_and(is_true),
+    /// The endpoint for one service, such as `s3`, or else that for all services.
+    ///
+    /// # Errors
+    /// The profile refers to a section of services that is missing, and may have had the endpoint.
+    pub(super) fn endpoint(&self, service: &str) -> Result<Option<&str>, String> {
+        if let (Some(name), None) = (self.get("services"), &self.services) {
+            return Err(format!("~/.aws/config has no section [services {name}] with settings"));
         }
+        let table = value_in(self.services.as_ref(), service);
+        let for_service = table.and_then(|table| syntax::value_in_table(table, "endpoint_url"));
+        let candidates = [for_service, self.get("endpoint_url")];
+        Ok(candidates.into_iter().flatten().find(|endpoint| !endpoint.is_empty()))
+    }
+
+    /// A setting from its variable (`AWS_` and the key in capitals) or else from its key. As for
+    /// boto3, even an empty variable wins.
+    pub(super) fn setting(&self, key: &str) -> Option<String> {
+        let variable = std::env::var(format!("AWS_{}", key.to_ascii_uppercase()));
+        variable.ok().or(self.get(key).map(str::to_owned))
+    }
+
+    /// Whether a [`setting`](Self::setting) is on.
+    pub(super) fn is_on(&self, key: &str) -> bool {
+        self.setting(key).is_some_and(|value| is_true(&value))
     }
 }
 
@@ -149,9 +181,53 @@ pub(super) fn is_true(value: &str) -> bool {
     value.eq_ignore_ascii_case("true")
 }
 
-/// The path in a variable, or else the `default`. It is `None` if it needs a home, and there is none.
-fn file_path(name: &str, default: &str) -> Option<PathBuf> {
-    let path = variable(name).unwrap_or_else(|| default.to_owned());
+/// The program and the arguments of a `credential_process`, or `None` if a quote is not closed.
+pub(super) fn command_words(command: &str) -> Option<Vec<String>> {
+    syntax::words(command, if cfg!(windows) { Quoting::Windows } else { Quoting::Posix })
+}
+
+/// A file of boto 2 or of the first tools for EC2 that has keys. boto3 still prefers those keys to
+/// the role of the host.
+///
+/// # Errors
+/// Such a file is malformed.
+pub(super) fn obsolete_file_with_keys() -> Result<Option<String>, String> {
+    if let Some(path) = variable("AWS_CREDENTIAL_FILE") {
+        return Ok(Some(path));
+    }
+    let paths = match std::env::var("BOTO_CONFIG") {
+        Ok(path) => vec![path],
+        Err(_) => vec!["/etc/boto.cfg".to_owned(), "~/.boto".to_owned()],
+    };
+    for path in paths {
+        let keys = titled(read(with_home(&path).as_deref())?, "Credentials");
+        if keys.is_some_and(|keys| keys.contains_key("aws_access_key_id")) {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// The path in a variable, or else the `default`. An empty variable names no file.
+///
+/// # Errors
+/// boto3 would expand a variable or another user's home in the path. If we just found no file there,
+/// we would go on to another server or identity.
+fn file_path(name: &str, default: &str) -> Result<Option<PathBuf>, String> {
+    let text = std::env::var(name).unwrap_or_else(|_| default.to_owned());
+    let path = with_home(&text);
+    let has_variable = text.contains('$') || (cfg!(windows) && text.contains('%'));
+    if let Some(path) = &path
+        && (has_variable || path.to_string_lossy().starts_with('~'))
+        && !path.exists()
+    {
+        return Err(format!("leaselock expands no $NAME or ~USER in {name}: write the full path"));
+    }
+    Ok(path)
+}
+
+/// Replaces a leading `~/` by the home. Returns `None` if that is needed, and there is none.
+fn with_home(path: &str) -> Option<PathBuf> {
     // On Windows, a backslash may follow the tilde.
     match path.strip_prefix('~').and_then(|rest| rest.strip_prefix(std::path::is_separator)) {
         Some(below_home) => Some(std::env::home_dir()?.join(below_home)),
@@ -159,42 +235,36 @@ fn file_path(name: &str, default: &str) -> Option<PathBuf> {
     }
 }
 
-/// Parses a file. As for the AWS tools, one that cannot be read is empty.
-fn read_ini(path: Option<&PathBuf>) -> Result<Ini, String> {
-    let Some(path) = path else { return Ok(Ini::new()) };
-    let Ok(bytes) = std::fs::read(path) else { return Ok(Ini::new()) };
-
-    // Quotes and backslashes belong to the value, which may be a command line.
-    let syntax = ParseOption {
-        enabled_quote: false,
-        enabled_escape: false,
-        enabled_indented_mutiline_value: true,
-        ..ParseOption::default()
-    };
-    // We leave out the parser's message, because it may quote a secret.
-    Ini::load_from_str_opt(&String::from_utf8_lossy(&bytes), syntax)
-        .map_err(|error| format!("{} is malformed near line {}", path.display(), error.line))
+/// The sections of a file. As for the AWS tools, one that cannot be read is empty.
+fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
+    let Some(path) = path else { return Ok(Vec::new()) };
+    let Ok(bytes) = std::fs::read(path) else { return Ok(Vec::new()) };
+    syntax::sections(&String::from_utf8_lossy(&bytes)).map_err(|malformed| {
+        format!("{} is malformed: line {} {}", path.display(), malformed.line, malformed.fault)
+    })
 }
 
-/// The section `[KIND NAME]`. A name with spaces is written in quotes.
-fn section(file: &Ini, kind: &str, name: &str) -> Option<Properties> {
-    let is_wanted = |title: &str| match title.trim().split_once(' ') {
-        Some((first, rest)) => first == kind && rest.trim().trim_matches(['"', '\'']) == name,
-        None => false,
+/// The section with exactly this title.
+fn titled(file: Vec<(String, Section)>, title: &str) -> Option<Section> {
+    let (_, section) = file.into_iter().find(|(other, _)| other == title)?;
+    Some(section)
+}
+
+/// The section `[KIND NAME]` of the file `config`. A name with spaces is written in quotes. Of
+/// several spellings, such as `[default]` and `[profile default]`, only the last one counts.
+fn section(file: &[(String, Section)], kind: &str, name: &str) -> Option<Section> {
+    let is_wanted = |title: &str| {
+        if title == "default" {
+            return kind == "profile" && name == "default";
+        }
+        // boto3 looks only at the beginning, and so also takes `[profiles NAME]`.
+        let words = syntax::words(title, Quoting::Posix).unwrap_or_default();
+        title.starts_with(kind) && words.len() == 2 && words[1] == name
     };
-    let (_, section) = file.iter().find(|(title, _)| title.is_some_and(is_wanted))?;
+    let (_, section) = file.iter().rfind(|(title, _)| is_wanted(title))?;
     Some(section.clone())
 }
 
-/// The value of a key, whose case does not matter. An empty one counts as unset.
-fn value_in<'a>(section: Option<&'a Properties>, key: &str) -> Option<&'a str> {
-    let (_, value) = section?.iter().find(|(name, _)| name.eq_ignore_ascii_case(key))?;
-    Some(value.trim()).filter(|value| !value.is_empty())
-}
-
-/// The value of a key in a value that consists of lines such as `addressing_style = path`.
-fn nested_value<'a>(lines: &'a str, key: &str) -> Option<&'a str> {
-    let mut pairs = lines.lines().filter_map(|line| line.split_once('='));
-    let (_, value) = pairs.find(|(name, _)| name.trim() == key)?;
-    Some(value.trim())
+fn value_in<'a>(section: Option<&'a Section>, key: &str) -> Option<&'a str> {
+    section?.get(key).map(String::as_str)
 }

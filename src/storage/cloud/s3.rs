@@ -3,7 +3,7 @@
 //! Settings can come from three places. From the strongest to the weakest, they are the options
 //! (also those in the URL), the environment variables, and a *profile* in `~/.aws`. A profile that
 //! an option names is the exception, because its credentials override those of the environment.
-//! `python/tests/test_credentials.py` compares the resulting server and keys with those of boto3.
+//! `python/tests/test_botocore.py` compares the resulting server and keys with those of boto3.
 
 use std::sync::Arc;
 
@@ -18,12 +18,11 @@ use crate::storage::cloud::credentials::aws::{AwsSources, CREDENTIAL_HELP};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::location;
 use crate::storage::cloud::location::amazon::HostPreferences;
-use crate::storage::cloud::settings::{Rank, Settings, Variables, take_option};
+use crate::storage::cloud::settings::{Rank, Settings, Variables, take_option, variable};
 use crate::storage::options::OpenOptions;
 use crate::types::error::{Error, ErrorKind, Result};
 
-const VARIABLES: Variables =
-    Variables { prefix: "AWS_", synonyms: &[("AWS_SECURITY_TOKEN", SESSION_TOKEN)] };
+const VARIABLES: Variables = Variables { prefix: "AWS_", synonyms: &[] };
 
 const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
@@ -40,12 +39,17 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let profile_option = profile_option.filter(|name| !name.is_empty());
     let choice = ProfileChoice::new(profile_option).map_err(invalid_profile)?;
     let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
+    // boto3 prefers this older name to AWS_SESSION_TOKEN.
+    if let Some(token) = variable("AWS_SECURITY_TOKEN") {
+        settings.imply(Rank::Variable, "the variable AWS_SECURITY_TOKEN", SESSION_TOKEN, &token)?;
+    }
     remove_overridden_variables(&mut settings, &choice);
 
     // The profile chooses the server even if the keys come from elsewhere, as it does for boto3.
     // Otherwise one URL would lead to two places, depending on how a process logs in.
     let profile = choice.load(choice.name()).map_err(invalid_profile)?;
     add_profile(&mut settings, &profile)?;
+    reject_fips_region(&settings)?;
 
     // One half of a key pair is enough, so that the builder reports the missing half, and we do not
     // silently act as somebody else.
@@ -71,7 +75,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let source = if settings_decide_signing {
         None
     } else {
-        Some(AwsSources::new(choice, &settings, &connector, &options.clock))
+        Some(AwsSources::new(choice, &profile, &settings, &connector, &options.clock))
     };
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
@@ -135,7 +139,7 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
     let origin = |key| format!("{key} of the profile {:?} in ~/.aws", profile.name());
 
     if !settings.contains("aws_default_region")
-        && let Some(region) = profile.get("region")
+        && let Some(region) = profile.get("region").filter(|region| !region.is_empty())
     {
         settings.imply(Rank::Default, &origin("region"), "aws_region", region)?;
     }
@@ -144,11 +148,23 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
         settings.remove_variable(ENDPOINT);
         settings.remove_variable(S3_ENDPOINT);
     } else if !has_endpoint(settings)
-        && let Some(endpoint) = profile.endpoint()
+        && let Some(endpoint) = profile.endpoint("s3").map_err(invalid_profile)?
     {
         settings.imply(Rank::Default, &origin("endpoint_url"), ENDPOINT, endpoint)?;
     }
     Ok(())
+}
+
+/// Refuses an old name such as `fips-us-east-1`. boto3 takes it for a region and a wish for FIPS, but
+/// we would look for a host that does not exist.
+fn reject_fips_region(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
+    match settings.get("aws_region").or(settings.get("aws_default_region")) {
+        Some(region) if region.starts_with("fips-") || region.ends_with("-fips") => {
+            let way_out = "name the real region, and set use_fips_endpoint";
+            Err(invalid_profile(format!("the region {region} has fips in its name: {way_out}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {
@@ -158,11 +174,9 @@ fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {
 fn host_preferences(profile: &Profile) -> HostPreferences {
     HostPreferences {
         fips: profile.is_on("use_fips_endpoint"),
-        // For boto3, the key below `s3` wins even over the variable.
-        dual_stack: match profile.get_for_s3("use_dualstack_endpoint") {
-            Some(value) => is_true(value),
-            None => profile.is_on("use_dualstack_endpoint"),
-        },
+        // For boto3, neither of the two can turn the other off.
+        dual_stack: profile.get_for_s3("use_dualstack_endpoint").is_some_and(is_true)
+            || profile.is_on("use_dualstack_endpoint"),
         accelerate: profile.get_for_s3("use_accelerate_endpoint").is_some_and(is_true),
         virtual_hosted: profile.get_for_s3("addressing_style") == Some("virtual"),
     }

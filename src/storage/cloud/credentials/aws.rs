@@ -1,9 +1,10 @@
 //! Finds credentials where the AWS tools find them.
 //!
 //! Users expect that leaselock acts as the same identity as `aws s3 ls` or boto3 would. So we try
-//! the sources in the order of boto3, and leave each source's protocol to `reqsign`. Its own chain
-//! has another order, and passes over a source that fails, so that we would act as whoever comes
-//! next. Here the first source that is configured decides, whether it works or not.
+//! the sources in the order of boto3, and leave the protocols of single sign-on, containers and EC2
+//! to `reqsign`. Its own chain has another order, and passes over a source that fails, so that we
+//! would act as whoever comes next. Here the first source that is configured decides, whether it
+//! works or not.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,10 +16,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3ConfigKey, AwsCredential};
 use reqsign_aws_v4 as aws;
-use reqsign_core::{Context, Error, HttpSend, ProvideCredential, Result, Signer};
+use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result, StaticEnv};
+use serde::Deserialize;
 
 use crate::runtime::clock::{Clock, TimedOut, timeout};
-use crate::storage::cloud::aws_profile::{Profile, ProfileChoice};
+use crate::storage::cloud::aws_profile::{self, Profile, ProfileChoice};
+use crate::storage::cloud::credentials::aws::token_service::{
+    IssuedKeys, Proof, Role, TokenService,
+};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
 use crate::storage::cloud::credentials::{Fetched, Source};
@@ -26,15 +31,16 @@ use crate::storage::cloud::settings::Settings;
 use crate::storage::credentials::Occasion;
 use crate::types::error::chain;
 
+mod token_service;
+
 /// The hint for a person without credentials.
 pub(in crate::storage::cloud) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
      AWS_SECRET_ACCESS_KEY, or AWS_PROFILE to a profile in ~/.aws (`aws configure list-profiles`); \
      leaselock also reads web identities, and the roles of EC2, ECS and EKS";
 
-/// The name under which Amazon's logs show our use of a role, unless the user has chosen one.
-const SESSION_NAME: &str = "leaselock";
-/// How many profiles may lead from one to the next. More than this are taken for a cycle.
-const MAX_CHAINED_PROFILES: u32 = 10;
+/// The variables of a web identity.
+const WEB_IDENTITY_VARIABLES: [&str; 3] =
+    ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN", "AWS_ROLE_SESSION_NAME"];
 /// How long we wait for a token of EC2's metadata service if we may do without, as boto3 does.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,8 +52,10 @@ const HOP_LIMIT: &str = "EC2's metadata service does not answer the request for 
 /// All sources of credentials, other than keys in the settings.
 pub(in crate::storage::cloud) struct AwsSources {
     choice: ProfileChoice,
-    /// The region whose token service we ask.
-    region: Option<String>,
+    /// Settings that name no token service are only an error for somebody who needs a role.
+    token_service: std::result::Result<TokenService, String>,
+    /// The address of EC2's metadata service, unless it is the usual one.
+    metadata_endpoint: Option<String>,
     /// The variables and the I/O with which `reqsign` works.
     context: Context,
     allows_imdsv1: bool,
@@ -79,14 +87,14 @@ impl Source<AwsCredential> for AwsSources {
 }
 
 impl AwsSources {
-    /// Prepares the sources without asking any.
+    /// Prepares the sources without asking any. `profile` is the chosen one.
     pub(in crate::storage::cloud) fn new(
         choice: ProfileChoice,
+        profile: &Profile,
         settings: &Settings<AmazonS3ConfigKey>,
         connector: &CredentialConnector,
         clock: &Arc<dyn Clock>,
     ) -> Self {
-        let region = settings.get("aws_region").or(settings.get("aws_default_region"));
         // Version 1 of the metadata protocol has no session token, and is less safe. As in
         // `object_store`, the user has to ask for it.
         let allows_imdsv1 = settings.is_on("aws_imdsv1_fallback");
@@ -96,7 +104,11 @@ impl AwsSources {
             clock: Arc::clone(clock),
         };
         let context = reqsign::context(effective_variables(settings, &choice), http);
-        Self { choice, region: region.map(str::to_owned), context, allows_imdsv1 }
+        let of_profile = profile.get("ec2_metadata_service_endpoint").filter(|url| !url.is_empty());
+        let metadata_endpoint = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT");
+        let metadata_endpoint = metadata_endpoint.or(of_profile.map(str::to_owned));
+        let token_service = TokenService::new(settings, profile);
+        Self { choice, token_service, metadata_endpoint, context, allows_imdsv1 }
     }
 
     /// Gets the credentials of the first source that is configured. Each call reads the files
@@ -106,156 +118,197 @@ impl AwsSources {
         // With a mistyped profile, we would go on to the host's role, and act as somebody else.
         self.choice.require(&profile).map_err(Error::config_invalid)?;
 
-        // The variables of a web identity come after a profile's role, but before its other keys.
-        // A profile that an option names is meant for this very store, and overrides them.
-        if !assumes_role(&profile)
-            && !self.choice.is_option()
-            && let Some(file) = self.context.env_var("AWS_WEB_IDENTITY_TOKEN_FILE")
-        {
-            let role = self.variable_or_key("AWS_ROLE_ARN", &profile, "role_arn");
-            let session =
-                self.variable_or_key("AWS_ROLE_SESSION_NAME", &profile, "role_session_name");
-            return self.of_web_identity(&file, role.as_deref(), session.as_deref()).await;
+        if assumes_role(&profile) {
+            return self.of_role(&profile, Vec::new()).await;
         }
-        if let Some(credentials) = self.of_profile(&profile, MAX_CHAINED_PROFILES).await? {
+        // A profile that an option names is meant for this very store, and overrides variables.
+        let variables =
+            if self.choice.is_option() { HashMap::new() } else { self.context.env_vars() };
+        if let Some(credentials) = self.of_profile(&profile, &variables).await? {
             return Ok(credentials);
+        }
+        if let Some(file) = aws_profile::obsolete_file_with_keys().map_err(Error::config_invalid)? {
+            return Err(Error::config_invalid(format!(
+                "boto3 would use the keys in {file}, whose format leaselock does not read: move \
+                 them to ~/.aws/credentials"
+            )));
         }
         if let Some(credentials) = self.ask(aws::ECSCredentialProvider::new()).await? {
             return Ok(credentials);
         }
         // The host's metadata service comes last, since only a timeout may show that there is none.
         // It returns `None` only if a variable has turned it off.
-        let of_host = self.ask(self.metadata_service(&profile)).await?;
+        let of_host = self.ask(self.metadata_service()).await?;
         of_host.ok_or_else(|| Error::config_invalid("no source has credentials"))
     }
 
-    /// The credentials to which a profile leads, if it configures any. It may refer to at most
-    /// `profiles_left` others. The future is boxed because it is recursive.
-    fn of_profile<'a>(
-        &'a self,
-        profile: &'a Profile,
-        profiles_left: u32,
-    ) -> BoxFuture<'a, Result<Option<aws::Credential>>> {
-        async move {
-            if assumes_role(profile) {
-                return self.of_role(profile, profiles_left).await.map(Some);
-            }
-            if let Some(file) = profile.get("web_identity_token_file") {
-                let session = profile.get("role_session_name");
-                return self
-                    .of_web_identity(file, profile.get("role_arn"), session)
-                    .await
-                    .map(Some);
-            }
-            if profile.get("sso_account_id").is_some() || profile.get("sso_role_name").is_some() {
-                let sso = aws::SSOCredentialProvider::new().with_profile(profile.name());
-                let found = self.ask(sso).await?;
-                return found.ok_or_else(|| fault(profile, "has incomplete sso_… keys")).map(Some);
-            }
-
-            // Keys in the file `credentials` come before a process, and those in `config` after it.
-            if !profile.has_keys_in_credentials_file() {
-                if profile.get("login_session").is_some() {
-                    return Err(unsupported(profile, "login_session"));
-                }
-                if let Some(command) = profile.get("credential_process") {
-                    return self
-                        .ask(aws::ProcessCredentialProvider::new().with_command(command))
-                        .await;
-                }
-            }
-            keys_of(profile)
+    /// The credentials that a profile has without the help of another, if it configures any. The
+    /// `variables` of a web identity override its keys, each by itself.
+    async fn of_profile(
+        &self,
+        profile: &Profile,
+        variables: &HashMap<String, String>,
+    ) -> Result<Option<aws::Credential>> {
+        let setting = |key: &str| {
+            let variable = variables.get(&format!("AWS_{}", key.to_ascii_uppercase()));
+            variable.map(String::as_str).or(profile.get(key)).filter(|value| !value.is_empty())
+        };
+        if let Some(file) = setting("web_identity_token_file") {
+            let (role, session_name) = (setting("role_arn"), setting("role_session_name"));
+            return self.of_web_identity(file, role, session_name).await.map(Some);
         }
-        .boxed()
+        if profile.has("sso_account_id") || profile.has("sso_role_name") {
+            return self.of_single_sign_on(profile).await.map(Some);
+        }
+
+        // Keys in the file `credentials` come before a process, and those in `config` after it.
+        if !profile.has_keys_in_credentials_file() {
+            if profile.has("login_session") {
+                return Err(unsupported(profile, "login_session"));
+            }
+            if let Some(command) = profile.get("credential_process") {
+                return self.of_process(profile, command).await.map(Some);
+            }
+        }
+        keys_of(profile)
     }
 
-    /// Assumes the role of a profile, with the credentials of the source that it names.
-    async fn of_role(&self, profile: &Profile, profiles_left: u32) -> Result<aws::Credential> {
-        if profile.get("mfa_serial").is_some() {
-            return Err(unsupported(profile, "mfa_serial"));
-        }
-        let caller = self.caller_of_role(profile, profiles_left).await?;
-        let caller = caller.ok_or_else(|| fault(profile, "has no credentials for its role_arn"))?;
+    /// Assumes the role of a profile, with the credentials of the source that it names. `visited`
+    /// has the profiles that have led to this one. The future is boxed because it is recursive.
+    fn of_role<'a>(
+        &'a self,
+        profile: &'a Profile,
+        visited: Vec<String>,
+    ) -> BoxFuture<'a, Result<aws::Credential>> {
+        async move {
+            if profile.has("mfa_serial") {
+                return Err(unsupported(profile, "mfa_serial"));
+            }
+            let caller = self.caller_of_role(profile, visited).await?;
+            let caller =
+                caller.ok_or_else(|| fault(profile, "has no credentials for its role_arn"))?;
 
-        let mut keys =
-            aws::StaticCredentialProvider::new(&caller.access_key_id, &caller.secret_access_key);
-        if let Some(token) = &caller.session_token {
-            keys = keys.with_session_token(token);
+            let role = Role {
+                arn: profile.get("role_arn").unwrap_or_default(),
+                session_name: profile.get("role_session_name"),
+                external_id: profile.get("external_id"),
+                // Like boto3, we leave the duration to the service if this is no number.
+                duration_seconds: profile
+                    .get("duration_seconds")
+                    .and_then(|text| text.parse().ok()),
+            };
+            self.token_service()?.assume(&self.context, &role, &Proof::Keys(&caller)).await
         }
-        // Without a region we ask the global service, which expects signatures for this one.
-        let signing = aws::RequestSigner::new("sts", self.region.as_deref().unwrap_or("us-east-1"));
-        let signer = Signer::new(self.context.clone(), keys, signing);
-
-        let arn = profile.get("role_arn").unwrap_or_default().to_owned();
-        let session = profile.get("role_session_name").unwrap_or(SESSION_NAME).to_owned();
-        let mut role =
-            aws::AssumeRoleCredentialProvider::new(arn, signer).with_role_session_name(session);
-        if let Some(region) = &self.region {
-            role = role.with_region(region.clone()).with_regional_sts_endpoint();
-        }
-        if let Some(id) = profile.get("external_id") {
-            role = role.with_external_id(id.to_owned());
-        }
-        if let Some(seconds) = profile.get("duration_seconds") {
-            let invalid = |_| fault(profile, "has a duration_seconds that is no number");
-            role = role.with_duration_seconds(seconds.parse().map_err(invalid)?);
-        }
-        self.ask(role).await?.ok_or_else(|| fault(profile, "got no credentials for its role_arn"))
+        .boxed()
     }
 
     /// The credentials with which a profile asks for its role.
     async fn caller_of_role(
         &self,
         profile: &Profile,
-        profiles_left: u32,
+        mut visited: Vec<String>,
     ) -> Result<Option<aws::Credential>> {
         match (profile.get("source_profile"), profile.get("credential_source")) {
-            (Some(_), None) if profiles_left == 0 => {
-                Err(fault(profile, "is in a cycle of source_profile"))
-            }
             (Some(name), None) => {
-                // The keys of a source come before its own role. That lets a profile name itself.
+                if visited.iter().any(|earlier| earlier == name) {
+                    return Err(fault(profile, "is in a cycle of source_profile"));
+                }
+                visited.push(profile.name().to_owned());
+
+                // A source with keys does not assume its own role. That lets a profile name itself.
                 let source = self.load(name)?;
-                match keys_of(&source)? {
-                    Some(keys) => Ok(Some(keys)),
-                    None => self.of_profile(&source, profiles_left - 1).await,
+                let has_keys =
+                    source.has("aws_access_key_id") || source.has("aws_secret_access_key");
+                if !source.exists() {
+                    Err(fault(profile, "has a source_profile that does not exist"))
+                } else if assumes_role(&source) && !has_keys {
+                    self.of_role(&source, visited).await.map(Some)
+                } else {
+                    self.of_profile(&source, &HashMap::new()).await
                 }
             }
-            (None, Some(source)) => match source.to_ascii_lowercase().as_str() {
-                "environment" => self.ask(aws::EnvCredentialProvider::new()).await,
-                "ecscontainer" => self.ask(aws::ECSCredentialProvider::new()).await,
-                "ec2instancemetadata" => self.ask(self.metadata_service(profile)).await,
-                _ => Err(fault(profile, "has an unknown credential_source")),
-            },
+            (None, Some("Environment")) => self.ask(aws::EnvCredentialProvider::new()).await,
+            (None, Some("EcsContainer")) => self.ask(aws::ECSCredentialProvider::new()).await,
+            (None, Some("Ec2InstanceMetadata")) => self.ask(self.metadata_service()).await,
+            (None, Some(_)) => Err(fault(
+                profile,
+                "needs Environment, EcsContainer or Ec2InstanceMetadata as its credential_source",
+            )),
             _ => Err(fault(profile, "needs either source_profile or credential_source")),
         }
     }
 
-    /// Exchanges the token in `file`, which another platform has issued, for the keys of a `role`.
+    /// Exchanges the token in `file`, which another platform has issued, for the keys of a role.
     async fn of_web_identity(
         &self,
         file: &str,
-        role: Option<&str>,
-        session: Option<&str>,
+        arn: Option<&str>,
+        session_name: Option<&str>,
     ) -> Result<aws::Credential> {
-        let incomplete =
-            || Error::config_invalid("a web identity needs a role: set AWS_ROLE_ARN or role_arn");
-        let mut identity = aws::AssumeRoleWithWebIdentityCredentialProvider::new()
-            .with_web_identity_token_file(file)
-            .with_role_arn(role.ok_or_else(incomplete)?)
-            .with_role_session_name(session.unwrap_or(SESSION_NAME).to_owned());
-        if let Some(region) = &self.region {
-            identity = identity.with_region(region.clone()).with_regional_sts_endpoint();
+        let arn = arn.ok_or_else(|| {
+            Error::config_invalid("a web identity needs a role: set AWS_ROLE_ARN or role_arn")
+        })?;
+        let token = self.context.file_read_as_string(file).await?;
+        if token.trim().is_empty() {
+            return Err(Error::config_invalid(format!("the file {file} has no token")));
         }
-        self.ask(identity).await?.ok_or_else(incomplete)
+        let role = Role { arn, session_name, external_id: None, duration_seconds: None };
+        self.token_service()?.assume(&self.context, &role, &Proof::WebIdentity(token.trim())).await
     }
 
-    fn metadata_service(&self, profile: &Profile) -> aws::IMDSv2CredentialProvider {
+    /// Gets the keys of a profile's role with the token that `aws sso login` has left.
+    async fn of_single_sign_on(&self, profile: &Profile) -> Result<aws::Credential> {
+        let mut envs = self.context.env_vars();
+        envs.insert("AWS_CONFIG_FILE".to_owned(), SsoConfig::PATH.to_owned());
+        let context = self
+            .context
+            .clone()
+            .with_env(StaticEnv { home_dir: self.context.home_dir(), envs })
+            .with_file_read(SsoConfig::new(profile, &self.context)?);
+
+        let sso = aws::SSOCredentialProvider::new().with_profile("default");
+        let found = sso.provide_credential(&context).await?;
+        found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
+    }
+
+    /// Runs a profile's `credential_process`. `reqsign` would split its `command` by other rules
+    /// than boto3, and so pass other arguments.
+    async fn of_process(&self, profile: &Profile, command: &str) -> Result<aws::Credential> {
+        #[derive(Deserialize)]
+        struct Printed {
+            #[serde(rename = "Version")]
+            version: u32,
+            #[serde(flatten)]
+            keys: IssuedKeys,
+        }
+
+        let words = aws_profile::command_words(command).unwrap_or_default();
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let Some((program, arguments)) = words.split_first() else {
+            return Err(fault(profile, "has a credential_process that is empty or lacks a quote"));
+        };
+        let output = self.context.command_execute(program, arguments).await?;
+
+        let failure = if output.success() {
+            match serde_json::from_slice::<Printed>(&output.stdout) {
+                Ok(Printed { version: 1, keys }) => return Ok(keys.into()),
+                Ok(_) => "prints another Version than 1".to_owned(),
+                Err(error) => format!("prints no keys: {error}"),
+            }
+        } else {
+            let complaint = String::from_utf8_lossy(&output.stderr);
+            format!("has failed with status {}: {}", output.status, complaint.trim())
+        };
+        Err(Error::unexpected(format!("the credential process {program:?} {failure}")))
+    }
+
+    fn token_service(&self) -> Result<&TokenService> {
+        self.token_service.as_ref().map_err(|fault| Error::config_invalid(fault.as_str()))
+    }
+
+    fn metadata_service(&self) -> aws::IMDSv2CredentialProvider {
         let mut service = aws::IMDSv2CredentialProvider::new();
-        let variable = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
-        if let Some(endpoint) =
-            self.variable_or_key(variable, profile, "ec2_metadata_service_endpoint")
-        {
+        if let Some(endpoint) = &self.metadata_endpoint {
             service = service.with_endpoint(endpoint.trim_end_matches('/'));
         }
         if self.allows_imdsv1 {
@@ -275,25 +328,25 @@ impl AwsSources {
     fn load(&self, name: &str) -> Result<Profile> {
         self.choice.load(name).map_err(Error::config_invalid)
     }
-
-    fn variable_or_key(&self, variable: &str, profile: &Profile, key: &str) -> Option<String> {
-        self.context.env_var(variable).or(profile.get(key).map(str::to_owned))
-    }
 }
 
 /// Whether the profile gets its role with other credentials, and not with a web identity.
 fn assumes_role(profile: &Profile) -> bool {
-    profile.get("role_arn").is_some() && profile.get("web_identity_token_file").is_none()
+    profile.has("role_arn") && !profile.has("web_identity_token_file")
 }
 
 /// The keys that are written in a profile, if it has any.
 fn keys_of(profile: &Profile) -> Result<Option<aws::Credential>> {
     let Some(id) = profile.get_beside_keys("aws_access_key_id") else { return Ok(None) };
-    let Some(secret) = profile.get_beside_keys("aws_secret_access_key") else {
+    let secret = profile.get_beside_keys("aws_secret_access_key").unwrap_or_default();
+    if id.is_empty() {
+        return Err(fault(profile, "has an empty aws_access_key_id"));
+    }
+    if secret.is_empty() {
         return Err(fault(profile, "has no aws_secret_access_key for its aws_access_key_id"));
-    };
-    let token = profile.get_beside_keys("aws_session_token");
-    let token = token.or(profile.get_beside_keys("aws_security_token"));
+    }
+    let token = profile.get_beside_keys("aws_security_token");
+    let token = token.or(profile.get_beside_keys("aws_session_token"));
     Ok(Some(aws::Credential {
         access_key_id: id.to_owned(),
         secret_access_key: secret.to_owned(),
@@ -323,6 +376,15 @@ fn effective_variables(
     choice: &ProfileChoice,
 ) -> HashMap<String, String> {
     let mut variables = reqsign::environment();
+    // For boto3, these override the profile even if they are empty.
+    for name in WEB_IDENTITY_VARIABLES {
+        if std::env::var_os(name).is_some() {
+            variables.entry(name.to_owned()).or_default();
+        }
+    }
+    if let Some(token) = variables.get("AWS_SECURITY_TOKEN").cloned() {
+        variables.insert("AWS_SESSION_TOKEN".to_owned(), token);
+    }
     for setting in settings.iter() {
         variables.insert(setting.name.to_uppercase(), setting.value.clone());
     }
@@ -342,6 +404,51 @@ fn effective_variables(
         }
     }
     variables
+}
+
+/// Shows `reqsign` a file `config` that has only the single sign-on of one profile, as the profile
+/// `default`. It takes these settings from nowhere else, and would read the real file by other rules.
+#[derive(Debug)]
+struct SsoConfig {
+    text: String,
+    /// Reads all other files, such as the token.
+    context: Context,
+}
+
+impl SsoConfig {
+    const PATH: &str = "(single sign-on)";
+
+    fn new(profile: &Profile, context: &Context) -> Result<Self> {
+        let line = |key: &str, value: Option<&str>| match value {
+            Some(value) if value.contains('\n') => {
+                Err(fault(profile, &format!("has an indented line below its {key}")))
+            }
+            Some(value) => Ok(format!("{key} = {value}\n")),
+            None => Ok(String::new()),
+        };
+
+        let mut text = "[default]\n".to_owned();
+        for key in ["sso_account_id", "sso_role_name", "sso_session", "sso_region", "sso_start_url"]
+        {
+            text += &line(key, profile.get(key))?;
+        }
+        if let Some(session) = profile.get("sso_session") {
+            text += &format!("[sso-session {session}]\n");
+            for key in ["sso_region", "sso_start_url"] {
+                text += &line(key, profile.get_for_sso_session(key))?;
+            }
+        }
+        Ok(Self { text, context: context.clone() })
+    }
+}
+
+impl FileRead for SsoConfig {
+    async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
+        if path == Self::PATH {
+            return Ok(self.text.clone().into_bytes());
+        }
+        self.context.file_read(path).await
+    }
 }
 
 /// Sends the requests of `reqsign`, and deals with the *hop limit* of EC2's metadata service.

@@ -9,14 +9,18 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// The domain of the ordinary regions.
 pub(super) const USUAL_DOMAIN: &str = "amazonaws.com";
 
-/// How the regions of each other partition begin, and its domain.
-const PARTITIONS: [(&str, &str); 6] = [
-    ("cn-", "amazonaws.com.cn"),
-    ("eu-isoe-", "cloud.adc-e.uk"),
-    ("eusc-", "amazonaws.eu"),
-    ("us-iso-", "c2s.ic.gov"),
-    ("us-isob-", "sc2s.sgov.gov"),
-    ("us-isof-", "csp.hci.ic.gov"),
+/// The name by which the AWS tools mean the hosts without a region.
+pub(in crate::storage::cloud) const GLOBAL_REGION: &str = "aws-global";
+
+/// How the regions of each other partition begin, its domain, and the domain in which services other
+/// than S3 have their hosts with IPv6.
+const PARTITIONS: [(&str, &str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn", "api.amazonwebservices.com.cn"),
+    ("eu-isoe-", "cloud.adc-e.uk", "api.cloud-aws.adc-e.uk"),
+    ("eusc-", "amazonaws.eu", "api.amazonwebservices.eu"),
+    ("us-iso-", "c2s.ic.gov", "api.aws.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov", "api.aws.scloud"),
+    ("us-isof-", "csp.hci.ic.gov", "api.aws.hci.ic.gov"),
 ];
 
 /// The settings of the AWS tools that choose between hosts for the same bucket.
@@ -75,14 +79,19 @@ impl HostPreferences {
     }
 }
 
-pub(super) fn domain_of(region: &str) -> &'static str {
-    let partition = PARTITIONS.iter().find(|(beginning, _)| region.starts_with(beginning));
-    partition.map_or(USUAL_DOMAIN, |(_, domain)| domain)
+pub(in crate::storage::cloud) fn domain_of(region: &str) -> &'static str {
+    let partition = PARTITIONS.iter().find(|(beginning, ..)| region.starts_with(beginning));
+    partition.map_or(USUAL_DOMAIN, |(_, domain, _)| domain)
+}
+
+pub(in crate::storage::cloud) fn dual_stack_domain_of(region: &str) -> &'static str {
+    let partition = PARTITIONS.iter().find(|(beginning, ..)| region.starts_with(beginning));
+    partition.map_or("api.aws", |(.., domain)| domain)
 }
 
 /// The domains of all partitions.
 pub(super) fn domains() -> impl Iterator<Item = &'static str> {
-    PARTITIONS.iter().map(|(_, domain)| *domain).chain([USUAL_DOMAIN])
+    PARTITIONS.iter().map(|(_, domain, _)| *domain).chain([USUAL_DOMAIN])
 }
 
 /// Whether this is the name of a *directory bucket* (S3 Express One Zone), such as

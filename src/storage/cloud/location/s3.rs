@@ -47,7 +47,7 @@ pub(in crate::storage::cloud) fn locate(
     let region = named.region.or(settings.get("aws_region")).or(settings.get("aws_default_region"));
     // The AWS tools use this region without any, and for their name of the global host.
     let region = match region {
-        None | Some("aws-global") => "us-east-1",
+        None | Some(amazon::GLOBAL_REGION) => "us-east-1",
         Some(region) => region,
     };
     let usual_server = amazon_server(amazon::domain_of(region));
