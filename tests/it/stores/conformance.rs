@@ -1,4 +1,5 @@
-//! The same tests on every store, because the guarantees must not depend on the store.
+//! The same tests on every store, because the guarantees must not depend on the store. Each emulator
+//! has the profile of its cloud.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -22,7 +23,7 @@ use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
-    and_bucket:
+    as_in_clouds:
     tasks_exclude_each_other_and_tokens_rise,
     crashed_holder_is_replaced_by_a_waiter,
     crashed_holder_is_replaced_by_the_stores_clock,
@@ -353,6 +354,8 @@ async fn lease_without_auto_renewal_lasts_while_it_is_renewed(test_store: TestSt
     let lock = store.open().await.expect("opens").lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     for _ in 0..4 {
+        // A throttled write would wait on that clock for ever.
+        pause(test_store.write_interval()).await;
         clock.advance(SHORT_TTL / 4);
         guard.renew().await.expect("renews");
     }

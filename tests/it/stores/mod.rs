@@ -8,6 +8,7 @@ mod deletions;
 mod diagnosis;
 mod names;
 mod policies;
+mod profiles;
 mod request_queue;
 mod s3_dialects;
 mod shared_clients;

@@ -32,6 +32,12 @@ impl TestStore {
         Self { backend, url, memory: Arc::new(InMemory::new()) }
     }
 
+    /// Gives an emulator the profile of its cloud: see [`TestUrl::like_its_cloud`].
+    #[must_use]
+    pub fn like_its_cloud(self) -> Self {
+        Self { url: self.url.map(TestUrl::like_its_cloud), ..self }
+    }
+
     /// The backend of the prefix.
     pub fn backend(&self) -> Backend {
         self.backend
@@ -47,9 +53,20 @@ impl TestStore {
         if self.backend == Backend::Bucket { SHORT_TTL } else { EXPIRING_TTL }
     }
 
-    /// [`FAST_RENEWAL`], or more for a real bucket, where an object may take only one write a second.
+    /// [`FAST_RENEWAL`], or more where the renewals would leave others no room to write.
     pub fn fast_renewal(&self) -> Duration {
-        if self.backend == Backend::Bucket { Duration::from_secs(3) } else { FAST_RENEWAL }
+        FAST_RENEWAL.max(3 * self.write_interval())
+    }
+
+    /// The time between two writes of one object that the store sustains. For a real bucket, we
+    /// expect the worst.
+    pub fn write_interval(&self) -> Duration {
+        let is_imitation = self.url.as_ref().is_some_and(|url| url.cloud_proxy().is_some());
+        match self.backend.cloud() {
+            Some(cloud) if is_imitation => cloud.profile().limits.write_interval,
+            _ if self.backend == Backend::Bucket => Duration::from_secs(1),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Writes an object below the prefix, without the library's client.
@@ -81,13 +98,13 @@ impl TestStore {
         self.with_retries(|| objects.delete(&path)).await.expect("the test's object is deleted");
     }
 
-    /// Repeats a write that a real bucket has refused, which it may do right after another write.
+    /// Repeats a write that a cloud has refused, which it may do right after another write.
     #[allow(clippy::disallowed_methods, reason = "a bucket throttles in real time")]
     async fn with_retries<T, F>(&self, write: impl Fn() -> F) -> object_store::Result<T>
     where
         F: Future<Output = object_store::Result<T>>,
     {
-        let retries = if self.backend == Backend::Bucket { 10 } else { 0 };
+        let retries = if self.write_interval().is_zero() { 0 } else { 10 };
         for _ in 0..retries {
             if let Ok(written) = write().await {
                 return Ok(written);
@@ -176,12 +193,15 @@ pub fn install_crypto_provider() {
 /// Makes a test of each async function on every store, in a module named after the store. Those on emulators are
 /// ignored unless they are asked for. Windows has no directory store.
 ///
-/// With `and_bucket:` before the functions, there is also a module `bucket`. Its tests may cost money, so only
-/// `./test bucket` runs them.
+/// With `as_in_clouds:` before the functions, each emulator has the profile of its cloud, and there is also a
+/// module `bucket` for a real one. Its tests may cost money, so only `./test bucket` runs them.
 #[macro_export]
 macro_rules! on_every_store {
-    (and_bucket: $($body:ident),* $(,)?) => {
-        $crate::on_every_store!($($body),*);
+    (as_in_clouds: $($body:ident),* $(,)?) => {
+        $crate::on_store!(memory Memory, test_store => test_store; $($body)*);
+        #[cfg(unix)]
+        $crate::on_store!(file File, test_store => test_store; $($body)*);
+        $crate::on_every_http_store!(test_store => test_store.like_its_cloud(); $($body),*);
         $crate::on_store!(bucket Bucket, test_store => test_store;
             $(#[ignore = "needs the bucket of ./test bucket"] $body)*);
     };
