@@ -17,6 +17,8 @@ use crate::runtime::rng::SeededRandomness;
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
 use crate::storage::open;
+#[cfg(feature = "__http")]
+pub use crate::storage::response_watch::ResponseWatch;
 pub use crate::storage::simulated_connector::SimulatedConnector;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;

@@ -46,6 +46,8 @@ mod options;
 mod outcome;
 mod records;
 mod replica;
+#[cfg(all(feature = "__http", feature = "__internals"))]
+pub(crate) mod response_watch;
 mod retry;
 #[cfg(feature = "__http")]
 mod shared_clients;

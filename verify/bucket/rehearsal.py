@@ -2,7 +2,7 @@
 """Tests `./test bucket` itself, on servers of this host: rehearsal.py PROXY [SCENARIO…]
 
 PROXY is the program fault-proxy. It counts the requests of each run, and gives a server the latency and
-the write limit of a cloud. `./test bucket-rehearsal` starts the emulators, and puts SeaweedFS's `weed` into PATH.
+the profile of a cloud. `./test bucket-rehearsal` starts the emulators, and puts SeaweedFS's `weed` into PATH.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leasel
 
 def main():
     scenarios = [refusals, secrets_in_errors, leftovers, failure, ctrl_c]
-    scenarios += [minio, azurite, seaweedfs, distant_gcs, counted_refusals]
+    scenarios += [minio, azurite, seaweedfs, distant_gcs, counted_refusals, profiles]
     by_name = {scenario.__name__: scenario for scenario in scenarios}
     for name in sys.argv[2:] or by_name:
         print(f"-- {name}", flush=True)
@@ -97,8 +97,9 @@ def minio():
 
 
 def azurite():
-    with new_bucket(emulator("AZURITE"), NO_DELAY) as bucket:
-        assert_passes(start(bucket.url), bucket)
+    with new_bucket(emulator("AZURITE"), ["--profile", "azure"]) as bucket:
+        report = assert_passes(start(bucket.url), bucket)
+    assert differences(report) == [], report
 
 
 def seaweedfs():
@@ -108,21 +109,31 @@ def seaweedfs():
 
 def distant_gcs():
     """The slowest store that the test is meant for: 300 ms for a request, and one write a second."""
-    with new_bucket(emulator("GCS"), ["--latency", "300", "--limits", "gcs"]) as bucket:
+    with new_bucket(emulator("GCS"), ["--latency", "300", "--profile", "gcs", "--limits", "gcs"]) as bucket:
         report = assert_passes(start(bucket.url), bucket)
     assert_limit(report, 1, refused_writes_count="No.")
+    assert "That fits: the profile of Google has 1." in report
     fastest = re.search(r"\| conditional update \| \d+ of \d+ \| ([\d.]+) ms", report)
     assert float(fastest[1]) >= 300
 
 
 def counted_refusals():
     with new_bucket(emulator("GCS"), ["--latency", "20", "--limits", "strict", "--object-writes", "3"]) as bucket:
-        environment = os.environ | {"LEASELOCK_TEST_BUCKET": bucket.url.replace("?", f"/leaselock-test-{'1' * 32}?")}
-        program = run.PROGRAMS / "leaselock-bucket"
-        report = subprocess.check_output([program, "write-limit"], env=environment, text=True)
-        subprocess.run([program, "clean"], env=environment, check=True)
-    print(report)
+        report = measure("write-limit", bucket)
     assert_limit(report, 3, refused_writes_count="Yes.")
+
+
+def profiles():
+    """An emulator differs from its cloud's profile, until the proxy gives it that profile."""
+    for name, profile, known_difference in [
+        ("MINISTACK", "s3", "the `Date` of a 404 is before the last write by up to"),
+        ("AZURITE", "azure", "`Inc./7` and `Inc/7` are one object"),
+        ("GCS", "gcs", "a key of 1025 bytes"),
+    ]:
+        with new_bucket(emulator(name), NO_DELAY) as bucket:
+            assert known_difference in differences(measure("profile", bucket))
+        with new_bucket(emulator(name), ["--profile", profile]) as bucket:
+            assert differences(measure("profile", bucket)) == []
 
 
 def failure():
@@ -196,6 +207,23 @@ def assert_passes(test, bucket):
     report = output[output.index("## `./test bucket") :]
     assert bucket.name not in report and "127.0.0.1" not in report
     return report
+
+
+def measure(what, bucket):
+    """Runs one of the measurements alone, and returns its section of the report."""
+    environment = os.environ | {"LEASELOCK_TEST_BUCKET": bucket.url.replace("?", f"/leaselock-test-{'1' * 32}?")}
+    program = run.PROGRAMS / "leaselock-bucket"
+    report = subprocess.check_output([program, what], env=environment, text=True)
+    subprocess.run([program, "clean"], env=environment, check=True)
+    print(report)
+    return report
+
+
+def differences(report):
+    """The behaviours in which the report says that the bucket differs from its profile."""
+    found = re.findall(r"^\| ([^|]+) \| [^|]+ \| \*\*differs", report, re.MULTILINE)
+    assert f"differs from the profile in {len(found)} of" in report, report
+    return found
 
 
 def assert_limit(report, writes_per_second, refused_writes_count):

@@ -163,6 +163,7 @@ class Run:
     def test(self, tests):
         parts = {
             "Check of the store": self.check_store,
+            "Differences from the profile": lambda: self.measure("profile"),
             "Latencies": lambda: self.measure("latencies"),
             "Writes to one object": lambda: self.measure("write-limit"),
             "Conformance tests": lambda: self.run_conformance(tests),

@@ -225,6 +225,8 @@ impl ObservingClient {
 
         ObservedResponse {
             status: response.status().as_u16(),
+            #[cfg(feature = "__internals")]
+            date: date_of(headers),
             now,
             shape,
             usual: Arc::clone(usual),

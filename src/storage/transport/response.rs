@@ -84,6 +84,9 @@ impl UsualShape {
 #[derive(Debug, Default)]
 pub(in crate::storage) struct ObservedResponse {
     pub(in crate::storage) status: u16,
+    /// Its `Date`, which only our verifiers look at. The library must go by `now`.
+    #[cfg(all(feature = "__http", feature = "__internals"))]
+    pub(in crate::storage) date: Option<crate::runtime::clock::WallTime>,
     /// The store's time, if the response had a trustworthy date.
     pub(in crate::storage) now: Option<StoreTimeBounds>,
     pub(in crate::storage) shape: ResponseShape,

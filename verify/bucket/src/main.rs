@@ -14,9 +14,11 @@ use crate::prefix::{Result, TestPrefix};
 
 mod latencies;
 mod prefix;
+mod profile;
 mod write_limit;
 
-const USAGE: &str = "usage: LEASELOCK_TEST_BUCKET=URL leaselock-bucket latencies|write-limit|clean";
+const USAGE: &str =
+    "usage: LEASELOCK_TEST_BUCKET=URL leaselock-bucket profile|latencies|write-limit|clean";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -33,10 +35,12 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<String> {
-    let prefix = TestPrefix::open(&Backend::Bucket.url().ok_or(USAGE)?)?;
+    let url = Backend::Bucket.url().ok_or(USAGE)?;
+    let (prefix, cloud) = (TestPrefix::open(&url)?, profile::cloud_of(&url));
     match std::env::args().nth(1).as_deref() {
+        Some("profile") => profile::compare(&prefix, cloud).await,
         Some("latencies") => latencies::measure(&prefix).await,
-        Some("write-limit") => write_limit::measure(&prefix).await,
+        Some("write-limit") => write_limit::measure(&prefix, cloud).await,
         Some("clean") => Ok(format!("deleted {} objects", prefix.delete_all().await?)),
         _ => Err(USAGE.into()),
     }

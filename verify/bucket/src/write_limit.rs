@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use leaselock_test_support::bucket::Cloud;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
 use tokio::time::{Interval, MissedTickBehavior};
@@ -39,7 +40,7 @@ const REST: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// The object cannot be created, or most writes of a stage have failed for another reason.
-pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
+pub(crate) async fn measure(prefix: &TestPrefix, cloud: Cloud) -> Result<String> {
     let key = prefix.key("write-limit");
     let outdated = prefix.write(&key, PutMode::Create).await?;
     let mut writer = Writer { prefix, key: &key, version: outdated.clone() };
@@ -52,7 +53,8 @@ pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
             break;
         }
     }
-    let mut text = format!("{}\n{}\n\n", table(&stages), describe_limit(&stages));
+    let mut text = format!("{}\n{} ", table(&stages), describe_limit(&stages));
+    text += &format!("{}\n\n", compare_limit(&stages, cloud));
 
     text += "**Do refused writes count against the limit?** ";
     if stages[0].is_throttled() {
@@ -220,9 +222,14 @@ fn table(stages: &[Stage]) -> String {
     table
 }
 
-fn describe_limit(stages: &[Stage]) -> String {
+/// The most writes a second that the object has taken before it was throttled.
+fn unthrottled_rate(stages: &[Stage]) -> f64 {
     let unthrottled = stages.iter().take_while(|stage| !stage.is_throttled());
-    let taken = unthrottled.map(|stage| stage.per_second(stage.accepted)).fold(0.0, f64::max);
+    unthrottled.map(|stage| stage.per_second(stage.accepted)).fold(0.0, f64::max)
+}
+
+fn describe_limit(stages: &[Stage]) -> String {
+    let taken = unthrottled_rate(stages);
     let answer = match stages.iter().position(Stage::is_throttled) {
         Some(0) => format!("Fewer than {:.1}.", stages[0].sent_rate()),
         Some(first) => format!("Between {taken:.1} and {:.1}.", stages[first].sent_rate()),
@@ -231,6 +238,15 @@ fn describe_limit(stages: &[Stage]) -> String {
         ),
     };
     format!("**How many writes a second does one object take?** {answer}")
+}
+
+fn compare_limit(stages: &[Stage], cloud: Cloud) -> String {
+    let limit = 1.0 / cloud.profile().limits.write_interval.as_secs_f64();
+    // A burst can carry a short stage at up to twice the limit.
+    let takes_more = unthrottled_rate(stages) > 2.0 * limit;
+    let takes_fewer = stages.iter().any(|stage| stage.is_throttled() && stage.sent_rate() < limit);
+    let verdict = if takes_more || takes_fewer { "**differs**" } else { "fits" };
+    format!("That {verdict}: the profile of {cloud:?} has {limit:.0}.")
 }
 
 /// Whether refused writes count. `limit` is the first stage that was throttled.
@@ -263,6 +279,16 @@ mod tests {
         assert!(limit(&[stage(4, 0), stage(6, 4), stage(5, 15)]).ends_with("Between 0.8 and 2.0."));
         assert!(limit(&[stage(4, 1), stage(50, 0), stage(45, 0)]).contains("At least 10.0."));
         assert!(limit(&[stage(2, 2)]).ends_with("Fewer than 0.8."));
+    }
+
+    #[test]
+    fn limit_is_compared_with_the_profile() {
+        let fits = |stages: &[Stage]| {
+            Cloud::ALL.map(|cloud| compare_limit(stages, cloud).starts_with("That fits"))
+        };
+        assert_eq!(fits(&[stage(4, 0), stage(6, 4)]), [false, false, true]);
+        assert_eq!(fits(&[stage(75, 0), stage(80, 80)]), [true, false, false]);
+        assert_eq!(fits(&[stage(320, 0)]), [false, true, false]);
     }
 
     #[test]
