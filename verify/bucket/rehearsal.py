@@ -125,15 +125,21 @@ def counted_refusals():
 
 def profiles():
     """An emulator differs from its cloud's profile, until the proxy gives it that profile."""
-    for name, profile, known_difference in [
-        ("MINISTACK", "s3", "the `Date` of a 404 is before the last write by up to"),
-        ("AZURITE", "azure", "`Inc./7` and `Inc/7` are one object"),
-        ("GCS", "gcs", "a key of 1025 bytes"),
+    # The proxy leaves conditional reads and most of a listing to the emulator.
+    of_fake_gcs = [
+        "the `Date` of a 304 is before the last write by up to",
+        "listings have ETags without quotes",
+        "listings have fractions of a second",
+    ]
+    for name, profile, known_difference, remaining in [
+        ("MINISTACK", "s3", "the `Date` of a 404 is before the last write by up to", []),
+        ("AZURITE", "azure", "`Inc./7` and `Inc/7` are one object", []),
+        ("GCS", "gcs", "a key of 1025 bytes", of_fake_gcs),
     ]:
         with new_bucket(emulator(name), NO_DELAY) as bucket:
             assert known_difference in differences(measure("profile", bucket))
         with new_bucket(emulator(name), ["--profile", profile]) as bucket:
-            assert differences(measure("profile", bucket)) == []
+            assert differences(measure("profile", bucket)) == remaining
 
 
 def failure():
