@@ -84,7 +84,12 @@ impl<'a> ObjectRequests<'a> {
         // loop. One request gets half of the time, to leave room for another if it hangs.
         let until = store.clock.now().boot.plus(*timeout);
         let attempts = if client.is_some() { u32::MAX } else { 1 };
-        let retry = RetryPolicy { request: *timeout / 2, until, attempts };
+        let retry = RetryPolicy {
+            request: *timeout / 2,
+            until,
+            attempts,
+            throttling_patience: Duration::ZERO,
+        };
 
         Ok(Self { access, path, key, retry, backoff: store.backoff(), pad: !etags_are_unique })
     }

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use object_store::ObjectStore;
@@ -103,6 +104,7 @@ impl DirectRecord<'_> {
             request: DEFAULT_REQUEST_TIMEOUT,
             until: store.clock.now().boot,
             attempts: 1,
+            throttling_patience: Duration::ZERO,
         };
 
         // A new nonce gives the body a new ETag, and lets the write recognise itself (hazards H1,

@@ -85,6 +85,7 @@ pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
 use crate::protocol::admission::queue::note_crowd;
 use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, Ticket};
+use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::{Read, RetryPolicy, WriteOutcome};
 use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Nonce};
@@ -604,7 +605,14 @@ impl RecordMachine {
         let is_alone = self.leases.is_empty() && self.acquirers.is_empty();
         let attempts = if source == WriteSource::Update && is_alone { UPDATE_ATTEMPTS } else { 1 };
 
-        RetryPolicy { request, until: deadline, attempts }
+        // Throttling is worth a short wait even then: no longer than one request may take anyway.
+        let throttling_patience = match source {
+            WriteSource::Update if is_alone => THROTTLING_PATIENCE,
+            WriteSource::Update => THROTTLING_PATIENCE.min(request),
+            WriteSource::Leases | WriteSource::Acquirers => Duration::ZERO,
+        };
+
+        RetryPolicy { request, until: deadline, attempts, throttling_patience }
     }
 
     /// The timeout of a request. Everybody may have to wait behind it, so the shortest one applies.
@@ -952,7 +960,7 @@ impl RecordMachine {
         }
 
         // This is true once in each outage, so that waiting callers leave a warning but no flood.
-        if self.acquirers.should_report_outage() {
+        if self.acquirers.should_report_outage(error) {
             self.outbox.emit(Event::Outage(error.clone()));
         }
     }

@@ -43,6 +43,11 @@ pub(crate) const POLLING: BackoffRange =
 pub(crate) const RETRYING: BackoffRange =
     BackoffRange { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
 
+/// For how long a request that the store throttles is repeated, however few attempts it would get
+/// otherwise. Some stores accept one write a second to an object, and several quick attempts would all
+/// fall into that second. Even with the longest pause of [`RETRYING`], one comes after two seconds.
+pub(crate) const THROTTLING_PATIENCE: Duration = Duration::from_secs(4);
+
 impl BackoffRange {
     /// Raises the bound of the first delay to `first`, but not above the cap.
     ///

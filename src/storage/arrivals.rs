@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{Attributes, PutMode};
 
 use crate::record::{arrival_name, key, member_of_arrival};
+use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::outcome::RetryPolicy;
 use crate::storage::retry::Retries;
 use crate::storage::transport::Transport;
@@ -93,7 +94,12 @@ pub(super) async fn delete(transport: &Transport, folder: Nonce, members: Vec<St
 /// The crowd that has just arrived may have made the store throttle, which soon passes.
 async fn delete_with_retries(transport: &Transport, key: Path) -> Result<()> {
     let until = transport.now().plus(MAX_DELETION_TIME);
-    let policy = RetryPolicy { request: MIN_TIMEOUT, until, attempts: MAX_DELETION_ATTEMPTS };
+    let policy = RetryPolicy {
+        request: MIN_TIMEOUT,
+        until,
+        attempts: MAX_DELETION_ATTEMPTS,
+        throttling_patience: THROTTLING_PATIENCE,
+    };
     // Like a read, a deletion can be repeated without a look at what became of it.
     let delete = |timeout| transport.delete(&key, timeout);
     Retries::new(transport, policy).read(delete, |kind| kind == ErrorKind::Unavailable).await

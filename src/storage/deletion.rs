@@ -11,6 +11,7 @@ use object_store::PutMode;
 use object_store::path::Path;
 
 use crate::record::key;
+use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::runtime::clock;
 use crate::storage::RecordStore;
 use crate::storage::backend::Backend;
@@ -23,7 +24,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 
 /// The timeout of each request. No lease depends on these requests, so they can be patient.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a request without a clear answer is sent.
+/// How often a request without a clear answer is sent, unless the store throttles it.
 const ATTEMPTS: u32 = 4;
 
 /// An object that may be deleted next.
@@ -133,7 +134,12 @@ impl RecordStore {
     /// The limits for the attempts of one request that begins now.
     pub(super) fn patient_policy(&self) -> RetryPolicy {
         let until = self.transport.now().plus(REQUEST_TIMEOUT);
-        RetryPolicy { request: REQUEST_TIMEOUT, until, attempts: ATTEMPTS }
+        RetryPolicy {
+            request: REQUEST_TIMEOUT,
+            until,
+            attempts: ATTEMPTS,
+            throttling_patience: THROTTLING_PATIENCE,
+        }
     }
 
     /// Repeats a request that is harmless to repeat, while the store is unavailable.

@@ -87,7 +87,7 @@ use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
 pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
-pub(crate) use crate::storage::transport::hints::is_full;
+pub(crate) use crate::storage::transport::hints::{is_full, is_throttled};
 pub(crate) use crate::storage::transport::queue::Priority;
 pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
@@ -442,7 +442,12 @@ impl RecordStore {
         let unused = SessionAddress { id: HolderId::from_random(self.rng.bits()), ticket: None };
         let key = key::session_key(&self.prefix, model, &unused);
         let until = self.clock.now().boot.plus(timeout);
-        let policy = RetryPolicy { request: timeout, until, attempts: 1 };
+        let policy = RetryPolicy {
+            request: timeout,
+            until,
+            attempts: 1,
+            throttling_patience: Duration::ZERO,
+        };
 
         let creates = self.does_update_create(&key, version, policy).await?;
         if creates {

@@ -78,4 +78,7 @@ pub struct RetryPolicy {
     /// The largest number of attempts, including the first. The read-back of a write counts its own
     /// attempts.
     pub attempts: u32,
+    /// For this long after the first failure, an attempt that the store has throttled is followed by
+    /// another, even beyond `attempts`.
+    pub throttling_patience: Duration,
 }

@@ -18,11 +18,13 @@
 use std::time::Duration;
 
 use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::BootTime;
 use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::hints::is_throttled;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -41,13 +43,21 @@ pub(super) struct Retries<'a> {
     transport: &'a Transport,
     backoff: Backoff,
     policy: RetryPolicy,
+    /// When the first attempt had failed.
+    failing_since: Option<BootTime>,
     /// See [`Self::were_all_rejected`].
     all_rejected: bool,
 }
 
 impl<'a> Retries<'a> {
     pub(super) fn new(transport: &'a Transport, policy: RetryPolicy) -> Self {
-        Self { transport, backoff: transport.backoff(), policy, all_rejected: true }
+        Self {
+            transport,
+            backoff: transport.backoff(),
+            policy,
+            failing_since: None,
+            all_rejected: true,
+        }
     }
 
     /// Whether each attempt of the write was answered with "precondition failed", or certainly had
@@ -134,7 +144,7 @@ impl<'a> Retries<'a> {
             if is_permanent && !may_be_applied {
                 break;
             }
-            if self.back_off(attempt).await == NextAttempt::Forbidden {
+            if self.back_off(attempt, error.is_throttled()).await == NextAttempt::Forbidden {
                 break;
             }
             error = match write.send(self.transport, capabilities, self.policy).await {
@@ -173,19 +183,25 @@ impl<'a> Retries<'a> {
             if !can_retry(error.kind()) {
                 return Err(error);
             }
-            if self.back_off(attempt).await == NextAttempt::Forbidden {
+            if self.back_off(attempt, is_throttled(&error)).await == NextAttempt::Forbidden {
                 return Err(error);
             }
         }
     }
 
     /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
-    async fn back_off(&mut self, attempts_made: u32) -> NextAttempt {
-        let resume = self.transport.now().plus(self.backoff.next());
+    async fn back_off(&mut self, attempts_made: u32, was_throttled: bool) -> NextAttempt {
+        let now = self.transport.now();
+        let resume = now.plus(self.backoff.next());
+        let failing_since = *self.failing_since.get_or_insert(now);
+        let is_patient =
+            was_throttled && resume.since(failing_since) < self.policy.throttling_patience;
+        let has_attempts_left = attempts_made < self.policy.attempts || is_patient;
+
         // If the sleep would end after `until`, no attempt could follow it, so we give up now.
-        // Callers whose clock cannot sleep set `attempts` to 1, and so never reach the sleep, which
-        // would not end.
-        if attempts_made >= self.policy.attempts || resume >= self.policy.until {
+        // Callers whose clock cannot sleep allow one attempt and have no patience, and so never reach
+        // the sleep, which would not end.
+        if !has_attempts_left || resume >= self.policy.until {
             return NextAttempt::Forbidden;
         }
 

@@ -21,7 +21,9 @@ use std::time::Duration;
 use crate::lease::options::LeaseConfig;
 use crate::machine::acquire::decide::Decider;
 pub(super) use crate::machine::acquire::decide::{Earlier, Next, View};
-use crate::machine::acquire::outage::{FailureStreak, MAX_TRY_FAILURES};
+use crate::machine::acquire::outage::{
+    FailureStreak, MAX_TRY_FAILURES, THROTTLED_FAILURES_TO_REPORT,
+};
 use crate::machine::acquire::pending::PendingAcquire;
 pub(super) use crate::machine::acquire::pending::{OwnEntryInRecord, Resolution, Withdrawn};
 use crate::machine::acquire::sessions::SessionCache;
@@ -39,6 +41,7 @@ use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::record::{Kind, Record, SessionAddress};
 use crate::runtime::backoff::RETRYING;
+use crate::storage::is_throttled;
 use crate::types::error::Error;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
@@ -518,7 +521,7 @@ impl Acquirers {
         let mut giving_up = Vec::new();
         for (index, acquire) in self.pending.iter_mut().enumerate().rev() {
             let is_own_request = sent_for.includes(acquire);
-            let streak = acquire.on_request_failed(cx.now.boot);
+            let streak = acquire.on_request_failed(error, cx.now.boot);
             let should_fail = if is_transient(error) {
                 // The store is in trouble for everybody, and each bears that as long as it can.
                 streak.is_too_long_for(acquire.request(), retry_at, cx.now.boot)
@@ -537,8 +540,10 @@ impl Acquirers {
     /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once
     /// in each outage, so that the log is not flooded. If all have given up, their callers have the
     /// error, and there is nothing to warn of.
-    pub(super) fn should_report_outage(&self) -> bool {
-        self.retry.failures() == MAX_TRY_FAILURES && !self.is_empty()
+    pub(super) fn should_report_outage(&self, error: &Error) -> bool {
+        let due_at =
+            if is_throttled(error) { THROTTLED_FAILURES_TO_REPORT } else { MAX_TRY_FAILURES };
+        self.retry.failures() == due_at && !self.is_empty()
     }
 
     /// Keeps what we know of sessions from expiring before the decision that waits for this query

@@ -2,11 +2,15 @@
 //!
 //! A caller who waits "for ever" means to wait for a holder, not for a store that is down. So even
 //! that wait ends with an error after an outage of 30 to 45 seconds. An acquisition with a deadline
-//! tries until then, and one that does not wait tries four times.
+//! tries until then, and one that does not wait tries four times, or for a few seconds if the
+//! store throttles it.
 
 use std::time::Duration;
 
 use crate::machine::io::{AcquireRequest, Wait};
+use crate::runtime::backoff::THROTTLING_PATIENCE;
+use crate::storage::is_throttled;
+use crate::types::error::Error;
 use crate::types::time::BootTime;
 
 /// The bounds of [`tolerated_outage`]. The lower one lets a short TTL, with its short timeouts,
@@ -18,23 +22,29 @@ const MAX_OUTAGE: Duration = Duration::from_secs(45);
 /// it is the point at which we log a warning. A few attempts get past a stray error, and still
 /// answer within moments.
 pub(super) const MAX_TRY_FAILURES: u32 = 4;
+/// The point of that warning while the store throttles. A store that accepts one write a second
+/// refuses several quick attempts in ordinary use, but hardly ever this many.
+pub(super) const THROTTLED_FAILURES_TO_REPORT: u32 = 12;
 
 /// The requests that have failed in a row, since an acquisition last heard from the store.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct FailureStreak {
     since: BootTime,
     failures: u32,
+    /// Whether the store has throttled the last of them.
+    is_throttled: bool,
 }
 
 impl FailureStreak {
     /// An outage that began at `since`. No failure is counted yet: `on_failure` does that, also for
     /// the first.
     pub(super) fn starting_at(since: BootTime) -> Self {
-        Self { since, failures: 0 }
+        Self { since, failures: 0, is_throttled: false }
     }
 
-    pub(super) fn on_failure(&mut self) {
+    pub(super) fn on_failure(&mut self, error: &Error) {
         self.failures += 1;
+        self.is_throttled = is_throttled(error);
     }
 
     /// Whether `request` should fail now, rather than try again at `retry_at`.
@@ -45,7 +55,11 @@ impl FailureStreak {
         now: BootTime,
     ) -> bool {
         match request.wait {
-            Wait::Try => self.failures >= MAX_TRY_FAILURES,
+            Wait::Try => {
+                let is_patient =
+                    self.is_throttled && retry_at.since(self.since) < THROTTLING_PATIENCE;
+                self.failures >= MAX_TRY_FAILURES && !is_patient
+            }
             // No attempt is left before the deadline, so waiting for it would only delay the error.
             Wait::Until(deadline) => retry_at >= deadline,
             Wait::Forever => {

@@ -230,9 +230,9 @@ impl PendingAcquire {
     }
 
     /// Counts a failed request, and returns the streak so far.
-    pub(super) fn on_request_failed(&mut self, now: BootTime) -> FailureStreak {
+    pub(super) fn on_request_failed(&mut self, error: &Error, now: BootTime) -> FailureStreak {
         let streak = self.failures.get_or_insert(FailureStreak::starting_at(now));
-        streak.on_failure();
+        streak.on_failure(error);
         *streak
     }
 

@@ -31,7 +31,9 @@ use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal};
 use crate::record::{
     EndReason, Explanation, HolderEntry, PendingBreak, Record, SharedHistoryEntry,
 };
+use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::WriteOutcome;
+use crate::storage::is_throttled;
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
@@ -40,7 +42,7 @@ use crate::types::token::FencingToken;
 /// How often an operation of a guard is tried before its caller gets the error. Automatic renewals
 /// and releases have no such limit: they are retried for as long as the lease lasts, although a
 /// release also ends at a permanent error. The number is small because a caller is waiting, and can
-/// try again itself.
+/// try again itself. While the store throttles, it gets [`THROTTLING_PATIENCE`] in any case.
 const MAX_OP_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug)]
@@ -85,6 +87,8 @@ struct PendingOp {
     id: OpId,
     op: LeaseOp,
     failures: u32,
+    /// When the store first throttled its write.
+    throttled_since: Option<BootTime>,
 }
 
 /// What a new snapshot means for a lease.
@@ -232,7 +236,7 @@ impl HeldLease {
     /// has failed, at the latest when the lease ends.
     pub(super) fn submit(&mut self, id: OpId, op: LeaseOp) {
         debug_assert!(!self.is_releasing(), "a guard that has ended asks for nothing");
-        self.ops.push(PendingOp { id, op, failures: 0 });
+        self.ops.push(PendingOp { id, op, failures: 0, throttled_since: None });
     }
 
     /// Notes that the guard has ended, which stops automatic renewals. Nothing is written yet: the
@@ -528,6 +532,7 @@ impl HeldLease {
         &mut self,
         mutation: Mutation,
         error: &Error,
+        now: BootTime,
         outbox: &mut Outbox,
     ) {
         outbox.emit(Event::RenewalFailed(self.guard, error.clone()));
@@ -535,8 +540,14 @@ impl HeldLease {
         if let Mutation::LeaseOp(id) = mutation
             && let Some(index) = self.ops.iter().position(|pending| pending.id == id)
         {
-            self.ops[index].failures += 1;
-            if self.ops[index].failures >= MAX_OP_ATTEMPTS || !is_transient(error) {
+            let pending = &mut self.ops[index];
+            pending.failures += 1;
+            let mut has_attempts_left = pending.failures < MAX_OP_ATTEMPTS;
+            if is_throttled(error) {
+                let since = *pending.throttled_since.get_or_insert(now);
+                has_attempts_left |= now.since(since) < THROTTLING_PATIENCE;
+            }
+            if !has_attempts_left || !is_transient(error) {
                 self.ops.remove(index);
                 outbox.reply(id, Err(error.clone()));
             }

@@ -392,7 +392,7 @@ impl Leases {
 
             // A conflict without an error is retried at once, and the guard need not hear of it.
             let Some(error) = error else { continue };
-            lease.on_write_failed(mutation, error, outbox);
+            lease.on_write_failed(mutation, error, cx.now.boot, outbox);
             // A lease that is in use is never given up for a failed write. It is valid until its
             // deadline, and a later renewal may still succeed.
             if !lease.is_releasing() {

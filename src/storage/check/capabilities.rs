@@ -439,9 +439,10 @@ impl Capabilities {
         let dialect = Dialect { bare_e_tags, ..found };
 
         // The first attempt may lose a race against the line of another origin, or meet a brief
-        // outage.
-        if cache::update(transport, origin, update, dialect).await.is_ok() {
-            return;
+        // outage. A store that throttles it may accept only one write a second.
+        let Err(error) = cache::update(transport, origin, update, dialect).await else { return };
+        if error.is_throttled() {
+            transport.pause_until(transport.now().plus(Duration::from_millis(1100))).await;
         }
         match cache::update(transport, origin, update, dialect).await {
             Ok(()) => {}

@@ -180,7 +180,11 @@ impl RecordStore {
         }
         let (contested, version) = self.read_scratch(&key).await?;
         self.pause(rest).await;
-        let policy = RetryPolicy { attempts: 1, ..self.patient_policy() };
+        let policy = RetryPolicy {
+            attempts: 1,
+            throttling_patience: Duration::ZERO,
+            ..self.patient_policy()
+        };
 
         let record = self.empty_record(&key);
         let update = self.compare_and_swap(&key, Some(&version), &record, policy);
@@ -202,6 +206,8 @@ impl RecordStore {
                 WriteOutcome::Applied(_) | WriteOutcome::Conflict(_),
                 Ok(()) | Err(RequestError::PreconditionFailed(_)),
             ) => Ok(Race::Decided),
+            // A store with a strict limit throttles the loser before it looks at its condition.
+            (WriteOutcome::Applied(_), Err(error)) if error.is_throttled() => Ok(Race::Decided),
             _ => Ok(Race::Unclear),
         }
     }

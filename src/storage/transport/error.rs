@@ -26,7 +26,9 @@ use crate::storage::backend::Delivery;
 use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::answers::{self, Outlook};
 use crate::storage::transport::error_text::ErrorText;
-use crate::storage::transport::hints::{self, NoConnection, StoreFull, UnusableResponse};
+use crate::storage::transport::hints::{
+    self, NoConnection, StoreFull, Throttled, UnusableResponse,
+};
 use crate::storage::transport::response::Exchange;
 use crate::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
@@ -304,6 +306,12 @@ impl RequestError {
     /// If we recognise the cause, that decides the message and the hint. It never changes the kind,
     /// on which callers base their retries.
     pub(in crate::storage) fn into_error(self, key: &Path) -> Error {
+        let is_throttled = self.is_throttled();
+        let error = self.explain(key);
+        if is_throttled { error.with_detail(Throttled) } else { error }
+    }
+
+    fn explain(self, key: &Path) -> Error {
         let (kind, message, cause) = match self {
             Self::NotApplied { kind, message, cause } => (kind, message, cause),
             Self::Denied { kind, cause, .. } => (kind, "the store denied access", cause),

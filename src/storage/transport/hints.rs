@@ -45,6 +45,15 @@ pub(in crate::storage) struct UnusableResponse(pub(in crate::storage) Error);
 #[derive(Debug)]
 pub(super) struct StoreFull;
 
+/// The detail of an [`Error`] for which a server has asked for fewer requests.
+#[derive(Debug)]
+pub(super) struct Throttled;
+
+/// Whether the store has answered 429 or 503, which may pass within a second or so.
+pub(crate) fn is_throttled(error: &Error) -> bool {
+    error.detail::<Throttled>().is_some()
+}
+
 /// Explains a failed request, or returns `None` if we do not recognise the cause.
 ///
 /// If the explanation has a source, that can be shown in the place of `error`.

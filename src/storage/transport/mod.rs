@@ -41,7 +41,7 @@ use object_store::{
 };
 
 use crate::record::key::SCRATCH;
-use crate::runtime::backoff::{Backoff, RETRYING};
+use crate::runtime::backoff::{Backoff, RETRYING, THROTTLING_PATIENCE};
 use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -514,10 +514,29 @@ impl Transport {
 
     /// Tries to delete an object that does no harm if it stays. Locks work without the permission
     /// to delete, so the result is only logged, and counts in no metric or estimate.
+    ///
+    /// Such objects have mostly just been written, so a store that allows one write a second would
+    /// keep them all. We therefore repeat a throttled deletion for a while, within `timeout`.
     pub(super) async fn delete_best_effort(&self, key: &Path, timeout: Duration) {
-        let Ok(_slot) = self.wait_for_slot(Access::Write, timeout).await else { return };
-        let deleted = clock::timeout(&*self.clock, timeout, self.plain_delete(key)).await;
-        tracing::trace!(%key, ?deleted, "deleted an object");
+        let patient_until = self.now().plus(timeout.min(THROTTLING_PATIENCE));
+        let mut backoff = self.backoff();
+        loop {
+            let Ok(slot) = self.wait_for_slot(Access::Write, timeout).await else { return };
+            let deleted = clock::timeout(&*self.clock, timeout, self.plain_delete(key)).await;
+            drop(slot);
+            tracing::trace!(%key, ?deleted, "deleted an object");
+
+            let Ok(Err(error)) = deleted else { return };
+            let is_throttled = RequestError::classify_unobserved(error).is_throttled();
+            if !is_throttled || self.timers == Timers::NeverFire {
+                return;
+            }
+            let resume = self.now().plus(backoff.next());
+            if resume >= patient_until {
+                return;
+            }
+            self.clock.sleep_until(resume).await;
+        }
     }
 
     /// Lists all objects below `folder`. An error is the last item.
