@@ -35,6 +35,12 @@ NAMES = {
     "ServerSideEncryption": "aws_server_side_encryption",
     "SSEKMSKeyId": "aws_sse_kms_key_id",
     "BucketKeyEnabled": "aws_sse_bucket_key_enabled",
+    "SSEKMSEncryptionContext": "aws_sse_kms_encryption_context",
+    "ACL": "aws_acl",
+    "GrantFullControl": "aws_grant_full_control",
+    "GrantRead": "aws_grant_read",
+    "StorageClass": "aws_storage_class",
+    "Tagging": "aws_tagging",
     "ChecksumAlgorithm": "aws_checksum_algorithm",
 }
 ICEBERG_PREFIXES = ("s3.", "client.", "adls.", "gcs.")

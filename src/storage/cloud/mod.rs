@@ -28,3 +28,5 @@ mod location;
 #[cfg(feature = "aws-base")]
 pub(super) mod s3;
 mod settings;
+#[cfg(feature = "aws-base")]
+mod write_headers;

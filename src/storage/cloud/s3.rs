@@ -19,6 +19,7 @@ use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::location;
 use crate::storage::cloud::location::amazon::HostPreferences;
 use crate::storage::cloud::settings::{Rank, Settings, Variables, take_option, variable};
+use crate::storage::cloud::write_headers;
 use crate::storage::options::OpenOptions;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -38,6 +39,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let profile_option = take_option(&mut options.store_options, &[PROFILE_OPTION]);
     let profile_option = profile_option.filter(|name| !name.is_empty());
     let choice = ProfileChoice::new(profile_option).map_err(invalid_profile)?;
+    let headers = write_headers::take_options(&mut options.store_options)?;
     let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
     // boto3 prefers this older name to AWS_SESSION_TOKEN.
     if let Some(token) = variable("AWS_SECURITY_TOKEN") {
@@ -77,7 +79,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     } else {
         Some(AwsSources::new(choice, &profile, &settings, &connector, &options.clock))
     };
-    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
+    let built = build_store!(builder.clone(), options, source, connector, CREDENTIAL_HELP);
+    let built = built.and_then(|built| write_headers::add(built, builder, headers));
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
     let skips_signature = settings.is_on("aws_skip_signature");
     let needs_whole_folders = location::s3::is_express(&address.bucket, &settings);

@@ -414,6 +414,12 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         hint: "add ?aws_checksum_algorithm=sha256 to the URL",
     },
     KnownAnswer {
+        signs: &[(S3, Codes(&["AccessControlListNotSupported"]))],
+        outlook: Outlook::Permanent(InvalidUrl),
+        message: "the bucket does not allow ACLs",
+        hint: "remove the options aws_acl and aws_grant_…",
+    },
+    KnownAnswer {
         signs: &[(S3, Codes(&["InvalidBucketName"])), (Azure, Codes(&["InvalidResourceName"]))],
         outlook: Outlook::Permanent(InvalidUrl),
         message: "the name of the bucket or container is invalid",
@@ -470,6 +476,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
                     "InvalidArgument",
                     "InvalidRequest",
                     "InvalidStorageClass",
+                    "InvalidTag",
                     "InvalidEncryptionAlgorithmError",
                     "KMS.*",
                 ]),
@@ -486,8 +493,8 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         outlook: Outlook::Permanent(PermissionDenied),
         message: "the store denied access",
         hint: "allow reading, writing and listing below the prefix; on S3, a policy that demands \
-               encryption needs the option aws_server_side_encryption, and Requester Pays needs \
-               aws_request_payer=true",
+               encryption or an ACL needs the option aws_server_side_encryption or aws_acl, and \
+               Requester Pays needs aws_request_payer=true",
     },
 ];
 

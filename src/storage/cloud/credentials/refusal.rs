@@ -44,6 +44,8 @@ const REFUSALS: [&str; 8] = [
 /// A store that tells the cache of its credentials when they are refused.
 pub(in crate::storage::cloud) struct Reauthenticating<C> {
     store: Arc<dyn Bucket>,
+    /// Takes the writes. It is `store`, unless they need headers of their own.
+    writer: Arc<dyn Bucket>,
     credentials: Arc<CachedCredentials<C>>,
 }
 
@@ -53,7 +55,18 @@ impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
         store: impl Bucket,
         credentials: Arc<CachedCredentials<C>>,
     ) -> Self {
-        Self { store: Arc::new(store), credentials }
+        let store: Arc<dyn Bucket> = Arc::new(store);
+        Self { writer: Arc::clone(&store), store, credentials }
+    }
+
+    /// Sends all writes through the store that `build` makes for our credentials.
+    #[cfg(feature = "aws-base")]
+    pub(in crate::storage::cloud) fn write_through<S: Bucket>(
+        &mut self,
+        build: impl FnOnce(Arc<CachedCredentials<C>>) -> Result<S>,
+    ) -> Result<()> {
+        self.writer = Arc::new(build(Arc::clone(&self.credentials))?);
+        Ok(())
     }
 
     /// The credentials with which to sign a request now.
@@ -106,7 +119,7 @@ impl<C: PartialEq + Send + Sync + 'static> ObjectStore for Reauthenticating<C> {
         body: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        self.send(|| self.store.put_opts(key, body.clone(), options.clone())).await
+        self.send(|| self.writer.put_opts(key, body.clone(), options.clone())).await
     }
 
     async fn put_multipart_opts(
@@ -114,7 +127,7 @@ impl<C: PartialEq + Send + Sync + 'static> ObjectStore for Reauthenticating<C> {
         key: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.send(|| self.store.put_multipart_opts(key, options.clone())).await
+        self.send(|| self.writer.put_multipart_opts(key, options.clone())).await
     }
 
     async fn get_opts(&self, key: &Path, options: GetOptions) -> Result<GetResult> {
@@ -171,7 +184,11 @@ impl<C: PartialEq + Send + Sync + 'static> PaginatedListStore for Reauthenticati
 // The derived forms of these would demand the same traits of `C`.
 impl<C> Clone for Reauthenticating<C> {
     fn clone(&self) -> Self {
-        Self { store: Arc::clone(&self.store), credentials: Arc::clone(&self.credentials) }
+        Self {
+            store: Arc::clone(&self.store),
+            writer: Arc::clone(&self.writer),
+            credentials: Arc::clone(&self.credentials),
+        }
     }
 }
 
