@@ -11,7 +11,8 @@ use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Update};
 use crate::protocol::lock::remove;
 use crate::record::{EndReason, HolderEntry, key};
-use crate::types::error::{ErrorKind, Result};
+use crate::storage::is_transient;
+use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// How often the removal is tried while the store is unavailable. With the backoff between the
@@ -48,7 +49,7 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
         let mut backoff = store.backoff();
         let mut attempts = 1;
         while let Err(error) = record.update(Update::DEFAULT, remove_entry.clone()).await {
-            if error.kind() != ErrorKind::Unavailable || attempts >= MAX_ATTEMPTS {
+            if !is_transient(&error) || attempts >= MAX_ATTEMPTS {
                 return Err(error);
             }
             attempts += 1;

@@ -2,14 +2,7 @@
 //! a lease report the same ones, so each message is worded once.
 
 use crate::record::{Kind, RecordError};
-use crate::storage::is_full;
 use crate::types::error::{Error, ErrorKind};
-
-/// Whether another attempt may succeed. A full disk also counts as `Unavailable`, but it stays full
-/// until somebody acts, so retrying would only hide the cause from the caller.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    error.kind() == ErrorKind::Unavailable && !is_full(error)
-}
 
 /// The error after a long run of lost compare-and-swaps. It is `Unavailable`, and so counts as
 /// transient, because another attempt may find the record quiet.

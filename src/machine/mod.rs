@@ -62,7 +62,7 @@ use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanups;
 pub(crate) use crate::machine::context::NEVER;
 pub use crate::machine::context::{Context, Environment, StoreProfile};
-use crate::machine::errors::{is_transient, queue_failed};
+use crate::machine::errors::queue_failed;
 pub(crate) use crate::machine::errors::{
     limit_mismatch, too_many_conflicts, unreadable, wrong_kind,
 };
@@ -86,7 +86,7 @@ use crate::machine::updates::{UpdateRequest, Updates};
 use crate::protocol::admission::queue::note_crowd;
 use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, Ticket};
 use crate::runtime::backoff::THROTTLING_PATIENCE;
-use crate::storage::{Read, RetryPolicy, WriteOutcome};
+use crate::storage::{Read, RetryPolicy, WriteOutcome, is_transient};
 use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::BootTime;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::machine::Wait;
 use crate::runtime::clock::BootTime;
-use crate::types::error::{Error, ErrorKind};
+use crate::storage::is_transient;
+use crate::types::error::Error;
 
 /// The length of an outage after which a wait without a deadline reports it.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -31,7 +32,7 @@ impl StoreOutage {
     /// Takes note of a failed request, and decides whether `wait` should go on.
     pub(crate) fn on_failure(&mut self, error: &Error, now: BootTime, wait: Wait) -> AfterFailure {
         // Other errors, such as a denied permission, would only come again.
-        if error.kind() != ErrorKind::Unavailable {
+        if !is_transient(error) {
             return AfterFailure::GiveUp;
         }
 
@@ -55,6 +56,7 @@ impl StoreOutage {
 mod tests {
     use super::AfterFailure::{GiveUp, Retry};
     use super::*;
+    use crate::types::error::ErrorKind;
 
     fn at(seconds: u64) -> BootTime {
         BootTime::new(Duration::from_secs(seconds))

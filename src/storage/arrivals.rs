@@ -16,6 +16,7 @@ use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::outcome::RetryPolicy;
 use crate::storage::retry::Retries;
 use crate::storage::transport::Transport;
+use crate::storage::transport::hints::is_transient;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::last_modified;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -102,7 +103,7 @@ async fn delete_with_retries(transport: &Transport, key: Path) -> Result<()> {
     };
     // Like a read, a deletion can be repeated without a look at what became of it.
     let delete = |timeout| transport.delete(&key, timeout);
-    Retries::new(transport, policy).read(delete, |kind| kind == ErrorKind::Unavailable).await
+    Retries::new(transport, policy).read(delete, is_transient).await
 }
 
 fn arrival_key(transport: &Transport, folder: Nonce, member: &str) -> Path {

@@ -19,6 +19,7 @@ use crate::storage::conditional_delete::DeleteTarget;
 use crate::storage::outcome::{Read, RetryPolicy};
 use crate::storage::retry::Retries;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::hints::is_transient;
 use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -148,7 +149,7 @@ impl RecordStore {
         request: impl Fn(Duration) -> F,
     ) -> Result<T> {
         let mut retries = Retries::new(&self.transport, self.patient_policy());
-        retries.read(request, |kind| kind == ErrorKind::Unavailable).await
+        retries.read(request, is_transient).await
     }
 }
 

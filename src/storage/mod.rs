@@ -87,7 +87,7 @@ use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
 pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
-pub(crate) use crate::storage::transport::hints::{is_full, is_throttled};
+pub(crate) use crate::storage::transport::hints::{is_throttled, is_transient};
 pub(crate) use crate::storage::transport::queue::Priority;
 pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
 use crate::storage::transport::{FetchedObject, Transport, uncached};

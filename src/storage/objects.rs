@@ -23,6 +23,7 @@ use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::retry::{Found, Retries};
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::hints::is_transient;
 use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -121,7 +122,7 @@ pub(super) async fn read(
 ) -> Result<Option<FencedObject>> {
     let read = |timeout| read_once(transport, path, timeout);
     // Only an outage can end by itself. A denial or corrupt metadata would fail again.
-    Retries::new(transport, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
+    Retries::new(transport, policy).read(read, is_transient).await
 }
 
 /// One read of a whole object, without retries after an error, which callers add by their own

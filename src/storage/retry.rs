@@ -99,7 +99,7 @@ impl<'a> Retries<'a> {
                 // Without this read the outcome stays unknown, so we retry even if access is
                 // denied, since expired credentials may be replaced. An unreadable object, such as
                 // one with corrupt fence metadata, would only fail in the same way again.
-                let can_retry = |kind| kind != ErrorKind::UnreadableRecord;
+                let can_retry = |error: &Error| error.kind() != ErrorKind::UnreadableRecord;
                 let current = match self.read(&read, can_retry).await {
                     Ok(current) => current,
                     Err(read_error) => return unknown(read_error.caused_by(error.into_error(key))),
@@ -144,6 +144,11 @@ impl<'a> Retries<'a> {
             if is_permanent && !may_be_applied {
                 break;
             }
+            // A server that has run out of space may have applied a part of the write. But it has
+            // answered, so nothing is in flight that further attempts would have to settle.
+            if attempt == 1 && error.met_full_store() {
+                break;
+            }
             if self.back_off(attempt, error.is_throttled()).await == NextAttempt::Forbidden {
                 break;
             }
@@ -164,7 +169,7 @@ impl<'a> Retries<'a> {
     pub(super) async fn read<T, F: Future<Output = Result<T>>>(
         &mut self,
         read: impl Fn(Duration) -> F,
-        can_retry: fn(ErrorKind) -> bool,
+        can_retry: fn(&Error) -> bool,
     ) -> Result<T> {
         let mut attempt = 0;
         loop {
@@ -180,7 +185,7 @@ impl<'a> Retries<'a> {
 
             // The caller expects this kind of error to repeat, so a retry would only delay the
             // report.
-            if !can_retry(error.kind()) {
+            if !can_retry(&error) {
                 return Err(error);
             }
             if self.back_off(attempt, is_throttled(&error)).await == NextAttempt::Forbidden {

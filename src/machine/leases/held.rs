@@ -18,7 +18,6 @@ use crate::lease::state::LossReason;
 use crate::machine::batch::Mutation;
 use crate::machine::cleanup::Cleanup;
 use crate::machine::context::Context;
-use crate::machine::errors::is_transient;
 use crate::machine::in_flight::{InFlight, PendingWrite, RequestStart};
 use crate::machine::io::{AcquireRequest, Event, Grant, Reply};
 use crate::machine::leases::release::Release;
@@ -33,7 +32,7 @@ use crate::record::{
 };
 use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::WriteOutcome;
-use crate::storage::is_throttled;
+use crate::storage::{is_throttled, is_transient};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};

@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::machine::context::Context;
-use crate::machine::errors::is_transient;
 use crate::machine::io::Action;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
 use crate::record::{Record, Ticket};
+use crate::storage::is_transient;
 use crate::types::error::Error;
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, WallTime};

@@ -3,7 +3,7 @@
 //! The status of a response says too little. Azure answers 409 to a lost race, but also to every
 //! request for an archived blob. S3 answers 400 to a wrong option, but also when its key service is
 //! busy for a moment. The code in the body tells these apart, so we look it up in [`KNOWN_ANSWERS`].
-//! An answer that is not there is judged by its status alone.
+//! An answer that is not there is judged by its status alone, except for [`UNKNOWN_REFUSAL`].
 //!
 //! The table never decides whether a write was applied. That is left to `error.rs`, which also
 //! knows how often the request was sent.
@@ -110,7 +110,19 @@ pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static Kno
         .iter()
         .filter(|known| known.outlook == Outlook::Passes || !asks_for_retry)
         .find(|known| known.signs.iter().any(|(_, sign)| sign.matches(response, code)))
+        .or((text.status() == Some(400) && code.is_some()).then_some(&UNKNOWN_REFUSAL))
 }
+
+/// The status 400 with a code that the table lacks. Servers have many limits of their own, and the
+/// few such answers that pass by themselves are well known. A 400 without a code may come from a proxy
+/// or a broken connection, and counts as an outage.
+const UNKNOWN_REFUSAL: KnownAnswer = KnownAnswer {
+    signs: &[],
+    outlook: Outlook::Permanent(PermissionDenied),
+    message: "the store refuses the request",
+    hint: "look its error code up in the store's documentation, and check the limits and settings \
+           of the bucket",
+};
 
 impl Sign {
     fn matches(&self, response: &str, code: Option<&str>) -> bool {
@@ -153,8 +165,17 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
     },
     KnownAnswer {
         signs: &[
-            (S3, Codes(&["SlowDown"])),
-            (Kms, Codes(&["ThrottlingException"])),
+            (
+                S3,
+                Codes(&[
+                    "SlowDown",
+                    "Throttl*",
+                    "RequestThrottled*",
+                    "RequestLimitExceeded",
+                    "BandwidthLimitExceeded",
+                    "PriorRequestNotComplete",
+                ]),
+            ),
             (Azure, Codes(&["ServerBusy"])),
             (Google, Codes(&["RateLimitExceeded"])),
             (R2, Codes(&["TooManyRequests"])),
@@ -164,7 +185,18 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         hint: "try again later; a longer TTL needs fewer renewals",
     },
     KnownAnswer {
-        signs: &[(S3, Codes(&["RequestTimeout", "IncompleteBody", "BadDigest"]))],
+        signs: &[
+            (
+                S3,
+                Codes(&[
+                    "RequestTimeout*",
+                    "IncompleteBody",
+                    "BadDigest",
+                    "XAmzContentSHA256Mismatch",
+                ]),
+            ),
+            (Azure, Codes(&["Md5Mismatch", "Crc64Mismatch"])),
+        ],
         outlook: Outlook::Passes,
         message: "the request did not reach the store in one piece",
         hint: "try again; if this repeats, check the network and any proxy in between",
@@ -188,6 +220,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         signs: &[
             (Azure, Codes(&["BlobImmutableDueToPolicy"])),
             (Google, Codes(&["RetentionPolicyNotMet"])),
+            (S3, Phrase("protected by object lock")),
             (Minio, Phrase("Object is WORM protected")),
             (R2, Codes(&["ObjectLockedByBucketPolicy"])),
         ],
@@ -204,6 +237,13 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         outlook: Outlook::Immutable,
         message: "a legal or temporary hold forbids changing the object",
         hint: "have the hold removed, or use a bucket or container without holds",
+    },
+    KnownAnswer {
+        signs: &[(Minio, Codes(&["MaxVersionsExceeded"]))],
+        outlook: Outlook::Immutable,
+        message: "the bucket has versioning, and the object has as many versions as the server allows",
+        hint: "delete its noncurrent versions but never the current one, and let a lifecycle rule \
+               expire them; each renewal adds one, so prefer a bucket without versioning",
     },
     KnownAnswer {
         signs: &[(Azure, Codes(&["LeaseIdMissing"]))],
@@ -291,6 +331,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Minio, Codes(&["XMinioStorageFull", "XMinioAdminBucketQuotaExceeded"])),
             (Ceph, Codes(&["QuotaExceeded"])),
             (Http, Codes(&["InsufficientStorage"])),
+            (Http, Phrase("507 Insufficient Storage")),
         ],
         outlook: Outlook::Full,
         message: "the store is full",
@@ -535,6 +576,14 @@ mod tests {
         let body = "<Code>InsufficientQuota</Code>";
         assert_eq!(answer(403, body).unwrap().outlook, Outlook::Full);
         assert!(answer(429, body).is_none());
+    }
+
+    #[test]
+    fn bad_request_is_permanent_only_if_it_has_a_code() {
+        let unknown = answer(400, "<Code>Unheard</Code>").unwrap();
+        assert_eq!(unknown.outlook, Outlook::Permanent(PermissionDenied));
+        assert!(answer(400, "Bad Request").is_none());
+        assert!(answer(409, "<Code>Unheard</Code>").is_none());
     }
 
     #[test]

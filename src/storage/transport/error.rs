@@ -202,8 +202,8 @@ impl RequestError {
             Some(300..400) => {
                 (InvalidUrl, "the store redirects requests: region or endpoint are wrong")
             }
-            // This may be transient, as when S3 has waited too long for the body. The permanent
-            // causes that we know do not get here.
+            // This may be transient, as when S3 has waited too long for the body. Permanent causes
+            // do not get here.
             Some(400) => (Unavailable, "the store rejected the request"),
             // These concern the method, the size or the route of a request. An object store has no
             // reason to object to ours, so a retry would not help.
@@ -265,7 +265,10 @@ impl RequestError {
 
     /// Whether the store has refused the request for lack of space.
     pub(in crate::storage) fn met_full_store(&self) -> bool {
-        matches!(self, Self::NotApplied { cause, .. } if outlook(&**cause) == Some(Outlook::Full))
+        let (Self::NotApplied { cause, .. } | Self::Indeterminate(cause)) = self else {
+            return false;
+        };
+        outlook(&**cause) == Some(Outlook::Full)
     }
 
     /// Whether the store has answered 429 or 503, which asks for fewer requests.

@@ -62,11 +62,17 @@ pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Er
     chain(error).find_map(explain_by_type).or_else(|| explain_response(error))
 }
 
+/// Whether another attempt may succeed. A full store also counts as `Unavailable`, but it stays full
+/// until somebody acts, so retrying would only hide the cause from the caller.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    error.kind() == ErrorKind::Unavailable && !is_full(error)
+}
+
 /// Whether a request failed because the disk, the bucket or the quota is full.
 ///
 /// Such errors have the kind of an outage, but seldom end by themselves, so that callers should not
 /// wait for it.
-pub(crate) fn is_full(error: &Error) -> bool {
+pub(super) fn is_full(error: &Error) -> bool {
     // A directory reports it as an I/O error among the causes. A server reports it in its response,
     // which `explain_response` has turned into the marker `StoreFull`.
     let is_full_disk =
