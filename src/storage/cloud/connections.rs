@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::header::{CONTENT_ENCODING, ETAG};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, ETAG};
 use http::{Method, StatusCode};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
-use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
     HttpResponse, ReqwestConnector,
 };
+use object_store::{ClientOptions, PutPayload};
 
 use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
@@ -112,7 +112,7 @@ impl Connections {
         match self.attempt(request.clone()).await {
             // The handshake has failed, so the request has not been sent, and we may try again.
             // `attempt` has marked the pool as stale, so the second attempt has a new one with
-            // fresh certificates. The first may have had none, because a proxy or a redirect can
+            // fresh certificates. The first may have had none, because a proxy can
             // lead from plain HTTP to TLS.
             Err(error) if is_untrusted_certificate(&error) => {
                 self.enable_tls();
@@ -230,7 +230,7 @@ impl Drop for TimeoutWatch<'_> {
 /// would stay in use, and the connector could not repeat the request.
 async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let is_write = request.method() == Method::PUT;
-    let response = client.execute(request).await?;
+    let response = client.execute(without_redirects(request)).await?;
 
     // A body that is announced as large, such as that of a user's object, is left as a stream,
     // because it would fail at the limit below. We accept that we then miss a connection that dies
@@ -250,6 +250,22 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
         |error| HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error));
     let body = Limited::new(body, MAX_BUFFERED_BODY).collect().await.map_err(interrupted)?;
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+}
+
+/// Keeps the HTTP client from following a redirect of this request. It would drop the signature, so
+/// that the user is told of a missing permission, and would pass a session token on to any host.
+///
+/// `object_store` has no option for that. But the client does not redirect a body that is a stream,
+/// which it could not send twice. Writes have one already, and the others get an empty one.
+fn without_redirects(mut request: HttpRequest) -> HttpRequest {
+    if request.method() == Method::DELETE {
+        // Otherwise it would be sent in chunks, which S3 refuses. A `GET` never is.
+        request.headers_mut().insert(CONTENT_LENGTH, 0.into());
+    }
+    if matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE) {
+        *request.body_mut() = PutPayload::new().into();
+    }
+    request
 }
 
 /// Makes the plain HTTP client of `object_store`, which has no connections yet.

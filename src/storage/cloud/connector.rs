@@ -262,8 +262,9 @@ fn explain_unusable(request: &HttpRequest, response: &HttpResponse) -> Option<Er
     let headers = response.headers();
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
 
-    if response.status() == StatusCode::MOVED_PERMANENTLY {
-        return text("x-amz-bucket-region").and_then(hints::wrong_region);
+    if matches!(response.status().as_u16(), 301 | 302 | 307 | 308) {
+        let of_region = text("x-amz-bucket-region").and_then(hints::wrong_region);
+        return of_region.or_else(|| explain_redirect(response.status(), text("location")?));
     }
 
     // Listings carry no exchange, and need no ETag. A response without a request id may be a login
@@ -285,6 +286,21 @@ fn explain_unusable(request: &HttpRequest, response: &HttpResponse) -> Option<Er
     let hint = "store it without a Content-Encoding, or turn off the compression of the proxy in \
                 between";
     Some(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
+}
+
+/// Explains a redirect to `location` that names no region. We show only its server, because the rest
+/// may be secret.
+fn explain_redirect(status: StatusCode, location: &str) -> Option<Error> {
+    let server = url::Url::parse(location).ok()?.origin().ascii_serialization();
+    // This is how a network sends its guests to a login page, which will go away.
+    if status == StatusCode::FOUND {
+        let message = format!("something like a login page redirects requests to {server}");
+        let hint = "log in to the network, or correct the endpoint";
+        return Some(Error::new(ErrorKind::Unavailable, message).with_hint(hint));
+    }
+    let message = format!("the store redirects requests to {server}");
+    let hint = "set the region or the endpoint of that server";
+    Some(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint))
 }
 
 /// The host and port of the proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the
