@@ -98,8 +98,11 @@ impl<'a> Retries<'a> {
             if may_be_applied || error.met_immutable_object() {
                 // Without this read the outcome stays unknown, so we retry even if access is
                 // denied, since expired credentials may be replaced. An unreadable object, such as
-                // one with corrupt fence metadata, would only fail in the same way again.
-                let can_retry = |error: &Error| error.kind() != ErrorKind::UnreadableRecord;
+                // one with corrupt fence metadata, would only fail in the same way again, and so
+                // would a store that sends no versions.
+                let can_retry = |error: &Error| {
+                    !matches!(error.kind(), ErrorKind::UnreadableRecord | ErrorKind::UnfitStore)
+                };
                 let current = match self.read(&read, can_retry).await {
                     Ok(current) => current,
                     Err(read_error) => return unknown(read_error.caused_by(error.into_error(key))),

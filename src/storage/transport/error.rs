@@ -41,6 +41,13 @@ pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 pub(in crate::storage) const NOT_FROM_THE_STORE: &str =
     "the response is not from the store, but from something like a login page or a proxy";
 
+/// How the clients for S3, Azure and Google refuse to make a condition without a version.
+const NO_VERSION: [&str; 3] = [
+    "ETag required for conditional put",
+    "ETag required for conditional update",
+    "Version required for conditional update",
+];
+
 /// Why a request did not succeed.
 #[derive(Debug)]
 pub(in crate::storage) enum RequestError {
@@ -83,6 +90,11 @@ pub(in crate::storage) enum RequestError {
 #[error("the store's response has no ETag")]
 pub(in crate::storage) struct MissingETag;
 
+/// An object has come without its date, which the clients for Azure and Google insist on.
+#[derive(Debug, thiserror::Error)]
+#[error("the store's response has no Last-Modified")]
+pub(super) struct MissingLastModified;
+
 impl RequestError {
     /// The error for a response that came from something else than the store. The request may have
     /// reached the store all the same.
@@ -114,6 +126,11 @@ impl RequestError {
         if let Some(kind) = permanent_kind(&error) {
             return Self::Denied { kind, may_be_duplicate, cause: error.into() };
         }
+
+        let is_html_page = response.is_some_and(|response| response.is_html_page);
+        let says = |words: &str| with_causes(&error).contains(words);
+        // An error may quote a key, which can have any words, so this compares a whole message.
+        let is_caused_by_text = |text: &str| chain(&error).any(|cause| cause.to_string() == text);
 
         // The arms that do not return describe a request that was not applied, and do not ask
         // whether it was a duplicate. For that to matter, the directory would have to be damaged
@@ -165,12 +182,19 @@ impl RequestError {
             E::InvalidPath { .. } => (InvalidName, "the store does not support such a key"),
             E::UnknownConfigurationKey { .. } => (InvalidUrl, "the store does not know an option"),
 
-            // The check of a store takes `MissingETag` for a defect of the store. A login page has
-            // no ETag either, but the store is not to blame for that.
-            _ if with_causes(&error).contains("ETag Header missing")
-                && response.is_none_or(|response| !response.is_html_page) =>
-            {
+            // The object came without the kind of version that a condition needs on this store, such
+            // as Google's generation, so the client cannot even make the request.
+            _ if NO_VERSION.into_iter().any(is_caused_by_text) => {
+                (UnfitStore, "the store sends no version with its objects")
+            }
+
+            // These two count as defects of the store. A login page lacks the headers too, but the
+            // store is not to blame for that.
+            _ if says("ETag Header missing") && !is_html_page => {
                 return Self::Indeterminate(MissingETag.into());
+            }
+            _ if says("Last-Modified Header missing") && !is_html_page => {
+                return Self::Indeterminate(MissingLastModified.into());
             }
             // All other errors, such as a broken connection or an unexpected status.
             _ => return Self::classify_by_exchange(error.into(), exchange),

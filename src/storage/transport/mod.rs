@@ -48,7 +48,7 @@ use crate::runtime::rng::Randomness;
 use crate::storage::backend::{Backend, BucketListing, Delivery, OpenedStore};
 use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
 use crate::storage::time_bounds::StoreTimeBounds;
-use crate::storage::transport::error::{MissingETag, RequestError};
+use crate::storage::transport::error::{BoxError, MissingETag, MissingLastModified, RequestError};
 use crate::storage::transport::pacer::Pacer;
 use crate::storage::transport::queue::{Access, RequestQueue, Slot};
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
@@ -91,6 +91,8 @@ pub(super) struct Transport {
     servers: Mutex<Vec<String>>,
     /// See [`take_new_server`](Self::take_new_server).
     has_new_server: AtomicBool,
+    /// Whether any read has returned an object with all the headers that we need.
+    has_read_object: AtomicBool,
     /// `None` for memory, which needs no file descriptors, and for the caller's own store, whose
     /// connections are the caller's to bound. Listings share it, because they outlive a borrow.
     queue: Option<Arc<RequestQueue>>,
@@ -185,6 +187,7 @@ impl Transport {
             pacer: Pacer::default(),
             servers: Mutex::default(),
             has_new_server: AtomicBool::new(false),
+            has_read_object: AtomicBool::new(false),
         }
     }
 
@@ -407,16 +410,35 @@ impl Transport {
                 // A read has no condition that could fail like this, so we learn nothing from it.
                 // The check of a store would otherwise count it as a correct "not modified".
                 RequestError::PreconditionFailed(cause) => RequestError::Indeterminate(cause),
+                RequestError::Indeterminate(cause)
+                    if cause.is::<MissingETag>() || cause.is::<MissingLastModified>() =>
+                {
+                    self.missing_header(cause)
+                }
                 other => other,
             });
         };
 
         // Without an ETag or a version, no conditional write could replace the object.
         if meta.e_tag.is_none() && meta.version.is_none() {
-            return Err(RequestError::Indeterminate(MissingETag.into()));
+            if response.is_some_and(|response| response.is_html_page) {
+                return Err(RequestError::not_from_the_store());
+            }
+            return Err(self.missing_header(MissingETag.into()));
         }
+        self.has_read_object.store(true, Ordering::Relaxed);
         let now = response.as_ref().and_then(|response| response.now);
         Ok(FetchedObject { meta, attributes, body, response, now })
+    }
+
+    /// The error for an object that has come without a header that we need. If earlier ones had it,
+    /// that is a passing fault. Otherwise the store never sends it, and the caller should not wait.
+    fn missing_header(&self, cause: BoxError) -> RequestError {
+        if self.has_read_object.load(Ordering::Relaxed) {
+            return RequestError::Indeterminate(cause);
+        }
+        let message = "the store does not tell the version of its objects";
+        RequestError::NotApplied { kind: ErrorKind::UnfitStore, message, cause }
     }
 
     /// Makes sure that a listing does not show the object at `key` either.
@@ -746,7 +768,6 @@ mod tests {
     use crate::runtime::clock::SystemClock;
     use crate::runtime::rng::SystemRandomness;
     use crate::storage::conditional_store::{ConditionalStore, StoredObject};
-    use crate::storage::transport::error::BoxError;
 
     impl Transport {
         /// A transport to an empty store in memory, which it treats as a `backend`.
