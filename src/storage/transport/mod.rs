@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt, future};
+use futures::{StreamExt, TryStreamExt};
 use http::Extensions;
 use object_store::path::{Path, PathPart};
 use object_store::{
@@ -447,24 +447,16 @@ impl Transport {
     /// It shows the object, or it fails so that we cannot rule that out. The caller must then distrust
     /// MinIO's 404 and fail the read, instead of taking a held lock for absent.
     async fn confirm_absence(&self, key: &Path, timeout: Duration) -> Result<(), RequestError> {
-        // The folder may be large, so we start just before the key. A listing leaves out its offset
-        // itself, and the key without its last character sorts before the key.
-        let mut offset = key.to_string();
-        offset.pop();
-        let folder = key.parent();
-        // The key is encoded already. If it were encoded again, the offset could sort after it.
-        let offset = Path::parse(offset).ok().or_else(|| folder.clone()).unwrap_or_default();
-        let listing = self.objects.list_with_offset(folder.as_ref(), &offset);
-        // Other keys may sort between the offset and ours. After those, the first one decides,
-        // because MinIO lists in order.
-        let mut from_key = listing.try_filter(|meta| future::ready(meta.location >= *key));
+        // Only a bucket has responses by which we could recognise MinIO.
+        let Some(listing) = &self.listing else { return Ok(()) };
 
-        let failure = match clock::timeout(&*self.clock, timeout, from_key.try_next()).await {
-            Ok(Ok(Some(first))) if first.location == *key => {
+        let failure = match clock::timeout(&*self.clock, timeout, pages::shows(listing, key)).await
+        {
+            Ok(Ok(true)) => {
                 let cause = "the store lists this object, but does not find it";
                 return Err(RequestError::Indeterminate(cause.into()));
             }
-            Ok(Ok(_)) => return Ok(()),
+            Ok(Ok(false)) => return Ok(()),
             Ok(Err(error)) => RequestError::classify_unobserved(error),
             Err(timed_out) => RequestError::Indeterminate(timed_out.into()),
         };

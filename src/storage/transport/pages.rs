@@ -42,7 +42,21 @@ pub(super) fn list(
     if !listing.needs_whole_folders {
         prefix.push_str(start.as_ref());
     }
-    list_bucket(Arc::clone(&listing.bucket), prefix)
+    list_bucket(Arc::clone(&listing.bucket), prefix, None)
+}
+
+/// Whether a bucket that lists in order shows an object at `key`. The cost does not depend on how
+/// many others are beside it.
+pub(super) async fn shows(listing: &BucketListing, key: &Path) -> Result<bool> {
+    // Of all keys that begin like this one, it comes first. We ask for two, because MinIO may answer
+    // a listing of one by a read, and it is a read that the caller doubts.
+    let mut pages = list_bucket(Arc::clone(&listing.bucket), key.to_string(), Some(2));
+    while let Some(page) = pages.try_next().await? {
+        if let Some(first) = page.first() {
+            return Ok(first.location == *key);
+        }
+    }
+    Ok(false)
 }
 
 /// The page that a listing of a bucket asks for next.
@@ -53,8 +67,8 @@ enum NextPage {
     None,
 }
 
-fn list_bucket(bucket: Arc<dyn Bucket>, prefix: String) -> Pages {
-    let fetch = move |next| fetch_page(Arc::clone(&bucket), prefix.clone(), next);
+fn list_bucket(bucket: Arc<dyn Bucket>, prefix: String, max_keys: Option<usize>) -> Pages {
+    let fetch = move |next| fetch_page(Arc::clone(&bucket), prefix.clone(), max_keys, next);
     stream::try_unfold(NextPage::First, fetch).boxed()
 }
 
@@ -62,6 +76,7 @@ fn list_bucket(bucket: Arc<dyn Bucket>, prefix: String) -> Pages {
 async fn fetch_page(
     bucket: Arc<dyn Bucket>,
     prefix: String,
+    max_keys: Option<usize>,
     next: NextPage,
 ) -> Result<Option<(Vec<ObjectMeta>, NextPage)>> {
     let page_token = match next {
@@ -70,7 +85,7 @@ async fn fetch_page(
         NextPage::None => return Ok(None),
     };
     let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
-    let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+    let options = PaginatedListOptions { page_token, max_keys, ..PaginatedListOptions::default() };
     let page = bucket.list_paginated(prefix, options).await?;
 
     // Only the token tells whether there is more, because a store may send short and empty pages.

@@ -155,12 +155,6 @@ impl<C: PartialEq + Send + Sync + 'static> ObjectStore for Reauthenticating<C> {
         self.send_listing(move |store| store.list(prefix.as_ref()))
     }
 
-    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> Listing {
-        let prefix = prefix.cloned();
-        let offset = offset.clone();
-        self.send_listing(move |store| store.list_with_offset(prefix.as_ref(), &offset))
-    }
-
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         self.send(|| self.store.list_with_delimiter(prefix)).await
     }
