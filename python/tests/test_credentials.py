@@ -330,7 +330,7 @@ def test_redirect_names_the_region_of_the_bucket(serve, export):
 def test_request_parameters_of_s3fs_are_sent(serve, export):
     export(**KEYS)
     server = serve(lambda request: ABSENT if request.method == "GET" else error(403, "AccessDenied"))
-    parameters = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "ours"}
+    parameters = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "ours", "ACL": "bucket-owner-full-control"}
     options = {"s3_additional_kwargs": parameters, "requester_pays": True, "default_fill_cache": False}
     with pytest.raises(leaselock.PermissionDenied):
         at(server, storage_options=options).lock("x").acquire()
@@ -338,6 +338,8 @@ def test_request_parameters_of_s3fs_are_sent(serve, export):
     write = next(request for request in server.seen if request.method == "PUT")
     assert write.headers["x-amz-server-side-encryption-aws-kms-key-id"] == "ours"
     assert write.headers["x-amz-request-payer"] == "requester"
+    assert write.headers["x-amz-acl"] == "bucket-owner-full-control"
+    assert "x-amz-acl" in write.headers["authorization"]
 
 
 # --------------------------------------------------------------------------------- services that are slow or busy

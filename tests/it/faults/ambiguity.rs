@@ -383,7 +383,7 @@ async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
             Ok(_) => panic!("an absent time proves nothing ({header})"),
             // The clients for Azure and Google refuse a response without `Last-Modified`.
             Err(error) => {
-                assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+                assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
                 assert_ne!(proxied.direct.backend(), Backend::Ministack);
                 continue;
             }

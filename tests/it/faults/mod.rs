@@ -16,3 +16,4 @@ mod regressions;
 mod renewal;
 mod restored_bucket;
 mod takeover;
+mod write_limit;

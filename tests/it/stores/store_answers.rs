@@ -4,7 +4,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -41,7 +41,7 @@ fn assert_says(error: &Error, kind: ErrorKind, words: &[&str]) {
 
 /// The URL of a server that answers each read with `answer(head)`: a status, further headers, an
 /// empty line and a body. The body ends with the connection.
-fn stub(answer: fn(&str) -> &'static str) -> String {
+fn stub(answer: impl Fn(&str) -> &'static str + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("has an address");
     std::thread::spawn(move || {
@@ -95,6 +95,9 @@ async fn permanent_answer_to_a_write_is_not_retried() {
         (400, "KMS.DisabledException", PermissionDenied, "is enabled"),
         (400, "XMinioAdminBucketQuotaExceeded", Unavailable, "larger quota"),
         (403, "QuotaExceeded", Unavailable, "larger quota"),
+        (400, "MaxVersionsExceeded", PermissionDenied, "versioning"),
+        (400, "AccessControlListNotSupported", InvalidUrl, "aws_acl"),
+        (400, "LimitThatNobodyKnows", PermissionDenied, "refuses the request"),
         (403, "AccessDenied", PermissionDenied, "aws_server_side_encryption"),
         (403, "SecondLevelDomainForbidden", InvalidUrl, "aws_virtual_hosted_style_request"),
     ] {
@@ -138,6 +141,8 @@ async fn trouble_that_passes_is_waited_out() {
     for (status, code) in [
         (400, "KMS.ThrottlingException"),
         (400, "KMS.DependencyTimeoutException"),
+        (400, "RequestThrottled"),
+        (400, "XAmzContentSHA256Mismatch"),
         (403, "SlowDown"),
         (429, "InsufficientQuota"),
     ] {
@@ -176,16 +181,45 @@ async fn unknown_outcome_stays_unknown_after_a_permanent_answer() {
     panic!("no attempt got the permanent answer");
 }
 
+/// A server may run out of space in the middle of a write, so the outcome is unknown.
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn write_to_a_full_server_is_not_repeated() {
+    let (proxy, store) = proxied(Backend::Ministack).await;
+    proxy.on_all_puts(Fault::Code(507, "XMinioStorageFull"));
+
+    let error = store.objects().put_new("report", "1").await.expect_err("is full");
+
+    assert_says(&error, ErrorKind::Unconfirmed, &["the store is full"]);
+    assert_eq!(faults(&proxy, "Code"), 1);
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn arrival_at_a_full_bucket_is_not_repeated() {
+    let (proxy, store) = proxied(Backend::Ministack).await;
+    proxy.on_all_puts(Fault::Code(400, "XMinioAdminBucketQuotaExceeded"));
+
+    let error = store.latch("x", 2).arrive("a").await.expect_err("is full");
+
+    assert_says(&error, ErrorKind::Unavailable, &["the store is full"]);
+    assert_eq!(faults(&proxy, "Code"), 1);
+}
+
 /// A proxy sends the write twice, and the duplicate meets the object that the original has made.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn write_that_made_the_immutable_object_has_succeeded() {
     let (proxy, store) = proxied(Backend::Ministack).await;
-    for (status, code) in [(409, "BlobImmutableDueToPolicy"), (403, "RetentionPolicyNotMet")] {
+    for (status, code) in [
+        (409, "BlobImmutableDueToPolicy"),
+        (403, "RetentionPolicyNotMet"),
+        (400, "MaxVersionsExceeded"),
+    ] {
         proxy.on_all_puts(Fault::CommitThenCode(status, code));
         store.objects().put_new(code, "1").await.expect(code);
     }
-    assert!(faults(&proxy, "CommitThenCode") >= 2);
+    assert!(faults(&proxy, "CommitThenCode") >= 3);
 }
 
 #[tokio::test]
@@ -228,6 +262,131 @@ async fn redirect_names_the_region_of_the_bucket() {
     for error in [of_read, of_listing] {
         assert_says(&error, ErrorKind::InvalidUrl, &["AWS_REGION=eu-west-1"]);
     }
+}
+
+/// The HTTP client would drop the signature on the way to another host, and keep the session token.
+#[tokio::test]
+async fn redirect_is_not_followed() {
+    use ErrorKind::{InvalidUrl, Unavailable};
+
+    let elsewhere = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    elsewhere.set_nonblocking(true).expect("does not block");
+    let origin = format!("http://{}", elsewhere.local_addr().expect("has an address"));
+
+    for (status, header, kind, words) in [
+        (307, "x-amz-bucket-region: eu-west-1", InvalidUrl, "AWS_REGION=eu-west-1"),
+        (301, "x-amz-bucket-region: eu-west-1", InvalidUrl, "AWS_REGION=eu-west-1"),
+        (308, "server: other", InvalidUrl, &*origin),
+        // This is how a network sends its guests to a login page, which will go away.
+        (302, "server: other", Unavailable, &*origin),
+    ] {
+        let answer = format!("{status}\r\nlocation: {origin}/?sig=secret\r\n{header}\r\n\r\n");
+        let answer: &'static str = answer.leak();
+        let store = s3_at(&stub(move |_| answer)).await;
+
+        let of_read = store.lock("x").try_acquire().await.expect_err("is elsewhere");
+        assert!(elsewhere.accept().is_err(), "{status} was followed");
+        let mut records = store.listing("").only_locks().records();
+        let of_listing = records.try_next().await.expect_err("is elsewhere");
+        assert!(elsewhere.accept().is_err(), "{status} was followed");
+
+        for error in [of_read, of_listing] {
+            assert_says(&error, kind, &[words]);
+            assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn store_that_sends_no_versions_is_refused_at_once() {
+    for (backend, header, words) in [
+        (Backend::Ministack, "etag", "ETag"),
+        (Backend::Gcs, "etag", "ETag"),
+        (Backend::Gcs, "x-goog-generation", "version"),
+        (Backend::Azurite, "last-modified", "Last-Modified"),
+    ] {
+        let test_store = TestStore::on(backend);
+        test_store.open().await.lock("x").with(async |_| ()).await.expect("creates the record");
+        let (proxy, url) = test_store.url().expect("has a URL").proxied();
+        proxy.plan(move |_| Fault::StripResponseHeader(header));
+
+        let error = open(&url).await.lock("x").try_acquire().await.expect_err(header);
+
+        assert_says(&error, ErrorKind::UnfitStore, &[words]);
+        assert_eq!(proxy.total_requests(), 1, "without {header}: {:?}", proxy.log());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn new_lock_on_minio_lists_none_of_its_neighbours() {
+    let (proxy, store) = proxied(Backend::Minio).await;
+    let listings = Arc::new(Mutex::new(Vec::new()));
+    proxy.plan({
+        let listings = Arc::clone(&listings);
+        move |request| {
+            if request.query.contains("list-type") {
+                listings.lock().expect("no panic").push(request.query.clone());
+            }
+            Fault::Pass
+        }
+    });
+
+    store.lock("new").inspect().await.expect("reads");
+
+    let listings = listings.lock().expect("no panic");
+    let [query] = &listings[..] else { panic!("{listings:?}") };
+    let has =
+        |name, ending| query.split('&').any(|it| it.starts_with(name) && it.ends_with(ending));
+    assert!(has("prefix=", "new.lock") && has("max-keys", "=2"), "{query}");
+}
+
+/// MinIO verifies signatures, and S3 also demands that they cover each `x-amz-` header.
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn headers_that_a_policy_demands_are_signed_and_go_only_with_writes() {
+    const DEMANDED: [(&str, &str); 3] = [
+        ("x-amz-acl", "bucket-owner-full-control"),
+        ("x-amz-storage-class", "STANDARD"),
+        ("x-amz-tagging", "team=etl"),
+    ];
+    let test_store = TestStore::on(Backend::Minio);
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    proxy.plan(|request| {
+        let signature = request.header("authorization").unwrap_or_default();
+        let is_right = |(name, value): (&str, &str)| match request.is_put() {
+            true => request.header(name) == Some(value) && signature.contains(name),
+            false => request.header(name).is_none(),
+        };
+        if DEMANDED.into_iter().all(is_right) { Fault::Pass } else { Fault::Status(403) }
+    });
+
+    let error = open(&url).await.lock("x").acquire().await.expect_err("lacks the headers");
+    assert_says(&error, ErrorKind::PermissionDenied, &["aws_acl"]);
+    proxy.clear_log();
+
+    let store = Store::builder(format!("{url}&aws_acl=bucket-owner-full-control"))
+        .option("storage_class", "STANDARD")
+        .option("AWS_TAGGING", "team=etl");
+    let store = store.check_preconditions(false).open().await.expect("opens");
+    let session = store.session().open().await.expect("opens");
+    session.lock("x").with(async |_| ()).await.expect("acquires");
+    session.close().await.expect("closes");
+    store.objects().put_new("report", "1").await.expect("writes");
+
+    assert!(proxy.requests("DELETE") > 0);
+    assert_eq!(faults(&proxy, "Status"), 0, "{:?}", proxy.log());
+}
+
+#[tokio::test]
+async fn header_with_a_line_break_is_refused_by_its_option() {
+    let store = Store::builder("s3://lake?aws_skip_signature=true").option("aws_acl", "a\nb");
+    assert_says(
+        &store.open().await.expect_err("is invalid"),
+        ErrorKind::InvalidUrl,
+        &["aws_acl is"],
+    );
 }
 
 #[tokio::test]

@@ -1,0 +1,174 @@
+//! Every call succeeds on a store that strictly allows one write a second for each object, as R2 and
+//! Google document it. A few quick attempts would all fall into that second.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use leaselock::clock::{BootTime, Clock};
+use leaselock::prune::PruneOptions;
+use leaselock::{ErrorKind, Store};
+use leaselock_test_support::bucket::{Bucket, Fate, Verb};
+use leaselock_test_support::clock::ManualClock;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+/// The pauses between attempts are random, so a call may get through by luck. It will not each time.
+const ROUNDS: usize = 20;
+
+struct StrictStore {
+    clock: ManualClock,
+    bucket: Bucket,
+    throttled: Arc<Mutex<usize>>,
+}
+
+impl StrictStore {
+    fn new() -> Self {
+        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
+        bucket.stamp_by(&clock);
+
+        let changed_at = Arc::new(Mutex::new(HashMap::<Path, BootTime>::new()));
+        bucket.on_applied({
+            let (clock, changed_at) = (clock.clone(), Arc::clone(&changed_at));
+            move |request| {
+                if matches!(request.verb, Verb::Put | Verb::Delete) {
+                    let mut changed_at = changed_at.lock().expect("no panic");
+                    changed_at.insert(request.key.clone(), clock.now().boot);
+                }
+            }
+        });
+
+        let throttled = Arc::new(Mutex::new(0));
+        bucket.on_request({
+            let (clock, throttled) = (clock.clone(), Arc::clone(&throttled));
+            move |request| {
+                let last = changed_at.lock().expect("no panic").get(&request.key).copied();
+                let is_early = last.is_some_and(|last| clock.now().boot.since(last) < SECOND);
+                if is_early && matches!(request.verb, Verb::Put | Verb::Delete) {
+                    *throttled.lock().expect("no panic") += 1;
+                    return Fate::THROTTLED;
+                }
+                Fate::Plain
+            }
+        });
+        Self { clock, bucket, throttled }
+    }
+
+    async fn process(&self) -> Store {
+        let builder = self.clock.process(self.bucket.as_store());
+        builder.conditional_delete(Arc::new(self.bucket.clone())).open().await.expect("opens")
+    }
+
+    /// Lets time pass until `work` is done, and makes sure that it has met the limit.
+    async fn run(&self, work: impl Future<Output = ()>) {
+        *self.throttled.lock().expect("no panic") = 0;
+        self.clock.passing(work).await;
+        assert!(*self.throttled.lock().expect("no panic") > 0, "no write was throttled");
+    }
+
+    async fn keys(&self) -> Vec<String> {
+        let keys = self.bucket.list(None).map_ok(|object| object.location.to_string());
+        keys.try_collect().await.expect("lists")
+    }
+}
+
+#[tokio::test]
+async fn lock_that_was_just_released_is_acquired_without_waiting() {
+    let strict = StrictStore::new();
+    let work = async {
+        for _ in 0..ROUNDS {
+            let store = strict.process().await;
+            let guard = store.lock("x").try_acquire().await.expect("is free");
+            guard.release().await.expect("releases");
+        }
+    };
+    strict.run(work).await;
+}
+
+#[tokio::test]
+async fn new_guard_renews() {
+    let strict = StrictStore::new();
+    let store = strict.process().await;
+    let work = async {
+        for round in 0..ROUNDS {
+            let guard = store.lock(format!("x{round}")).acquire().await.expect("acquires");
+            guard.renew().await.expect("renews");
+        }
+    };
+    strict.run(work).await;
+}
+
+#[tokio::test]
+async fn record_that_was_just_written_is_updated_by_anybody() {
+    let strict = StrictStore::new();
+    let (holder, other) = (strict.process().await, strict.process().await);
+    let work = async {
+        for round in 0..ROUNDS {
+            let name = format!("x{round}");
+            let semaphore = holder.semaphore(&name, 2);
+            let _permit = semaphore.permits(1).acquire().await.expect("acquires");
+            semaphore.resize(3).await.expect("the holder's process resizes");
+            other.semaphore(&name, 3).resize(4).await.expect("another process resizes");
+        }
+    };
+    strict.run(work).await;
+}
+
+#[tokio::test]
+async fn closed_session_leaves_no_record() {
+    let strict = StrictStore::new();
+    let store = strict.process().await;
+
+    let work = async {
+        store.session().open().await.expect("opens").close().await.expect("closes");
+    };
+    strict.run(work).await;
+
+    assert_eq!(strict.keys().await, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn prune_deletes_old_records_and_its_own_scratch_objects() {
+    let strict = StrictStore::new();
+    let store = strict.process().await;
+    strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
+    strict.clock.advance(2 * HOUR);
+
+    let work = async {
+        let options = PruneOptions::new().older_than(HOUR);
+        let report = store.prune("", &options).await.expect("prunes");
+        assert!(report.unfit.is_none(), "{report:?}");
+    };
+    strict.run(work).await;
+
+    assert_eq!(strict.keys().await, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn store_passes_its_check_and_keeps_no_scratch_objects() {
+    let strict = StrictStore::new();
+    let builder = strict.clock.process(strict.bucket.as_store()).check_preconditions(true);
+    let store = builder.open().await.expect("opens");
+
+    strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
+
+    assert_eq!(strict.keys().await, ["x.lock"]);
+}
+
+#[tokio::test]
+async fn call_that_must_not_wait_gives_up_on_lasting_throttling() {
+    let strict = StrictStore::new();
+    let store = strict.process().await;
+    store.lock("x").inspect().await.expect("reads");
+    strict.bucket.on_request(|_| Fate::THROTTLED);
+    let began = strict.clock.now().boot;
+
+    let error = strict.clock.passing(store.lock("x").try_acquire()).await.expect_err("fails");
+
+    let took = strict.clock.now().boot.since(began);
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+    assert!((2 * SECOND..5 * SECOND).contains(&took), "{took:?}");
+}
