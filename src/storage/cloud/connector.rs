@@ -100,7 +100,7 @@ struct ObservingClient {
     clock: Arc<dyn Clock>,
     /// Withholds the store's time once its `Date` headers have contradicted each other.
     dates: DateMonitor,
-    /// Whether any response has come so far, which proves that the address is right. A bad
+    /// Whether any response but a redirect has come, which proves that the address is right. A bad
     /// certificate then counts as an outage, through which a holder keeps trying to
     /// renew. Before that, it fails the caller at once as a wrong URL.
     has_responded: AtomicBool,
@@ -130,7 +130,8 @@ impl HttpService for ObservingClient {
             return Err(HttpError::new(HttpErrorKind::Unknown, cause));
         }
 
-        match explain_unusable(&request, &response) {
+        let responded_before = self.has_responded.load(Ordering::Relaxed);
+        match explain_unusable(&request, &response, responded_before) {
             Some(why) => Err(HttpError::new(HttpErrorKind::Unknown, UnusableResponse(why))),
             None => Ok(response),
         }
@@ -188,7 +189,9 @@ impl ObservingClient {
             Err(error) => return Err(error),
         };
 
-        self.has_responded.store(true, Ordering::Relaxed);
+        if !is_redirect(&response) {
+            self.has_responded.store(true, Ordering::Relaxed);
+        }
         let observed = self.observe(request, &response, sent);
         exchange.lock().response = Some(observed);
         Ok(response)
@@ -258,13 +261,19 @@ impl ObservingClient {
 
 /// Explains a response whose headers show that no retry can help. `object_store` drops the headers,
 /// so its own error could name neither the region nor the encoding.
-fn explain_unusable(request: &HttpRequest, response: &HttpResponse) -> Option<Error> {
+fn explain_unusable(
+    request: &HttpRequest,
+    response: &HttpResponse,
+    responded_before: bool,
+) -> Option<Error> {
     let headers = response.headers();
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
 
-    if matches!(response.status().as_u16(), 301 | 302 | 307 | 308) {
+    if is_redirect(response) {
+        // Networks send their guests to a login page, mostly by 302, and that will go away.
+        let is_passing = responded_before || response.status() == StatusCode::FOUND;
         let of_region = text("x-amz-bucket-region").and_then(hints::wrong_region);
-        return of_region.or_else(|| explain_redirect(response.status(), text("location")?));
+        return of_region.or_else(|| explain_redirect(text("location")?, is_passing));
     }
 
     // Listings carry no exchange, and need no ETag. A response without a request id may be a login
@@ -288,12 +297,15 @@ fn explain_unusable(request: &HttpRequest, response: &HttpResponse) -> Option<Er
     Some(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
 }
 
+fn is_redirect(response: &HttpResponse) -> bool {
+    matches!(response.status().as_u16(), 301 | 302 | 307 | 308)
+}
+
 /// Explains a redirect to `location` that names no region. We show only its server, because the rest
 /// may be secret.
-fn explain_redirect(status: StatusCode, location: &str) -> Option<Error> {
+fn explain_redirect(location: &str, is_passing: bool) -> Option<Error> {
     let server = url::Url::parse(location).ok()?.origin().ascii_serialization();
-    // This is how a network sends its guests to a login page, which will go away.
-    if status == StatusCode::FOUND {
+    if is_passing {
         let message = format!("something like a login page redirects requests to {server}");
         let hint = "log in to the network, or correct the endpoint";
         return Some(Error::new(ErrorKind::Unavailable, message).with_hint(hint));

@@ -298,6 +298,20 @@ async fn redirect_is_not_followed() {
 }
 
 #[tokio::test]
+async fn redirect_from_an_address_that_has_worked_is_an_outage() {
+    let store = s3_at(&stub(|head| match head.contains("/first.lock") {
+        true => "404\r\n\r\n<Error><Code>NoSuchKey</Code></Error>",
+        false => "307\r\nlocation: http://127.0.0.1:1/login\r\n\r\n",
+    }))
+    .await;
+    store.lock("first").inspect().await.expect("reads");
+
+    let error = store.lock("second").inspect().await.expect_err("is redirected");
+
+    assert_says(&error, ErrorKind::Unavailable, &["login page"]);
+}
+
+#[tokio::test]
 #[ignore = "needs an emulator"]
 async fn store_that_sends_no_versions_is_refused_at_once() {
     for (backend, header, words) in [
@@ -314,7 +328,8 @@ async fn store_that_sends_no_versions_is_refused_at_once() {
         let error = open(&url).await.lock("x").try_acquire().await.expect_err(header);
 
         assert_says(&error, ErrorKind::UnfitStore, &[words]);
-        assert_eq!(proxy.total_requests(), 1, "without {header}: {:?}", proxy.log());
+        // An object of Google's without an ETag may have been unpacked, so it is read once more.
+        assert!(proxy.total_requests() <= 2, "without {header}: {:?}", proxy.log());
     }
 }
 
