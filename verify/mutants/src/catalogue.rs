@@ -437,11 +437,11 @@ pub(crate) const ALL: &[Mutant] = &[
         "failed-reservation-believed",
         "a hand-off uses tokens although the write that reserves them has failed",
         &[
-            edit("src/machine/leases/mod.rs", "lease.on_write_failed(mutation, error, outbox);", "if let Mutation::ReserveTokens { .. } = mutation {
+            edit("src/machine/leases/mod.rs", "lease.on_write_failed(mutation, error, cx.now.boot, outbox);", "if let Mutation::ReserveTokens { .. } = mutation {
                     lease.on_tokens_reserved(&write.record);
                     continue;
                 }
-                lease.on_write_failed(mutation, error, outbox);"),
+                lease.on_write_failed(mutation, error, cx.now.boot, outbox);"),
             edit("src/machine/leases/held.rs", "    fn on_tokens_reserved(", "    pub(super) fn on_tokens_reserved("),
             edit("src/machine/leases/held.rs", "!self.entry.has_ambiguous_renewal;", "true;"),
         ],
