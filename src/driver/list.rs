@@ -159,8 +159,12 @@ async fn deleted_tickets(
         // A proxy's 404 would make a held lock look free (hazard H67).
         let expect_present = true;
         let key = key::session_key(&store.prefix, key, &ticket);
-        let read = store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
-        Ok(if read.version.is_none() { Some(ticket.id) } else { None })
+        match store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await {
+            Ok(read) => Ok(if read.version.is_none() { Some(ticket.id) } else { None }),
+            // A reader that may only read records sees the holder as the record has it.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(None),
+            Err(error) => Err(error),
+        }
     };
     let reads = stream::iter(unlisted).map(id_if_deleted).buffered(READ_AHEAD);
     reads.try_filter_map(|id| ready(Ok(id))).try_collect().await
