@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use leaselock_check::Depth;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
@@ -251,8 +250,9 @@ impl Store {
     ///
     /// The checks cover conditional writes, races between writers, reads after writes, the store's
     /// clock, and the permissions to read, write, list and delete. A store that fails rarely can
-    /// pass. One that can hold locks also gets the check of [`prune`](Self::prune), which can only
-    /// warn.
+    /// pass. [`Diagnosis::features`] says which of plain locks, queues, retention and pruning work with
+    /// these credentials, and what to change. To learn that, it also tries to update and to delete a
+    /// record that does not exist, which your audit log may show as denied.
     ///
     /// A pass is saved in the check cache of [`StoreBuilder::check_preconditions`], and a failure
     /// removes an earlier pass from it.
@@ -266,12 +266,7 @@ impl Store {
     pub async fn diagnose(&self) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let store = Arc::clone(&self.client.store);
-        let diagnose = async move {
-            let mut diagnosis = store.diagnose(Depth::Report).await;
-            store.diagnose_deletion(&mut diagnosis).await;
-            store.diagnose_replica(&mut diagnosis).await;
-            Ok(diagnosis)
-        };
+        let diagnose = async move { Ok(store.diagnose_features().await) };
         self.client.call(Box::pin(diagnose)).await
     }
 

@@ -66,6 +66,22 @@ pub(crate) struct DeleteTarget {
     pub(super) address: Option<Uri>,
 }
 
+impl DeleteTarget {
+    /// The same condition for the record at `key`, which lies directly below the store's prefix and
+    /// has a name that needs no encoding. `self` must be a scratch object.
+    pub(super) fn redirected_to(&self, key: Path) -> Self {
+        let address = self.address.as_ref().and_then(|address| {
+            let address = address.to_string();
+            let without_query = address.split('?').next()?;
+            // The scratch folder is `.leaselock`. Google's client encodes its dot.
+            let (before, _) = without_query.rsplit_once("leaselock")?;
+            let prefix = before.strip_suffix('.').or(before.strip_suffix("%2E"))?;
+            format!("{prefix}{}", key.filename()?).parse().ok()
+        });
+        Self { key, version: self.version.clone(), address }
+    }
+}
+
 impl Deleter {
     /// Sends the deletion once.
     pub(super) async fn send(&self, target: &DeleteTarget, extensions: Extensions) -> Result<()> {

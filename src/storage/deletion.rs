@@ -144,7 +144,7 @@ impl RecordStore {
     }
 
     /// Repeats a request that is harmless to repeat, while the store is unavailable.
-    async fn with_retries<T, F: Future<Output = Result<T>>>(
+    pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
         &self,
         request: impl Fn(Duration) -> F,
     ) -> Result<T> {

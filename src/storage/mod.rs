@@ -75,7 +75,7 @@ use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::rng::Randomness;
 use crate::storage::check::capabilities::Capabilities;
-use crate::storage::check::diagnosis::Diagnosis;
+use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::clock::StoreClock;
 pub(crate) use crate::storage::codec::check_counter;
 use crate::storage::conditional_write::ConditionalWrite;
@@ -587,12 +587,12 @@ impl RecordStore {
     /// Checks the store whatever is known about it already, and remembers the result. A pass with
     /// races verifies the store for this process, and through the cache for others. A failure
     /// removes the cached result, but a process that has verified the store goes on using it.
-    pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
+    async fn diagnose(&self, depth: Depth) -> Steps {
         self.capabilities.diagnose(&self.transport, depth).await
     }
 
     /// Adds a warning to `diagnosis` if the bucket's records turn out to be replicas.
-    pub(crate) async fn diagnose_replica(&self, diagnosis: &mut Diagnosis) {
+    async fn diagnose_replica(&self, diagnosis: &mut Steps) {
         self.replica.diagnose(&self.transport, diagnosis).await;
     }
 

@@ -14,7 +14,7 @@ use object_store::path::Path;
 use crate::record::{Kind, key};
 use crate::storage::backend::Backend;
 use crate::storage::check::cache::ALERT_TARGET;
-use crate::storage::check::diagnosis::Diagnosis;
+use crate::storage::check::diagnosis::Steps;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::transport::{FetchedObject, Transport};
 
@@ -46,7 +46,7 @@ impl ReplicaWatch {
 
     /// Reads some records, because the scratch objects of a check are never replicas. A failure is
     /// ignored, since other steps report it.
-    pub(super) async fn diagnose(&self, transport: &Transport, diagnosis: &mut Diagnosis) {
+    pub(super) async fn diagnose(&self, transport: &Transport, diagnosis: &mut Steps) {
         if !diagnosis.is_fit() || !matches!(transport.backend(), Backend::Cloud { .. }) {
             return;
         }

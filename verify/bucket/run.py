@@ -197,7 +197,8 @@ class Run:
 
     def check_store(self):
         doctor = self.call([PROGRAMS / "leaselock", "doctor", "--json"])
-        findings = json.loads(doctor.stdout)["findings"] if doctor.stdout else []
+        diagnosis = json.loads(doctor.stdout) if doctor.stdout else {"fit": False, "findings": [], "features": []}
+        findings = diagnosis["findings"]
         table = "| step of `leaselock doctor` | result |\n| --- | --- |\n"
         for finding in findings:
             if finding["verdict"] == "passed":
@@ -207,8 +208,11 @@ class Run:
                 say(f"{finding['check']}: {finding['seen']}")
                 risk = f"; risk: {finding['consequence']}" if finding["consequence"] else ""
                 table += f"| {finding['check']} | **{finding['verdict']}**{risk} |\n"
+        for support in diagnosis["features"]:
+            status = support["status"] if support["status"] == "works" else f"**{support['status']}**"
+            table += f"| {support['feature'].replace('_', ' ')} | {status} |\n"
 
-        if doctor.code != 0:
+        if not diagnosis["fit"]:
             raise Unusable(table)
         if not any(finding["check"] == "delete it" and finding["verdict"] == "passed" for finding in findings):
             raise Unusable(f"{table}\nThe other parts could not have deleted their objects.")

@@ -146,8 +146,8 @@ pub(crate) struct DoctorArgs {
     /// The two processes then race against each other.
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
-    /// Print one JSON object: `fit` is true if the store can hold locks, and `findings` has the
-    /// result of each test
+    /// Print one JSON object: `fit` is true if the store can hold plain locks, `features` says what
+    /// works, and `findings` has the result of each test
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -333,12 +333,13 @@ pub(crate) enum Command {
     Init,
     /// Check whether a store can hold locks
     ///
-    /// `doctor` tests three things. If several processes race to write the same object, the store
-    /// must let only one of them succeed. You must have the permissions that leaselock needs. This
-    /// host's clock should agree with the store's clock.
+    /// If several processes race to write the same object, the store must let only one of them
+    /// succeed. `doctor` tests that, your permissions and the store's clock, with scratch objects
+    /// under `.leaselock/`. It prints a line for each test. It then says which of plain locks,
+    /// queues, the retention of --once and pruning work with your credentials, and what to change.
     ///
-    /// The tests write scratch objects to the store, under `.leaselock/`. `doctor` prints a line
-    /// for each test, with the time that the test took, and ends with a verdict.
+    /// It exits with 0 if all but pruning work, with 77 if one of them lacks a permission, with 78
+    /// if the store cannot do it, and with 69 if the store gave no clear answer.
     Doctor(DoctorArgs),
     /// Show each setting, and whether it comes from an option, a variable or the settings file
     ///

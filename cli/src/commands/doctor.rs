@@ -1,16 +1,17 @@
 //! `leaselock doctor`: checks whether a store can hold locks.
 //!
-//! The library runs the checks, and returns a *finding* with a verdict for each. We print all of
-//! them, and turn the worst into the exit code. Warnings alone leave it at 0.
+//! The library runs the checks, and returns a *finding* for each, and the status of each feature. We
+//! print all of them. The exit code is that of the library's obstacle, so warnings leave it at 0.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use leaselock::diagnosis::{Diagnosis, Finding, Verdict};
+use leaselock::ErrorKind;
+use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Support, Verdict};
 
 use crate::args::{DoctorArgs, GlobalArgs};
 use crate::config::open;
-use crate::output::exit::{self, CliError};
+use crate::output::exit::CliError;
 use crate::output::format::{self, DEFAULT_COLUMNS};
 use crate::output::stdout;
 
@@ -32,36 +33,13 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
         stdout::print(&report(store.url(), &diagnosis))?;
     }
 
-    let worst = worst_finding(&diagnosis);
-    match worst.and_then(|index| diagnosis.findings.into_iter().nth(index)) {
+    match diagnosis.obstacle().and_then(|obstacle| obstacle.problems.first()) {
         None => Ok(0),
-        // An error has its own exit code: missing credentials do not make the store unfit.
-        Some(Finding { error: Some(error), .. }) => Err(error.into()),
-        // Nothing speaks against the store yet, so a script should try again and not give it up.
-        Some(Finding { verdict: Verdict::Unclear, .. }) => {
-            let message = "the store gave too few clear answers";
-            Err(CliError::new(exit::UNAVAILABLE, message).hint("try again"))
-        }
-        // The store has answered, and has failed a check.
-        Some(Finding { check, seen, consequence, .. }) => {
-            let message = format!("this store cannot hold locks ({check}: {seen})");
-            let consequence = consequence.unwrap_or("locks that do not work");
-            Err(CliError::new(exit::CONFIGURATION, message)
-                .hint(format!("do not keep locks there; the result would be {consequence}")))
-        }
+        Some(problem) => Err(problem.clone().into()),
     }
 }
 
-/// The index of the first failure, or else of the first unclear finding. `None` means that the
-/// store is fit. A failure comes first because it is final, and the user should not be told to try
-/// again. Its error becomes our message and exit code. Among unclear findings any would do, but the
-/// first is the nearest to the cause.
-fn worst_finding(diagnosis: &Diagnosis) -> Option<usize> {
-    let first = |verdict| diagnosis.findings.iter().position(|finding| finding.verdict == verdict);
-    first(Verdict::Failed).or(first(Verdict::Unclear))
-}
-
-/// The findings for people, between the store's URL and the overall verdict.
+/// The findings and the features for people, between the store's URL and the overall verdict.
 fn report(url: &str, diagnosis: &Diagnosis) -> String {
     let mut lines = vec![url.to_owned()];
     // If the store does not even accept a create or an update, the later steps are not tried. We
@@ -73,8 +51,11 @@ fn report(url: &str, diagnosis: &Diagnosis) -> String {
         lines.push(format!("- {} more steps were not tried because of that", skipped.len()));
     }
 
+    lines.push("\nWith these credentials:".to_owned());
+    lines.extend(diagnosis.features.iter().map(feature_lines));
+
     lines.push(String::new());
-    lines.push(format!("Verdict: {}", verdict(diagnosis)));
+    lines.extend(wrapped("Verdict:", &verdict(diagnosis)));
     lines.join("\n")
 }
 
@@ -82,59 +63,112 @@ fn report(url: &str, diagnosis: &Diagnosis) -> String {
 /// of them may be about two holders of a lock. And it blames the store only if that has failed a
 /// check, since missing credentials or an outage say nothing about it.
 fn verdict(diagnosis: &Diagnosis) -> String {
-    let findings = &diagnosis.findings;
-    let warnings = findings.iter().filter(|finding| finding.verdict == Verdict::Warning).count();
-    match worst_finding(diagnosis).map(|index| &findings[index]) {
-        None if warnings == 0 => "this store can hold locks.".to_owned(),
-        None => {
-            let warnings = format::counted(warnings, "warning", "warnings");
-            format!("this store can hold locks, with {warnings} (marked ! above).")
+    let Some(obstacle) = diagnosis.obstacle() else { return verdict_without_obstacle(diagnosis) };
+    let kind = obstacle.problems.first().map(leaselock::Error::kind);
+    let text = match (obstacle.status, obstacle.feature, kind) {
+        (Status::Unclear, ..) => "UNKNOWN. The store gave too few clear answers, so try again.",
+        (_, Feature::PlainLocks, Some(ErrorKind::UnfitStore)) => {
+            "NOT SAFE. Do not keep locks in this store (see ✗ above)."
         }
-        Some(Finding { verdict: Verdict::Unclear, .. }) => {
-            "UNKNOWN. The store gave too few clear answers, so try again.".to_owned()
+        (_, Feature::PlainLocks, _) => {
+            "NOT USABLE as it is set up, because a request failed (marked ✗ above)."
         }
-        Some(Finding { error: Some(_), .. }) => {
-            "NOT USABLE as it is set up, because a request failed (marked ✗ above).".to_owned()
-        }
-        Some(_) => "NOT SAFE. Do not keep locks in this store (see ✗ above).".to_owned(),
+        _ => "ONLY PARTLY USABLE. Some features do not work (marked ✗ above).",
+    };
+    text.to_owned()
+}
+
+fn verdict_without_obstacle(diagnosis: &Diagnosis) -> String {
+    let has = |status| diagnosis.features.iter().any(|support| support.status == status);
+    let warnings = diagnosis.findings.iter().filter(|it| it.verdict == Verdict::Warning).count();
+
+    let mut text = "this store can hold locks".to_owned();
+    if warnings > 0 {
+        text += &format!(
+            ", with {} (marked ! above)",
+            format::counted(warnings, "warning", "warnings")
+        );
     }
+    text += ".";
+    if has(Status::Limited) {
+        text += " Your policy decides under which names.";
+    }
+    // Only pruning can fail without being an obstacle.
+    if has(Status::Fails) {
+        text += " Pruning does not work.";
+    }
+    text
 }
 
 /// A check's mark and name, what it saw, and its duration. If it has found a problem, a further
 /// line says what that means for locks.
 fn finding_lines(finding: &Finding) -> String {
-    // ANSI colour codes.
-    const RED: u8 = 31;
-    const GREEN: u8 = 32;
-    const YELLOW: u8 = 33;
-
-    let (mark, colour) = match finding.verdict {
-        Verdict::Passed => ('✓', GREEN),
-        Verdict::Warning => ('!', YELLOW),
-        Verdict::Failed => ('✗', RED),
+    let mark = match finding.verdict {
+        Verdict::Passed => Mark::GOOD,
+        Verdict::Warning => Mark::WARNING,
+        Verdict::Failed => Mark::BAD,
         // An unclear finding, or a verdict of a later version of the library.
-        _ => ('?', YELLOW),
+        _ => Mark::UNCLEAR,
     };
     let Finding { check, seen, .. } = finding;
     let took = finding.took.as_secs_f64() * 1000.0;
-    let seen = format!("{mark} {check}: {seen}");
+    let seen = format!("{} {check}: {seen}", mark.sign);
     let took = format!("({took:.1} ms)");
     let mut lines = format::wrap(seen.split(' ').chain([&*took]), " ", DEFAULT_COLUMNS);
 
     if let Some(consequence) = finding.consequence {
         // Only a failure has shown that the consequence is real.
         let follows = if finding.verdict == Verdict::Failed { "would" } else { "may" };
-        let start = format!("    what {follows} follow:");
-        let words = [&*start].into_iter().chain(consequence.split(' '));
-        lines.extend(format::wrap(words, " ", DEFAULT_COLUMNS));
+        lines.extend(wrapped(&format!("    what {follows} follow:"), consequence));
     }
+    mark.colour_in(&lines)
+}
 
-    // The colour comes last, because its escape sequences take no room on the screen. In a file or
-    // a pipe they would be noise. `wants_colour` obeys `NO_COLOR`.
-    let text = lines.join("\n");
-    if io::stdout().is_terminal() && format::wants_colour() {
-        text.replacen(mark, &format!("\u{1b}[{colour}m{mark}\u{1b}[0m"), 1)
-    } else {
-        text
+/// A feature's mark, name and status, and each of its problems with the remedy.
+fn feature_lines(support: &Support) -> String {
+    let (mark, status) = match support.status {
+        Status::Works => (Mark::GOOD, "yes"),
+        Status::Limited => (Mark::WARNING, "at most under some names"),
+        Status::Fails => (Mark::BAD, "NO"),
+        _ => (Mark::UNCLEAR, "unknown"),
+    };
+    let mut lines = wrapped(mark.sign, &format!("{}: {status}", support.feature));
+    for problem in &support.problems {
+        lines.extend(wrapped("    why:", &problem.to_string()));
+        if let Some(remedy) = problem.hint() {
+            lines.extend(wrapped("    what to do:", remedy));
+        }
+    }
+    mark.colour_in(&lines)
+}
+
+/// The lines of `text`, the first of which begins with `start`.
+fn wrapped(start: &str, text: &str) -> Vec<String> {
+    format::wrap([start].into_iter().chain(text.split(' ')), " ", DEFAULT_COLUMNS)
+}
+
+/// The sign at the start of a line, and its ANSI colour code.
+struct Mark {
+    sign: &'static str,
+    colour: u8,
+}
+
+impl Mark {
+    const GOOD: Self = Self { sign: "✓", colour: 32 };
+    const WARNING: Self = Self { sign: "!", colour: 33 };
+    const UNCLEAR: Self = Self { sign: "?", colour: 33 };
+    const BAD: Self = Self { sign: "✗", colour: 31 };
+
+    /// Joins `lines`, and colours the sign at their start.
+    ///
+    /// The colour comes last, because its escape sequences take no room on the screen. In a file or
+    /// a pipe they would be noise. `wants_colour` obeys `NO_COLOR`.
+    fn colour_in(&self, lines: &[String]) -> String {
+        let (Self { sign, colour }, text) = (self, lines.join("\n"));
+        if io::stdout().is_terminal() && format::wants_colour() {
+            text.replacen(sign, &format!("\u{1b}[{colour}m{sign}\u{1b}[0m"), 1)
+        } else {
+            text
+        }
     }
 }

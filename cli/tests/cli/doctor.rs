@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::proxy::Fault;
+use leaselock_test_support::proxy::{Fault, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
 use serde_json::Value;
 
+use crate::schema::Schema;
 use crate::support::{
     Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, without_configuration,
 };
@@ -20,7 +21,7 @@ fn fit_store_passes_all_checks() {
     let output = sandbox.output(&["doctor"]);
     assert_code(&output, 0);
     let text = stdout(&output);
-    assert_eq!(text.lines().filter(|line| line.starts_with('✓')).count(), 14, "{text}");
+    assert_eq!(text.lines().filter(|line| line.starts_with('✓')).count(), 14 + 4, "{text}");
     assert!(text.ends_with("\nVerdict: this store can hold locks.\n"), "{text}");
     // The first line is the URL, which must stay in one piece.
     assert!(text.lines().skip(1).all(|line| line.chars().count() <= 80), "{text}");
@@ -63,6 +64,150 @@ fn denied_access_is_77_and_no_answer_69() {
         assert!(text.contains("12 more steps were not tried"), "{text}");
         assert!(text.contains(&format!("\nVerdict: {verdict}")), "{text}");
     }
+}
+
+/// Runs `doctor --json` behind a proxy that follows `plan`, and compares the exit code and the status of
+/// plain locks, queues, retention and pruning. The first problem must mention `cause`.
+#[track_caller]
+fn assert_features(
+    plan: fn(&RequestView) -> Option<Fault>,
+    code: i32,
+    statuses: &str,
+    cause: &str,
+) {
+    let (proxy, url) = Backend::Ministack.fresh_url().proxied();
+    proxy.plan(move |request| plan(request).unwrap_or(Fault::Pass));
+    let sandbox = Sandbox::new();
+
+    let output = finish(leaselock(&url, sandbox.files()).args(["doctor", "--json"]));
+
+    assert_code(&output, code);
+    let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
+    Schema::read().check("diagnosis", &printed);
+    let features = printed["features"].as_array().unwrap();
+    let found: Vec<_> = features.iter().map(|it| it["status"].as_str().unwrap()).collect();
+    assert_eq!(found.join(" "), statuses, "{printed:#}");
+    let problem = features.iter().find_map(|it| it["problems"].get(0)).unwrap();
+    assert!(problem["remedy"].is_string() && problem.to_string().contains(cause), "{problem}");
+}
+
+fn lists(request: &RequestView) -> bool {
+    request.query.contains("list-type")
+}
+
+/// Also in a batch.
+fn deletes(request: &RequestView) -> bool {
+    matches!(&*request.method, "DELETE" | "POST")
+}
+
+#[allow(clippy::disallowed_methods, reason = "the proxy runs in real time")]
+fn dated_earlier(seconds: u64) -> Fault {
+    Fault::AddResponseHeader("date", http_date(SystemTime::now() - Duration::from_secs(seconds)))
+}
+
+const WITHOUT_QUEUES: &str = "works fails works fails";
+const WITHOUT_CLOCK: &str = "works works fails fails";
+const WITHOUT_PRUNING: &str = "works works works fails";
+
+#[test]
+#[ignore = "needs an emulator"]
+fn queues_and_pruning_need_listings() {
+    assert_features(
+        |it| lists(it).then_some(Fault::Status(403)),
+        77,
+        WITHOUT_QUEUES,
+        "allow listing",
+    );
+    assert_features(|it| lists(it).then_some(Fault::Status(400)), 78, WITHOUT_QUEUES, "refuses");
+    let unclear = "works unclear works unclear";
+    assert_features(|it| lists(it).then_some(Fault::Status(500)), 69, unclear, "try again");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn queues_and_pruning_need_deletions() {
+    let denied = |it: &RequestView| deletes(it).then_some(Fault::Status(403));
+    assert_features(denied, 77, WITHOUT_QUEUES, "allow deleting");
+    assert_features(|it| deletes(it).then_some(Fault::Status(400)), 78, WITHOUT_QUEUES, "refuses");
+    assert_features(|it| deletes(it).then_some(Fault::Status(204)), 78, WITHOUT_QUEUES, "keeps");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn denial_of_only_the_queues_is_noticed() {
+    let denied = |it: &RequestView| {
+        (it.path.contains("/queue/") || it.query.contains("queue")).then_some(Fault::Status(403))
+    };
+    assert_features(denied, 77, WITHOUT_QUEUES, "cannot join a queue");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn only_pruning_needs_the_conditional_deletion_of_records() {
+    fn is_conditional(request: &RequestView) -> bool {
+        deletes(request) && request.header("if-match").is_some()
+    }
+    let ignored = |it: &RequestView| is_conditional(it).then_some(Fault::StripPreconditions);
+    assert_features(ignored, 0, WITHOUT_PRUNING, "is ignored");
+    let unknown = |it: &RequestView| is_conditional(it).then_some(Fault::Status(501));
+    assert_features(unknown, 0, WITHOUT_PRUNING, "lifecycle rule");
+    let denied = |it: &RequestView| {
+        (deletes(it) && it.path.ends_with(".lock")).then_some(Fault::Status(403))
+    };
+    assert_features(denied, 0, WITHOUT_PRUNING, "run `prune` with credentials");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn retention_and_pruning_need_the_headers_with_the_time() {
+    assert_features(
+        |_| Some(Fault::StripResponseHeader("date")),
+        78,
+        WITHOUT_CLOCK,
+        "no current Date",
+    );
+    let undated = |_: &RequestView| Some(Fault::StripResponseHeader("last-modified"));
+    assert_features(undated, 78, WITHOUT_CLOCK, "when an object was written");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn retention_and_pruning_need_dates_that_agree() {
+    let some = |it: &RequestView| it.seq.is_multiple_of(7).then(|| dated_earlier(60));
+    assert_features(some, 78, WITHOUT_CLOCK, "contradict each other");
+    assert_features(|_| Some(dated_earlier(600)), 78, WITHOUT_CLOCK, "Date and Last-Modified");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn read_only_credentials_are_named() {
+    let denied = |it: &RequestView| (!it.is_get()).then_some(Fault::Status(403));
+    assert_features(denied, 77, "fails fails fails fails", "Read-only credentials");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn text_names_what_does_not_work_and_mentions_versioning() {
+    let (proxy, url) = Backend::Ministack.fresh_url().proxied();
+    proxy.plan(|request| match lists(request) {
+        true => Fault::Status(403),
+        false => Fault::AddResponseHeader("x-amz-version-id", "3HL4kqtJ".into()),
+    });
+    let sandbox = Sandbox::new();
+
+    let output = finish(leaselock(&url, sandbox.files()).arg("doctor"));
+
+    assert_code(&output, 77);
+    let text = stdout(&output);
+    for expected in [
+        "the bucket has versioning",
+        "\n✓ plain locks: yes\n✗ queues (",
+        "what to do: allow listing",
+        "\nVerdict: ONLY PARTLY USABLE.",
+    ] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+    assert!(!text.contains("locks work"), "{text}");
 }
 
 #[test]

@@ -20,6 +20,11 @@ use object_store::{
 pub use crate::report::{Diagnosis, Dialect, Finding, Verdict};
 pub use crate::steps::{Check, Depth, SCRATCH_PREFIX};
 
+/// The names of some steps, as [`Finding::check`] has them.
+pub mod step {
+    pub use crate::steps::{DELETE, MISSING, UPDATE};
+}
+
 /// The store under a check, whose errors are `E`. Every [`ObjectStore`] is one, with its client's timeouts.
 ///
 /// Implement it if you know more about failed requests, or simulate time.

@@ -59,7 +59,7 @@ pub struct Finding<E = object_store::Error> {
 pub enum Verdict {
     /// The store did the right thing.
     Passed,
-    /// Locks work, but something else does not work, or costs more.
+    /// Plain locks work, but something else does not work, or costs more.
     Warning,
     /// The store gave no clear answer. Try again.
     Unclear,
@@ -147,7 +147,7 @@ impl<E: Display> Diagnosis<E> {
         self.findings.push(Finding { check, took, ..Finding::passed(seen) });
     }
 
-    /// Adds a step of your own that has not passed, and without which locks still work.
+    /// Adds a step of your own that has not passed, and without which plain locks still work.
     pub fn add_warning(
         &mut self,
         check: &'static str,
@@ -159,21 +159,24 @@ impl<E: Display> Diagnosis<E> {
     }
 }
 
-/// The fields are `fit` and `findings`. Each finding has `check`, `verdict`, `seen`, `consequence`,
-/// `error` and `took_ms`.
+/// The fields are `fit` and `findings`.
 impl<E: Display> Serialize for Diagnosis<E> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let findings = self.findings.iter().map(|finding| {
-            json!({
-                "check": finding.check,
-                "verdict": finding.verdict.as_str(),
-                "seen": finding.seen,
-                "consequence": finding.consequence,
-                "error": finding.error.as_ref().map(ToString::to_string),
-                "took_ms": finding.took.as_secs_f64() * 1000.0,
-            })
-        });
-        json!({ "fit": self.is_fit(), "findings": findings.collect::<Vec<_>>() })
-            .serialize(serializer)
+        json!({ "fit": self.is_fit(), "findings": self.findings }).serialize(serializer)
+    }
+}
+
+/// The fields are `check`, `verdict`, `seen`, `consequence`, `error` and `took_ms`.
+impl<E: Display> Serialize for Finding<E> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        json!({
+            "check": self.check,
+            "verdict": self.verdict.as_str(),
+            "seen": self.seen,
+            "consequence": self.consequence,
+            "error": self.error.as_ref().map(ToString::to_string),
+            "took_ms": self.took.as_secs_f64() * 1000.0,
+        })
+        .serialize(serializer)
     }
 }

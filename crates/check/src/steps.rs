@@ -307,7 +307,7 @@ impl<'a, E: Display> Check<'a, E> {
 
     async fn metadata(&mut self) {
         let name = Attribute::Metadata("leaselockcheck".into());
-        let lost = Finding::warning("not kept", "no fenced writes of objects; locks work");
+        let lost = Finding::warning("not kept", "no fenced writes of objects");
         let finding = match self.probe(Attributes::from_iter([(name.clone(), "kept")])).await {
             Ok(it) if it.attributes.get(&name) == Some(&"kept".into()) => Finding::passed("kept"),
             Ok(_) => lost,
@@ -317,7 +317,8 @@ impl<'a, E: Display> Check<'a, E> {
     }
 
     async fn list(&self, key: &Path) -> Finding<E> {
-        let missing = Finding::warning("it is not listed", "listings show nothing; locks work");
+        let missing =
+            Finding::warning("it is not listed", "no listings of locks, no queues and no pruning");
         match self.store.listing(&self.folder).await {
             Ok(all) if all.iter().any(|it| it.location == *key) => Finding::passed("it is listed"),
             listed => Finding { error: listed.err(), ..missing },
@@ -341,13 +342,13 @@ impl<'a, E: Display> Check<'a, E> {
         };
         let text = format!("this machine's clock is {off:.1?} {side} it");
         match off > CLOCK_TOLERANCE {
-            true => Finding::warning(text, "displayed times are wrong; locks work"),
+            true => Finding::warning(text, "displayed times are wrong"),
             false => Finding::passed(text),
         }
     }
 
     async fn delete(&self, key: &Path) -> Answer<Finding<E>, E> {
-        let follows = "scratch objects and records of sessions remain; locks work";
+        let follows = "no queues and no pruning, and scratch objects remain";
         self.store.remove(key).await;
         match self.get(key).await {
             Err(Failure::Absent) => Ok(Finding::passed("it is gone")),
@@ -444,16 +445,19 @@ pub(crate) fn version(meta: ObjectMeta) -> UpdateVersion {
 const CREATE: &str = "create an object";
 const READ: &str = "read it";
 const CREATE_AGAIN: &str = "refuse to create it again";
-const UPDATE: &str = "update its version";
+/// The update of the current version of an object.
+pub const UPDATE: &str = "update its version";
 const STALE: &str = "refuse an update of the version before";
-const MISSING: &str = "refuse an update of what is not there";
+/// The update of an object that does not exist.
+pub const MISSING: &str = "refuse an update of what is not there";
 const POLL: &str = "read it if it has changed";
 const RACING_CREATES: &str = "races of 16 creates";
 const RACING_UPDATES: &str = "races of 16 updates";
 const LIST: &str = "list it";
 const METADATA: &str = "keep metadata";
 const TIME: &str = "tell the time";
-const DELETE: &str = "delete it";
+/// The deletion of an object, and the read that must then miss it.
+pub const DELETE: &str = "delete it";
 
 /// All steps, in their order.
 const STEPS: [&str; 13] = [

@@ -40,7 +40,7 @@ use tokio::sync::Notify;
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate};
 use crate::storage::check::claim::{self, Claim, Claimant, Turn};
-use crate::storage::check::diagnosis::{self, Diagnosis, Dialect, Finding, Verdict};
+use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
 use crate::storage::transport::Transport;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
@@ -332,11 +332,7 @@ impl Capabilities {
     }
 
     /// Runs a check whatever we know already, and remembers its result.
-    pub(in crate::storage) async fn diagnose(
-        &self,
-        transport: &Transport,
-        depth: Depth,
-    ) -> Diagnosis {
+    pub(in crate::storage) async fn diagnose(&self, transport: &Transport, depth: Depth) -> Steps {
         let (diagnosis, _) = self.run(transport, depth).await;
         if depth == Depth::Report && diagnosis.is_fit() {
             Box::pin(leftovers::remove(transport)).await;
@@ -345,7 +341,7 @@ impl Capabilities {
     }
 
     /// Runs a check and remembers its result. Returns it, and its origin if that is known.
-    async fn run(&self, transport: &Transport, depth: Depth) -> (Diagnosis, Option<String>) {
+    async fn run(&self, transport: &Transport, depth: Depth) -> (Steps, Option<String>) {
         if depth == Depth::Full {
             tracing::info!("checking whether the store can hold locks");
         }
@@ -384,7 +380,7 @@ impl Capabilities {
         &self,
         transport: &Transport,
         origin: &str,
-        diagnosis: &Diagnosis,
+        diagnosis: &Steps,
         depth: Depth,
         began_in: CheckState,
     ) {
@@ -462,7 +458,7 @@ fn alert_failure(error: &Error) {
 }
 
 /// Turns the first step that speaks against the store into an error.
-fn to_result(diagnosis: Diagnosis) -> Result<()> {
+fn to_result(diagnosis: Steps) -> Result<()> {
     let Some(finding) = diagnosis.findings.into_iter().find(Finding::speaks_against) else {
         return Ok(());
     };

@@ -12,7 +12,9 @@ use leaselock_check::SCRATCH_PREFIX;
 use object_store::path::Path;
 
 use crate::storage::RecordStore;
-use crate::storage::check::diagnosis::Diagnosis;
+use crate::storage::check::diagnosis::Steps;
+use crate::storage::check::features::INSTEAD_OF_PRUNING;
+use crate::storage::conditional_delete::DeleteTarget;
 use crate::storage::deletion::{Candidate, Deletion};
 use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::error::RequestError;
@@ -28,11 +30,6 @@ const RACING_TIME: Duration = Duration::from_secs(15);
 /// Some stores accept one write a second to an object, and throttle both sides of a race that follows
 /// its creation at once. After an unclear race, the others therefore wait this long.
 const REST: Duration = Duration::from_millis(1100);
-
-/// What an operator can do on a store that fails.
-const ALTERNATIVE: &str = "locks work all the same. Put a date into their names, and let a lifecycle \
-     rule of the bucket expire the prefixes that will never be used again. Never delete records \
-     whose names are still in use";
 
 /// What the check has found.
 #[derive(Debug)]
@@ -67,7 +64,8 @@ impl RecordStore {
             Ok(()) => None,
             Err(fault) if fault.kind() == ErrorKind::UnfitStore => {
                 let message = "this store cannot delete records safely, so they all stay";
-                let unfit = Error::new(ErrorKind::UnfitStore, message).with_hint(ALTERNATIVE);
+                let unfit =
+                    Error::new(ErrorKind::UnfitStore, message).with_hint(INSTEAD_OF_PRUNING);
                 Some(unfit.caused_by(fault))
             }
             Err(error) => return Err(error),
@@ -75,22 +73,37 @@ impl RecordStore {
         Ok(DeletionCheck { unfit, updates_create })
     }
 
-    /// Adds the check to the report about a store that can hold locks. Locks do not need it, so it
-    /// can only warn. A store of the caller's own has no conditional delete to check.
-    pub(crate) async fn diagnose_deletion(&self, diagnosis: &mut Diagnosis) {
-        if !diagnosis.is_fit() || !self.transport.has_conditional_delete() {
-            return;
-        }
+    /// Runs the check, and adds it to the `steps` of a store that can hold locks. Locks do not need
+    /// it, so it can only warn. A store of the caller's own has no conditional delete to check.
+    ///
+    /// # Errors
+    /// As [`check_conditional_delete`](Self::check_conditional_delete).
+    pub(super) async fn diagnose_deletion(&self, steps: &mut Steps) -> Result<()> {
         let began = self.transport.now();
         let checked = self.check_conditional_delete().await;
         let took = self.transport.now().since(began);
 
-        let step = "races of an update and a delete";
-        let consequence = "prune deletes no records; locks work";
-        match checked {
-            Ok(()) => diagnosis.add_pass(step, "never both won", took),
-            Err(fault) => diagnosis.add_warning(step, fault.to_string(), consequence, took),
+        if self.transport.has_conditional_delete() {
+            let step = "races of an update and a delete";
+            match &checked {
+                Ok(()) => steps.add_pass(step, "never both won", took),
+                Err(fault) => {
+                    steps.add_warning(step, fault.to_string(), "prune deletes no records", took);
+                }
+            }
         }
+        checked
+    }
+
+    /// Reads and deletes the record at `absent` as pruning would, with the version of `scratch`. That
+    /// only shows whether we are permitted to. The store must have passed the check.
+    pub(super) async fn try_record_deletion(
+        &self,
+        scratch: &DeleteTarget,
+        absent: Path,
+    ) -> Result<()> {
+        self.read_candidate(&absent).await?;
+        self.delete_if_unchanged(&scratch.redirected_to(absent)).await.map(drop)
     }
 
     /// # Errors
@@ -219,17 +232,22 @@ impl RecordStore {
     }
 
     /// Runs `step` with the key of a new scratch object, which it removes afterwards.
-    async fn with_scratch_key<T, F: Future<Output = T>>(&self, step: impl FnOnce(Path) -> F) -> T {
-        let name = format!("{SCRATCH_PREFIX}{:032x}", self.rng.bits());
-        let key = self.transport.scratch_folder().join(name);
-
+    pub(super) async fn with_scratch_key<T, F: Future<Output = T>>(
+        &self,
+        step: impl FnOnce(Path) -> F,
+    ) -> T {
+        let key = self.scratch_key();
         let result = step(key.clone()).await;
         self.transport.delete_best_effort(&key, self.patient_policy().request).await;
         result
     }
 
+    pub(super) fn scratch_key(&self) -> Path {
+        self.transport.scratch_folder().join(format!("{SCRATCH_PREFIX}{:032x}", self.rng.bits()))
+    }
+
     /// Creates the object at `key`, and returns it as a read finds it.
-    async fn create_scratch(&self, key: &Path) -> Result<(Candidate, Version)> {
+    pub(super) async fn create_scratch(&self, key: &Path) -> Result<(Candidate, Version)> {
         self.write_scratch(key, None).await?;
         self.read_scratch(key).await
     }

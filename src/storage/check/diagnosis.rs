@@ -1,5 +1,5 @@
 //! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step
-//! by step.
+//! by step, and which [features](Feature) work on it.
 
 // The steps themselves are in the crate `leaselock-check`, which can check any `Subject`. This file
 // makes our transport such a subject, so that the check meets the store exactly as locks will: with
@@ -15,9 +15,12 @@ use leaselock_check::{self as check, Answer, Check, Depth, Object, Subject};
 pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::storage::backend::Backend;
 use crate::storage::check::cache;
+use crate::storage::check::features;
+pub use crate::storage::check::features::{Feature, Status, Support};
 use crate::storage::check::leftovers;
 use crate::storage::check::providers;
 use crate::storage::transport::error::{MissingETag, RequestError};
@@ -25,10 +28,56 @@ use crate::storage::transport::queue::{Priority, max_in_flight};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The report about one store.
-pub type Diagnosis = check::Diagnosis<Error>;
 /// The result of one step.
 pub type Finding = check::Finding<Error>;
+/// The results of the steps of one check.
+pub(in crate::storage) type Steps = check::Diagnosis<Error>;
+
+/// The report about one store, as these credentials see it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// The result of each step, in order.
+    pub findings: Vec<Finding>,
+    /// The store's properties, as far as the steps have shown them.
+    pub dialect: Dialect,
+    /// Whether each feature works, and what to change if not.
+    /// [`diagnose_together`](crate::Store::diagnose_together) only judges plain locks.
+    pub features: Vec<Support>,
+}
+
+impl Diagnosis {
+    pub(in crate::storage) fn new(steps: Steps, features: Vec<Support>) -> Self {
+        Self { findings: steps.findings, dialect: steps.dialect, features }
+    }
+
+    /// Whether the store can hold plain locks: no step failed, and none was unclear. Rare faults may
+    /// stay undetected. Other features may not work all the same: see [`obstacle`](Self::obstacle).
+    pub fn is_fit(&self) -> bool {
+        !self.findings.iter().any(Finding::speaks_against)
+    }
+
+    /// A feature that jobs may need, and that is not known to work. One that fails comes before one
+    /// that is unclear. Pruning does not count, because jobs should have no right to delete records.
+    pub fn obstacle(&self) -> Option<&Support> {
+        let first = |status| {
+            let mut features = self.features.iter();
+            features.find(|it| it.status == status && it.feature != Feature::Pruning)
+        };
+        first(Status::Fails).or(first(Status::Unclear))
+    }
+}
+
+/// The fields are `fit`, `features` and `findings`.
+impl Serialize for Diagnosis {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_struct("Diagnosis", 3)?;
+        fields.serialize_field("fit", &self.is_fit())?;
+        fields.serialize_field("features", &self.features)?;
+        fields.serialize_field("findings", &self.findings)?;
+        fields.end()
+    }
+}
 
 /// The largest body in bytes that we download. The check writes only a few words.
 const MAX_BODY_BYTES: usize = 1024;
@@ -40,7 +89,7 @@ const MAX_BODY_BYTES: usize = 1024;
 pub(in crate::storage) async fn run(
     transport: &Transport,
     depth: Depth,
-) -> (Diagnosis, Option<String>) {
+) -> (Steps, Option<String>) {
     loop {
         let began = transport.clock().now();
         let subject = CheckedStore::new(transport);
@@ -58,7 +107,7 @@ pub(in crate::storage) async fn run(
 }
 
 /// Whether a check has shown a fault of the store itself. An outage or a denial has not.
-pub(in crate::storage) fn shows_unfit_store(diagnosis: &Diagnosis) -> bool {
+pub(in crate::storage) fn shows_unfit_store(diagnosis: &Steps) -> bool {
     diagnosis.findings.iter().any(|finding| {
         let kind = finding.error.as_ref().map_or(ErrorKind::UnfitStore, Error::kind);
         finding.verdict == Verdict::Failed && kind == ErrorKind::UnfitStore
@@ -73,7 +122,9 @@ pub(in crate::storage) async fn run_together(
     timeout: Duration,
 ) -> Diagnosis {
     let subject = CheckedStore::new(transport);
-    Check::new(&subject, transport.scratch_folder()).run_together(name, timeout).await
+    let steps = Check::new(&subject, transport.scratch_folder()).run_together(name, timeout).await;
+    let locks = Support::new(Feature::PlainLocks, features::problem_of_check(&steps));
+    Diagnosis::new(steps, vec![locks])
 }
 
 /// Gives a check the requests, the clock and the randomness that locks use.
@@ -136,8 +187,8 @@ impl Subject<Error> for CheckedStore<'_> {
         Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 
-    /// Tries to delete a scratch object. A failure is ignored, because locks need no right to
-    /// delete.
+    /// Tries to delete a scratch object. A failure is ignored, because plain locks need no right
+    /// to delete.
     async fn remove(&self, key: &Path) {
         // A scratch object that stays does no harm, so it is not worth the whole timeout.
         let timeout = self.transport.read_attempt_timeout(CHECK_REQUEST_TIMEOUT);

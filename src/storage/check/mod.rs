@@ -4,13 +4,16 @@
 //! - [`cache`] leaves the result in the store for other processes, [`claim`] lets one process of a
 //!   crowd do the check, and [`leftovers`] removes the objects of checks that were cut short.
 //! - [`deletion_check`] tests conditional deletes, before anything is pruned.
-//! - [`diagnosis`] is the full report for people, and [`providers`] has what is known about
-//!   particular stores.
+//! - [`diagnosis`] is the full report for people. For it, [`trials`] sends the requests that plain
+//!   locks do without, and [`features`] concludes what works.
+//! - [`providers`] has what is known about particular stores.
 
 pub(super) mod cache;
 pub(super) mod capabilities;
 pub(super) mod claim;
 pub(crate) mod deletion_check;
 pub mod diagnosis;
+mod features;
 pub(super) mod leftovers;
 pub(super) mod providers;
+mod trials;

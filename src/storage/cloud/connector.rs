@@ -231,6 +231,7 @@ impl ObservingClient {
             #[cfg(feature = "__internals")]
             date: date_of(headers),
             now,
+            has_date: date_of(headers).is_some(),
             shape,
             usual: Arc::clone(usual),
             is_html_page: is_html_page(response),

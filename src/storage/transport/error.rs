@@ -95,6 +95,13 @@ pub(in crate::storage) struct MissingETag;
 #[error("the store's response has no Last-Modified")]
 pub(super) struct MissingLastModified;
 
+/// Whether the store has answered the request behind `error` with a status that objects to the request
+/// itself, and neither to its sender, its condition nor its timing.
+pub(in crate::storage) fn is_refusal(error: &Error) -> bool {
+    let status = error.find::<object_store::Error>().and_then(|it| ErrorText::of(it).status());
+    matches!(status, Some(400 | 405 | 501))
+}
+
 impl RequestError {
     /// The error for a response that came from something else than the store. The request may have
     /// reached the store all the same.

@@ -89,6 +89,8 @@ pub(in crate::storage) struct ObservedResponse {
     pub(in crate::storage) date: Option<crate::runtime::clock::WallTime>,
     /// The store's time, if the response had a trustworthy date.
     pub(in crate::storage) now: Option<StoreTimeBounds>,
+    /// Whether it had a current date at all, trustworthy or not.
+    pub(in crate::storage) has_date: bool,
     pub(in crate::storage) shape: ResponseShape,
     /// What the store's responses to this kind of request look like.
     pub(in crate::storage) usual: Arc<UsualShape>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::diagnosis::{Diagnosis, Finding, Verdict};
+use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Verdict};
 use leaselock::{ErrorKind, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::emulators::Backend;
@@ -32,6 +32,15 @@ async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStor
             || recreates && finding.check == "refuse an update of what is not there";
         assert!(may_fail || finding.verdict == Verdict::Passed, "{finding:?}");
         assert!(finding.error.is_none());
+    }
+    for support in &diagnosis.features {
+        let cannot_prune = is_minio || test_store.backend() == Backend::Memory;
+        let fails = cannot_prune && support.feature == Feature::Pruning;
+        assert_eq!(
+            support.status,
+            if fails { Status::Fails } else { Status::Works },
+            "{support:?}"
+        );
     }
     if is_minio {
         let pruning = finding(&diagnosis, "races of an update and a delete");

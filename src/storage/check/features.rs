@@ -1,0 +1,304 @@
+//! Which features work on a store, given what it has answered, and what to change if one does not.
+//!
+//! Plain locks only read and write their records. The other features need more of a store:
+//!
+//! | feature | listing | deletion | the store's clock | conditional deletion of records |
+//! | --- | --- | --- | --- | --- |
+//! | queues | yes | yes | | |
+//! | retention | | | yes | |
+//! | pruning | yes | yes | yes | yes |
+
+use std::fmt;
+
+use leaselock_check::{Verdict, step};
+use serde::ser::SerializeStruct;
+use serde::{Serialize, Serializer};
+
+use crate::storage::transport::error::is_refusal;
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// What an operator can do on a store without a safe conditional delete.
+pub(super) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \
+     lifecycle rule of the bucket expire the prefixes that will never be used again. Never delete \
+     records whose names are still in use";
+
+const TRY_AGAIN: &str = "try again";
+
+/// A part of leaselock that has its own demands on a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Locks with one holder, elections, sessions and work that runs once. All other features build
+    /// on them.
+    PlainLocks,
+    /// Fair locks, read-write locks, semaphores, shards and latches, whose waiters and members each
+    /// have an object of their own.
+    Queues,
+    /// The end of the retention of work that runs once.
+    Retention,
+    /// [`Store::prune`](crate::Store::prune).
+    Pruning,
+}
+
+/// Whether a feature works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Status {
+    /// Nothing that it needs has failed.
+    Works,
+    /// The credentials may not write every record. A diagnosis cannot tell which ones they may.
+    Limited,
+    /// The store gave no clear answer. Try again.
+    Unclear,
+    /// It does not work with these credentials on this store.
+    Fails,
+}
+
+/// What a diagnosis has found about one feature.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Support {
+    /// The feature.
+    pub feature: Feature,
+    /// Whether it works.
+    pub status: Status,
+    /// Why it does not, with the most certain reason first. The [hint](Error::hint) of each says what
+    /// to change. The kind is `Unavailable` for an unclear answer, `PermissionDenied` for a denial,
+    /// and mostly `UnfitStore` otherwise.
+    pub problems: Vec<Error>,
+}
+
+impl Feature {
+    const ALL: [Self; 4] = [Self::PlainLocks, Self::Queues, Self::Retention, Self::Pruning];
+
+    /// The feature as a word in lower case, such as `plain_locks`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::PlainLocks => "plain_locks",
+            Self::Queues => "queues",
+            Self::Retention => "retention",
+            Self::Pruning => "pruning",
+        }
+    }
+}
+
+/// The feature for people, such as `plain locks`.
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::PlainLocks => "plain locks",
+            Self::Queues => "queues (fair and read-write locks, semaphores, shards, latches)",
+            Self::Retention => "the retention of once",
+            Self::Pruning => "pruning",
+        })
+    }
+}
+
+impl Status {
+    /// The status as a word in lower case, such as `works`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Works => "works",
+            Self::Limited => "limited",
+            Self::Unclear => "unclear",
+            Self::Fails => "fails",
+        }
+    }
+}
+
+impl Support {
+    pub(super) fn new(feature: Feature, problems: impl IntoIterator<Item = Error>) -> Self {
+        let is_unclear = |problem: &Error| problem.kind() == ErrorKind::Unavailable;
+        let mut problems: Vec<Error> = problems.into_iter().collect();
+        problems.sort_by_key(is_unclear);
+        let status = match problems.first() {
+            None => Status::Works,
+            Some(problem) if is_unclear(problem) => Status::Unclear,
+            Some(_) => Status::Fails,
+        };
+        Self { feature, status, problems }
+    }
+}
+
+/// The fields are `feature`, `status` and `problems`. Each problem has `seen` and `remedy`.
+impl Serialize for Support {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Problem<'a> {
+            seen: String,
+            remedy: Option<&'a str>,
+        }
+        let problems = self.problems.iter();
+        let problems: Vec<_> =
+            problems.map(|it| Problem { seen: it.to_string(), remedy: it.hint() }).collect();
+
+        let mut fields = serializer.serialize_struct("Support", 3)?;
+        fields.serialize_field("feature", self.feature.as_str())?;
+        fields.serialize_field("status", self.status.as_str())?;
+        fields.serialize_field("problems", &problems)?;
+        fields.end()
+    }
+}
+
+/// What has come of the requests that features need beyond those of plain locks.
+#[derive(Debug)]
+pub(super) struct Trials {
+    /// The write of a record with a name that nobody has chosen.
+    pub(super) write_record: Result<()>,
+    pub(super) write_ticket: Result<()>,
+    /// The listing of the library's own objects.
+    pub(super) list_own: Result<()>,
+    pub(super) list_records: Result<()>,
+    /// The plain deletion of the library's own objects.
+    pub(super) delete_own: Result<()>,
+    /// Whether the condition of a delete is safe.
+    pub(super) conditional_delete: Result<()>,
+    /// The read and the conditional deletion of a record.
+    pub(super) delete_record: Result<()>,
+    pub(super) clock: Result<()>,
+}
+
+/// The features of a store that can hold locks.
+pub(super) fn judge(trials: Trials) -> Vec<Support> {
+    let write_ticket = problem(
+        trials.write_ticket,
+        "a waiter cannot join a queue",
+        "allow writing below `.leaselock/`",
+        "let the requests for `.leaselock/queue/` reach the store",
+    );
+    let use_another_store = "use a store, or an endpoint, that can list objects";
+    let list_own = problem(
+        trials.list_own,
+        "objects cannot be listed",
+        "allow listing below `.leaselock/`. On Google Cloud, remove any condition from the role's \
+         binding",
+        use_another_store,
+    );
+    let list_records = problem(
+        trials.list_records,
+        "records cannot be listed",
+        "allow listing below the store's prefix, which `leaselock ls` needs too",
+        use_another_store,
+    );
+    let delete_own = problem(
+        trials.delete_own,
+        "objects cannot be deleted",
+        "allow deleting below `.leaselock/`, and check that the policy names the prefix of the \
+         store's URL",
+        "use a store, or an endpoint, that accepts an ordinary DELETE",
+    );
+    let clock = problem(
+        trials.clock,
+        "the store's clock cannot be used",
+        "allow reading below `.leaselock/`",
+        "set the clocks of the store and of any proxy in front of it, and let its headers Date and \
+         Last-Modified through. Until then results never expire, and a takeover waits a whole TTL",
+    );
+    let as_pruner = "run `prune` with credentials that may read and delete records. Your jobs do \
+                     not need that permission";
+    let conditional_delete = problem(
+        trials.conditional_delete,
+        "records cannot be deleted safely",
+        as_pruner,
+        INSTEAD_OF_PRUNING,
+    );
+    let delete_record =
+        problem(trials.delete_record, "records cannot be deleted", as_pruner, INSTEAD_OF_PRUNING);
+
+    // Each of these fails if the one before it does, and would then only suggest a wrong remedy.
+    let deletion = delete_own.clone().or(conditional_delete).or(delete_record);
+    vec![
+        plain_locks(trials.write_record),
+        Support::new(Feature::Queues, [write_ticket, list_own, delete_own].into_iter().flatten()),
+        Support::new(Feature::Retention, clock.clone()),
+        Support::new(Feature::Pruning, [list_records, deletion, clock].into_iter().flatten()),
+    ]
+}
+
+/// A policy may well limit a job to the names of its application, so a denial is no failure here.
+fn plain_locks(write_record: Result<()>) -> Support {
+    let feature = Feature::PlainLocks;
+    match write_record {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            let message = "these credentials may not write the record of every name";
+            let hint = "try one of your names with `leaselock run NAME -- true`";
+            let problem = Error::new(error.kind(), message).with_hint(hint).caused_by(error);
+            Support { feature, status: Status::Limited, problems: vec![problem] }
+        }
+        // The check has shown that conditional writes work, and nothing else was in question.
+        _ => Support::new(feature, None),
+    }
+}
+
+/// The features of a store on which this `problem` keeps even plain locks from working.
+pub(super) fn without_locks(problem: &Error) -> Vec<Support> {
+    let consequence = Error::new(problem.kind(), "plain locks have to work first");
+    let support = |feature| {
+        let problem = if feature == Feature::PlainLocks { problem } else { &consequence };
+        Support::new(feature, Some(problem.clone()))
+    };
+    Feature::ALL.map(support).into()
+}
+
+/// Why a store has not passed its check, or `None` if it has.
+///
+/// That is the first failure, or else the first unclear step. A failure comes first because it is
+/// final, and the user should not be told to try again.
+pub(super) fn problem_of_check(steps: &leaselock_check::Diagnosis<Error>) -> Option<Error> {
+    let first = |verdict| steps.findings.iter().find(|finding| finding.verdict == verdict);
+    let finding = first(Verdict::Failed).or(first(Verdict::Unclear))?;
+
+    Some(match &finding.error {
+        Some(error) if error.kind() == ErrorKind::PermissionDenied => {
+            error.clone().with_hint(missing_permission(finding.check, error))
+        }
+        // Missing credentials or an outage do not make the store unfit.
+        Some(error) => error.clone(),
+        None if finding.verdict == Verdict::Unclear => {
+            Error::new(ErrorKind::Unavailable, "the store gave too few clear answers")
+                .with_hint(TRY_AGAIN)
+        }
+        None => {
+            let message =
+                format!("this store cannot hold locks ({}: {})", finding.check, finding.seen);
+            let consequence = finding.consequence.unwrap_or("locks that do not work");
+            Error::new(ErrorKind::UnfitStore, message)
+                .with_hint(format!("do not keep locks there; the result would be {consequence}"))
+        }
+    })
+}
+
+/// What to allow, if `denial` has ended the step `check`. The steps before it have passed.
+fn missing_permission(check: &str, denial: &Error) -> String {
+    let general = denial.hint().unwrap_or("allow reading, writing and listing below the prefix");
+    match check {
+        step::UPDATE => {
+            "allow replacing objects, which on Google Cloud needs storage.objects.delete".to_owned()
+        }
+        // These two read an object that does not exist.
+        step::MISSING | step::DELETE => {
+            "allow listing the bucket (s3:ListBucket). Without that, the \
+             store answers \"access denied\" instead of \"not found\" for a lock that is new"
+                .to_owned()
+        }
+        _ => format!("{general}. Read-only credentials are only enough to look at locks"),
+    }
+}
+
+/// Describes the failure of a `trial`, with the remedy that fits its cause.
+fn problem(trial: Result<()>, what: &str, if_denied: &str, if_refused: &str) -> Option<Error> {
+    let error = trial.err()?;
+    let (kind, remedy) = match error.kind() {
+        ErrorKind::PermissionDenied => (ErrorKind::PermissionDenied, if_denied),
+        // A lock would keep retrying after a 400 that it does not know. But the store has just served
+        // hundreds of other requests, and has refused each attempt at this one.
+        ErrorKind::Unavailable if !is_refusal(&error) => (ErrorKind::Unavailable, TRY_AGAIN),
+        _ => (ErrorKind::UnfitStore, if_refused),
+    };
+    let message = if is_refusal(&error) {
+        format!("{what}: the store refuses the request")
+    } else {
+        format!("{what}: {error}")
+    };
+    Some(Error::new(kind, message).with_hint(remedy).caused_by(error))
+}

@@ -1,0 +1,201 @@
+//! Tries the requests that queues, retentions and pruning need, for a diagnosis.
+//!
+//! A policy may treat records, queues and scratch objects differently, so a scratch object alone does
+//! not show what is permitted. A store judges the permission before it looks for the object, though.
+//! We therefore update and delete objects that do not exist, at the keys in question. That changes
+//! nothing, and leaves nothing behind if this process is killed.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use leaselock_check::{Depth, Verdict, step};
+use object_store::path::{Path, PathPart};
+use object_store::{PutMode, UpdateVersion};
+
+use crate::record::{Kind, key};
+use crate::runtime::clock::BootTime;
+use crate::storage::RecordStore;
+use crate::storage::backend::Backend;
+use crate::storage::check::diagnosis::{Diagnosis, Steps};
+use crate::storage::check::features::{self, Support, Trials};
+use crate::storage::transport::error::RequestError;
+use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
+use crate::storage::version::{Version, last_modified};
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// How many successes and how many errors the trial of the clock asks for. The monitor of dates has
+/// also seen the answers of the whole check before.
+const DATED_ANSWERS: usize = 3;
+
+impl RecordStore {
+    /// Runs every check, whatever is known about the store already.
+    pub(crate) async fn diagnose_features(&self) -> Diagnosis {
+        let mut steps = self.diagnose(Depth::Report).await;
+        let features = match features::problem_of_check(&steps) {
+            Some(problem) => features::without_locks(&problem),
+            None => {
+                let tried = self.with_scratch_key(|key| self.try_features(key, &mut steps)).await;
+                tried.unwrap_or_else(|problem| features::without_locks(&problem))
+            }
+        };
+        self.diagnose_replica(&mut steps).await;
+        Diagnosis::new(steps, features)
+    }
+
+    /// # Errors
+    /// Not even the object at `scratch` could be created.
+    async fn try_features(&self, scratch: Path, steps: &mut Steps) -> Result<Vec<Support>> {
+        let conditional_delete = self.diagnose_deletion(steps).await;
+
+        let began = self.transport.now();
+        let (found, version) = self.create_scratch(&scratch).await?;
+        self.diagnose_versioning(&version, steps);
+
+        let clock = self.try_clock(&scratch, began).await;
+        if let Err(error) = &clock {
+            let consequence = "results of once never expire, and prune deletes nothing";
+            let took = self.transport.now().since(began);
+            steps.add_warning(
+                "date its answers by one clock",
+                error.to_string(),
+                consequence,
+                took,
+            );
+        }
+
+        let name = format!("leaselock-check-{:032x}", self.rng.bits());
+        let record = key::key_of(Kind::Lock, &self.prefix, &name)?;
+        let ticket = key::ticket_folder(&self.prefix, &record).join("waiter");
+
+        // A server that takes the update of a missing object for a creation would keep our objects.
+        let is_safe = |it: &leaselock_check::Finding<Error>| {
+            it.check == step::MISSING && it.verdict == Verdict::Passed
+        };
+        let (mut write_record, mut write_ticket, mut delete_record) = (Ok(()), Ok(()), Ok(()));
+        if self.has_policies() && steps.findings.iter().any(is_safe) {
+            write_record = self.try_update(&record, &found.target.version).await;
+            write_ticket = self.try_update(&ticket, &found.target.version).await;
+        }
+        if self.has_policies() && conditional_delete.is_ok() {
+            delete_record = self.try_record_deletion(&found.target, record).await;
+        }
+
+        Ok(features::judge(Trials {
+            write_record,
+            write_ticket,
+            list_own: self.try_listing(&scratch, &ticket).await,
+            list_records: self.start_listing(&self.prefix).await,
+            delete_own: self.try_deletion(&scratch, &ticket).await,
+            conditional_delete,
+            delete_record,
+            clock,
+        }))
+    }
+
+    /// Whether the store may grant a request for one key and deny it for another that does not exist.
+    fn has_policies(&self) -> bool {
+        matches!(self.transport.backend(), Backend::Cloud { .. } | Backend::Custom)
+    }
+
+    /// Warns if the `version` of a new object shows that the bucket keeps the old ones.
+    fn diagnose_versioning(&self, version: &Version, steps: &mut Steps) {
+        // Google numbers every write, with versioning or without.
+        let name = UpdateVersion::from(version.clone()).version;
+        let is_generation = name.is_some_and(|name| name.parse::<u64>().is_ok());
+        if version.shows_versioning() && !is_generation {
+            let consequence = "each write leaves a copy, 8,640 a day for a lock that is always held, \
+                               unless a lifecycle rule expires noncurrent versions";
+            let seen = "the bucket has versioning";
+            steps.add_warning("keep only the current version", seen, consequence, Duration::ZERO);
+        }
+    }
+
+    /// Finds out whether a reader of the object at `key`, which was created after `began`, can tell its
+    /// age by the store's clock.
+    async fn try_clock(&self, key: &Path, began: BootTime) -> Result<()> {
+        // A store may date its errors otherwise than its successes, as S3 does.
+        let absent = self.scratch_key();
+        let mut object = self.fetch(key).await?;
+        for _ in 0..DATED_ANSWERS {
+            let _not_found = self.transport.get(&absent, None, 0, CHECK_REQUEST_TIMEOUT).await;
+            object = self.fetch(key).await?;
+        }
+
+        let Some(written) = last_modified(&object.meta) else {
+            return Err(unfit("the store does not say when an object was written"));
+        };
+        let Some(response) = &object.response else {
+            let now = self.fetch_time(CHECK_REQUEST_TIMEOUT).await;
+            return now.map(drop).ok_or_else(|| unfit("the store does not tell a consistent time"));
+        };
+        if !response.has_date {
+            return Err(unfit("the store's answers have no current Date"));
+        }
+        let Some(now) = object.now else {
+            return Err(unfit("the dates of the store's answers contradict each other"));
+        };
+
+        // A proxy with a wrong clock may date all answers consistently, but not the objects.
+        let excess_age = now.at_least.since(written).saturating_sub(now.at.since(began));
+        if excess_age > self.time_margin() || written > now.at_most {
+            let seconds = excess_age.max(written.since(now.at_least)).as_secs();
+            return Err(unfit(format!("Date and Last-Modified are {seconds} s apart")));
+        }
+        Ok(())
+    }
+
+    /// Reads an object without its body.
+    async fn fetch(&self, key: &Path) -> Result<FetchedObject> {
+        self.with_retries(|timeout| async move {
+            self.transport.get(key, None, 0, timeout).await.map_err(|error| error.into_error(key))
+        })
+        .await
+    }
+
+    /// Updates the object at `absent`, with the `version` of another. That must fail by its condition.
+    async fn try_update(&self, absent: &Path, version: &UpdateVersion) -> Result<()> {
+        self.with_retries(|timeout| async move {
+            let (mode, attributes) = (PutMode::Update(version.clone()), uncached("text/plain"));
+            match self.transport.put(absent, "check\n".into(), mode, attributes, timeout).await {
+                Ok(_) | Err(RequestError::PreconditionFailed(_)) => Ok(()),
+                Err(error) => Err(error.into_error(absent)),
+            }
+        })
+        .await
+    }
+
+    /// Looks for the object at `scratch` in a listing, and lists the folders of waiters and members.
+    async fn try_listing(&self, scratch: &Path, ticket: &Path) -> Result<()> {
+        // On Azure, `object_store` leaves out an object whose key is the whole prefix of the listing.
+        let mut name = scratch.filename().unwrap_or_default().to_owned();
+        name.pop();
+        let name = &PathPart::from(name);
+        let is_listed = self.with_retries(|_| {
+            let listing = self.transport.list_matching(&self.transport.scratch_folder(), name);
+            listing.try_any(|listed| std::future::ready(listed.location == *scratch))
+        });
+        if !is_listed.await? {
+            return Err(unfit("a listing does not show an object that exists"));
+        }
+        self.start_listing(&ticket.parent().unwrap_or_default()).await?;
+        self.start_listing(&key::arrivals_root(&self.prefix)).await
+    }
+
+    /// Asks for the first page of a listing.
+    async fn start_listing(&self, folder: &Path) -> Result<()> {
+        self.with_retries(|_| async move { self.list(folder).try_next().await.map(drop) }).await
+    }
+
+    /// Deletes the object at `scratch`, and a `ticket` that does not exist.
+    async fn try_deletion(&self, scratch: &Path, ticket: &Path) -> Result<()> {
+        self.delete_own_object(scratch).await?;
+        if self.read_candidate(scratch).await?.is_some() {
+            return Err(unfit("the store acknowledges a deletion, but keeps the object"));
+        }
+        if self.has_policies() { self.delete_own_object(ticket).await } else { Ok(()) }
+    }
+}
+
+fn unfit(seen: impl Into<String>) -> Error {
+    Error::new(ErrorKind::UnfitStore, seen)
+}
