@@ -1,70 +1,53 @@
-//! The access policies of `docs/policies/`. Each role works on a store that grants exactly what its
-//! policy says, and needs all of it. `rules.rs` interprets the files. Only a test with a cloud account could
-//! show how the clouds themselves read them.
-
-mod rules;
-mod store;
+//! The access policies of `docs/policies/`. Each role works on a bucket that grants exactly what its
+//! policy says, and needs all of it. `./test permissions` does the like over HTTP, with real programs.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use leaselock::diagnosis::{Feature, Status};
 use leaselock::inspect::LockState;
 use leaselock::prune::{PruneOptions, PruneReport};
 use leaselock::{Break, ErrorKind, LockGuard, Store};
+use leaselock_test_support::bucket::{Bucket, Cloud};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
-use object_store::memory::InMemory;
+use leaselock_test_support::permissions::{Operation, Policy, folder, shipped, strings};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use rules::{Aws, Azure, Google, Request, Rules};
-use store::PolicyStore;
-
 const PREFIX: &str = "PREFIX";
-
-fn folder() -> std::path::PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/policies")
-}
-
-fn text(file: &str) -> String {
-    let path = folder().join(file);
-    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
+/// An identity on S3 that may do everything.
+const ADMINISTRATOR: &str =
+    r#"{ "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "*" }] }"#;
 
 fn json(file: &str) -> Value {
-    serde_json::from_str(&text(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+    serde_json::from_str(&shipped(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+fn policy_of(cloud: Cloud, role: &str) -> Policy {
+    Policy::of_role(cloud, role, PREFIX, &["APP"])
 }
 
 /// The policies of a role on each cloud, by a name for messages.
-fn policies_of(role: &str) -> Vec<(String, Arc<dyn Rules>)> {
-    // Google and Azure grant a role on a whole bucket or container, not on one application. Operators use the
-    // holder's role there.
-    let of_bucket = if role == "operator" { "holder" } else { role };
-    let aws = json(&format!("aws/{role}.json"));
-    let google = json(&format!("gcp/{of_bucket}.json"));
-    let azure = json(&format!("azure/{of_bucket}.json"));
-    vec![
-        (format!("aws {role}"), Arc::new(Aws::new(&[&aws]))),
-        (format!("aws {role}, bucket"), Arc::new(Aws::new(&[&aws, &json("aws/bucket.json")]))),
-        (format!("gcp {role}"), Arc::new(Google::new(&google, None))),
-        (
-            format!("gcp {role}, prefix"),
-            Arc::new(Google::new(&google, Some(&json("gcp/condition.json")))),
-        ),
-        (format!("azure {role}"), Arc::new(Azure::new(&azure, None))),
-        (
-            format!("azure {role}, condition"),
-            Arc::new(Azure::new(&azure, Some(&text("azure/condition.txt")))),
-        ),
-    ]
+fn policies_of(role: &str) -> Vec<(String, Policy)> {
+    Cloud::ALL.map(|cloud| (format!("{role} on {cloud:?}"), policy_of(cloud, role))).into()
 }
 
-async fn open(objects: &PolicyStore) -> Store {
-    let builder = Store::from_object_store(Arc::new(objects.clone())).prefix(PREFIX);
+/// Amazon's policy for `role`, without the statements that `is_unwanted` selects.
+fn aws_without(role: &str, is_unwanted: impl Fn(&Value) -> bool) -> Policy {
+    let mut policy = json(&format!("aws/{role}.json"));
+    let statements = policy["Statement"].as_array_mut().expect("has statements");
+    let before = statements.len();
+    statements.retain(|statement| !is_unwanted(statement));
+    assert!(statements.len() < before);
+    Policy::new(Cloud::S3, &[policy.to_string()])
+}
+
+async fn open(objects: &Bucket) -> Store {
+    let builder = Store::from_object_store(objects.as_store()).prefix(PREFIX);
     builder.conditional_delete(Arc::new(objects.clone())).open().await.expect("opens")
 }
 
@@ -96,7 +79,7 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
 /// Another process with the same rights joins the queue of a lock that `store` holds.
 async fn join_queue(
     store: &Store,
-    objects: &PolicyStore,
+    objects: &Bucket,
 ) -> leaselock::Result<(LockGuard, JoinHandle<leaselock::Result<LockGuard>>)> {
     let lock = store.lock("APP/queued");
     let held = lock.acquire().await?;
@@ -110,7 +93,7 @@ async fn join_queue(
 }
 
 /// Creates, lists, reads and deletes a ticket.
-async fn work_as_waiter(objects: &PolicyStore) -> leaselock::Result<()> {
+async fn work_as_waiter(objects: &Bucket) -> leaselock::Result<()> {
     let store = open(objects).await;
     let (held, waiting) = join_queue(&store, objects).await?;
     held.release().await?;
@@ -158,48 +141,74 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     Ok(())
 }
 
-/// A store with the records of `work_as_holder`, and a holder on it without restrictions.
-async fn store_with_locks() -> (Arc<InMemory>, Store) {
-    let objects = Arc::new(InMemory::new());
-    let anything: Arc<dyn Rules> = Arc::new(rules::AllowAll);
-    let store = open(&PolicyStore::new(Arc::clone(&objects), anything)).await;
-    work_as_holder(&open(&PolicyStore::new(Arc::clone(&objects), Arc::new(rules::AllowAll))).await)
-        .await
-        .expect("holds");
-    (objects, store)
+/// A bucket with the records of `work_as_holder`, and a holder on it without restrictions.
+async fn bucket_with_locks() -> (Bucket, Store) {
+    let bucket = Bucket::in_memory();
+    work_as_holder(&open(&bucket).await).await.expect("holds");
+    let store = open(&bucket).await;
+    (bucket, store)
 }
 
-/// Fails if the policy refused a request, or grants a permission that no request needed.
-fn assert_exact(what: &str, objects: &PolicyStore, rules: &dyn Rules) {
-    assert_eq!(objects.refused(), [""; 0], "{what}: refused");
-    assert_eq!(rules.unused(), BTreeSet::new(), "{what}: granted without need");
+/// Seven readers come and go. The record still names those that have stayed under their tickets.
+async fn leave_a_crowd_behind(bucket: &Bucket) {
+    let mut guards = Vec::new();
+    for _ in 0..7 {
+        let reader = open(bucket).await.rwlock("APP/crowd").reader();
+        guards.push(reader.acquire().await.expect("is shared"));
+    }
+    for guard in guards {
+        guard.release().await.expect("is released");
+    }
+}
+
+/// Fails if the policy denied a request, or grants a permission that no request needed.
+fn assert_exact(what: &str, policy: &Policy) {
+    // A diagnosis asks for this record in order to learn whether that is denied.
+    let mut denied = policy.denied();
+    denied.retain(|(_, key)| !key.starts_with("PREFIX/leaselock-check-"));
+    assert_eq!(denied, [], "{what}: denied");
+    assert_eq!(policy.unused(), [""; 0], "{what}: granted without need");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_policy_grants_exactly_what_holders_need() {
-    for (what, rules) in policies_of("holder") {
-        let objects = PolicyStore::new(Arc::new(InMemory::new()), Arc::clone(&rules));
+    let narrow = ("the narrow holder".to_owned(), policy_of(Cloud::S3, "holder-prefix"));
+    for (what, policy) in policies_of("holder").into_iter().chain([narrow]) {
+        let objects = policy.connect(&Bucket::in_memory());
         let held = work_as_holder(&open(&objects).await).await;
         held.unwrap_or_else(|error| panic!("{what}: {error}"));
         work_as_waiter(&objects).await.unwrap_or_else(|error| panic!("{what}: {error}"));
-        // The permission to list is needed because a read of an absent object is denied without it.
-        assert_exact(&what, &objects, &*rules);
+        assert_exact(&what, &policy);
+    }
+}
+
+#[test]
+fn narrow_holder_differs_only_by_its_condition_on_listings() {
+    let mut narrow = json("aws/holder-prefix.json");
+    narrow["Statement"][0].as_object_mut().expect("is a statement").remove("Condition");
+    assert_eq!(narrow, json("aws/holder.json"));
+
+    for (role, sees_other_names) in [("holder", true), ("holder-prefix", false)] {
+        let policy = policy_of(Cloud::S3, role);
+        assert_eq!(policy.permits(Operation::List, "reports/"), sees_other_names);
+        assert_eq!(policy.permits(Operation::List, ""), sees_other_names);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn observer_policy_grants_exactly_what_observers_need() {
-    for (what, rules) in policies_of("observer") {
-        let (inner, holder) = store_with_locks().await;
-        let unrestricted = PolicyStore::new(Arc::clone(&inner), Arc::new(rules::AllowAll));
-        let (_held, waiting) = join_queue(&holder, &unrestricted).await.expect("waits");
-        let objects = PolicyStore::new(inner, Arc::clone(&rules));
-        let store = open(&objects).await;
+    for (what, policy) in policies_of("observer") {
+        let (bucket, holder) = bucket_with_locks().await;
+        leave_a_crowd_behind(&bucket).await;
+        let (_held, waiting) = join_queue(&holder, &bucket).await.expect("waits");
+        let store = open(&policy.connect(&bucket)).await;
         work_as_observer(&store).await.unwrap_or_else(|error| panic!("{what}: {error}"));
         let queued = store.lock("APP/queued").inspect().await.expect("reads");
         assert_eq!(queued.waiters.len(), 1, "{what}");
+        let crowd = store.lock("APP/crowd").inspect().await.expect("reads");
+        assert_eq!(crowd.state, LockState::Free, "{what}");
         waiting.abort();
-        assert_exact(&what, &objects, &*rules);
+        assert_exact(&what, &policy);
         for refused in [
             store.lock("APP/nightly").try_acquire().await.map(drop),
             store.lock("APP/nightly").break_lease(Break::force()).await.map(drop),
@@ -207,54 +216,96 @@ async fn observer_policy_grants_exactly_what_observers_need() {
             let error = refused.expect_err("observers change nothing");
             assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{what}: {error}");
         }
-        assert_eq!(objects.written(), 0, "{what}");
+        for change in [Operation::Create, Operation::Update, Operation::Delete, Operation::DeleteIf]
+        {
+            for key in ["PREFIX/APP/nightly.lock", "PREFIX/.leaselock/queue/APP/crowd.lock/ticket"]
+            {
+                assert!(!policy.permits(change, key), "{what}: {change:?} {key}");
+            }
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observer_that_may_not_read_tickets_sees_the_record_as_it_is() {
+    let (bucket, _) = bucket_with_locks().await;
+    leave_a_crowd_behind(&bucket).await;
+    let policy = aws_without("observer", |it| it["Resource"].to_string().contains(".leaselock"));
+    let store = open(&policy.connect(&bucket)).await;
+
+    work_as_observer(&store).await.expect("lists");
+    let crowd = store.lock("APP/crowd").inspect().await.expect("reads");
+
+    assert!(!crowd.holders.is_empty(), "{crowd:?}");
+    assert!(!policy.denied().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operator_policy_grants_exactly_what_operators_need() {
-    for (what, rules) in policies_of("operator") {
-        let (inner, holder) = store_with_locks().await;
-        let objects = PolicyStore::new(inner, Arc::clone(&rules));
-        let done = work_as_operator(&open(&objects).await, &holder).await;
+    for (what, policy) in policies_of("operator") {
+        let (bucket, holder) = bucket_with_locks().await;
+        let done = work_as_operator(&open(&policy.connect(&bucket)).await, &holder).await;
         done.unwrap_or_else(|error| panic!("{what}: {error}"));
-        assert_exact(&what, &objects, &*rules);
+        assert_exact(&what, &policy);
         holder.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruner_policy_grants_exactly_what_pruners_need() {
-    let (inner, _) = store_with_locks().await;
-    let holder = open(&PolicyStore::new(Arc::clone(&inner), Arc::new(rules::AllowAll))).await;
-    holder.once("APP/close").forget(leaselock::once::Forget::force()).await.expect("has a result");
-    let rules = Arc::new(Aws::new(&[&json("aws/pruner.json"), &json("aws/bucket.json")]));
-    let objects = PolicyStore::new(inner, Arc::clone(&rules) as Arc<dyn Rules>);
-    let store = open(&objects).await;
+    let prune_under = async |(what, policy): (String, Policy)| {
+        let (bucket, holder) = bucket_with_locks().await;
+        let forget = leaselock::once::Forget::force();
+        holder.once("APP/close").forget(forget).await.expect("has a result");
+        let store = open(&policy.connect(&bucket)).await;
 
-    // Even without a least age, a record has to be older than the margin of the store's clock.
-    let options = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
-    let has_pruned_all = async || {
-        let PruneReport { unfit, .. } = store.prune("", &options).await.expect("is permitted");
-        assert!(unfit.is_none(), "{unfit:?}");
-        let lock = holder.lock("APP/nightly").inspect().await.expect("reads");
-        let key = holder.once("APP/close").inspect().await.expect("reads");
-        lock.state == LockState::Absent && key.state == LockState::Absent
+        // Even without a least age, a record has to be older than the margin of the store's clock.
+        let options = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
+        let has_pruned_all = async || {
+            let PruneReport { unfit, .. } = store.prune("", &options).await.expect("is permitted");
+            assert!(unfit.is_none(), "{unfit:?}");
+            let lock = holder.lock("APP/nightly").inspect().await.expect("reads");
+            let key = holder.once("APP/close").inspect().await.expect("reads");
+            lock.state == LockState::Absent && key.state == LockState::Absent
+        };
+        eventually_async("a lock and a key are deleted", has_pruned_all).await;
+
+        assert_exact(&what, &policy);
     };
-    eventually_async("a lock and a key are deleted", has_pruned_all).await;
+    futures::future::join_all(policies_of("pruner").into_iter().map(prune_under)).await;
+}
 
-    assert_exact("aws pruner", &objects, &*rules);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diagnosis_says_what_each_role_can_do() {
+    use Status::{Fails, Limited, Works};
+    // Plain locks, queues, retention and pruning.
+    for (cloud, role, expected) in [
+        (Cloud::S3, "holder", [Limited, Works, Works, Fails]),
+        (Cloud::S3, "holder-prefix", [Limited, Works, Works, Fails]),
+        (Cloud::S3, "operator", [Works, Works, Works, Fails]),
+        (Cloud::S3, "pruner", [Limited, Works, Works, Works]),
+        (Cloud::S3, "observer", [Fails; 4]),
+        (Cloud::Azure, "holder", [Works, Works, Works, Fails]),
+        (Cloud::Azure, "pruner", [Works; 4]),
+        (Cloud::Google, "holder", [Works; 4]),
+    ] {
+        let bucket = Bucket::in_memory();
+        let store = open(&policy_of(cloud, role).connect(&bucket)).await;
+
+        let diagnosis = store.diagnose().await.expect("is open");
+
+        let found: Vec<_> = diagnosis.features.iter().map(|support| support.status).collect();
+        assert_eq!(found, expected, "{role} on {cloud:?}: {:?}", diagnosis.features);
+        assert_eq!(diagnosis.obstacle().is_some(), role == "observer");
+        assert_eq!(bucket.list(None).try_collect::<Vec<_>>().await.expect("lists"), []);
+    }
 }
 
 #[tokio::test]
 async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
-    let anything = serde_json::json!({
-        "Version": "2012-10-17",
-        "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "*" }],
-    });
-    let rules = Aws::new(&[&anything, &json("aws/bucket.json")]);
-    let (inner, _) = store_with_locks().await;
-    let objects = PolicyStore::new(inner, Arc::new(rules));
+    let policy = Policy::new(Cloud::S3, &[ADMINISTRATOR.to_owned(), shipped("aws/bucket.json")]);
+    let (bucket, _) = bucket_with_locks().await;
+    let objects = policy.connect(&bucket);
     for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.once"] {
         let key = object_store::path::Path::from(key);
         assert!(objects.get(&key).await.is_ok(), "{key} is there");
@@ -269,63 +320,77 @@ async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
 
 #[test]
 fn only_the_pruner_deletes_records_and_only_on_a_condition() {
-    let administrator = serde_json::json!({
-        "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "*" }],
-    });
-    let azure = Azure::new(&json("azure/holder.json"), Some(&text("azure/condition.txt")));
+    let aws = |role: &str| Policy::new(Cloud::S3, &[shipped(&format!("aws/{role}.json"))]);
+    let bucket = Policy::new(Cloud::S3, &[ADMINISTRATOR.to_owned(), shipped("aws/bucket.json")]);
     // Google is missing, because there every role that may replace an object may also delete it.
-    let roles: [(&str, Box<dyn Rules>, bool); 5] = [
-        ("aws pruner", Box::new(Aws::new(&[&json("aws/pruner.json")])), true),
-        ("aws bucket", Box::new(Aws::new(&[&administrator, &json("aws/bucket.json")])), true),
-        ("aws holder", Box::new(Aws::new(&[&json("aws/holder.json")])), false),
-        ("aws operator", Box::new(Aws::new(&[&json("aws/operator.json")])), false),
-        ("azure holder", Box::new(azure), false),
+    let roles = [
+        ("aws pruner", aws("pruner"), true),
+        ("aws bucket", bucket, true),
+        ("aws holder", aws("holder"), false),
+        ("aws operator", aws("operator"), false),
+        ("azure holder", policy_of(Cloud::Azure, "holder"), false),
     ];
 
-    for (role, rules, may_prune) in roles {
+    for (role, policy, may_prune) in roles {
         for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.once"] {
-            assert_eq!(rules.permits(&Request::DeleteIf, key), may_prune, "{role}: {key}");
-            for request in [Request::Delete, Request::DeleteAnyVersion, Request::DeleteVersion] {
-                assert!(!rules.permits(&request, key), "{role}: {request:?} {key}");
+            assert_eq!(policy.permits(Operation::DeleteIf, key), may_prune, "{role}: {key}");
+            for plain in [Operation::Delete, Operation::DeleteAnyVersion, Operation::DeleteVersion]
+            {
+                assert!(!policy.permits(plain, key), "{role}: {plain:?} {key}");
             }
         }
         let ticket = "PREFIX/.leaselock/queue/APP/nightly.lock/waiter.session";
-        assert!(rules.permits(&Request::Delete, ticket), "{role}");
+        assert!(policy.permits(Operation::Delete, ticket), "{role}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_work_without_permission_to_delete() {
-    let mut policy = json("aws/holder.json");
-    let statements = policy["Statement"].as_array_mut().expect("has statements");
-    statements.retain(|statement| statement["Action"] != "s3:DeleteObject");
-    let inner = Arc::new(InMemory::new());
-    let objects = PolicyStore::new(Arc::clone(&inner), Arc::new(Aws::new(&[&policy])));
-    work_as_holder(&open(&objects).await).await.expect("holds");
-    let left: Vec<_> = inner.list(None).try_collect().await.expect("lists");
+    let policy = aws_without("holder", |statement| statement["Action"] == "s3:DeleteObject");
+    let bucket = Bucket::in_memory();
+    work_as_holder(&open(&policy.connect(&bucket)).await).await.expect("holds");
+    let left: Vec<_> = bucket.list(None).try_collect().await.expect("lists");
     let left: Vec<_> = left.iter().map(|meta| meta.location.as_ref()).collect();
     let scratch = left.iter().filter(|key| key.starts_with("PREFIX/.leaselock/"));
     assert!(scratch.count() > 1, "{left:?}");
-    assert!(objects.refused().iter().all(|ask| ask.starts_with("Delete")), "{left:?}");
+    assert!(policy.denied().iter().all(|(denied, _)| *denied == Operation::Delete), "{left:?}");
 }
 
-/// This is why the holder's policy has no condition on the prefix of a listing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acquire_without_permission_to_list_is_denied() {
-    let condition = serde_json::json!({ "StringLike": { "s3:prefix": "PREFIX/*" } });
-    for condition in [None, Some(condition)] {
-        let mut policy = json("aws/holder.json");
-        let statements = policy["Statement"].as_array_mut().expect("has statements");
-        match &condition {
-            None => statements.retain(|statement| statement["Action"] != "s3:ListBucket"),
-            Some(condition) => statements[0]["Condition"] = condition.clone(),
-        }
-        let rules: Arc<dyn Rules> = Arc::new(Aws::new(&[&policy]));
-        let listed = rules.permits(&Request::List, "PREFIX/");
-        assert_eq!(listed, condition.is_some(), "listing below the prefix");
-        let objects = PolicyStore::new(Arc::new(InMemory::new()), rules);
-        let error = open(&objects).await.lock("APP/new").acquire().await.expect_err("is refused");
-        assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
+async fn acquire_without_permission_to_list_is_denied_and_the_diagnosis_says_why() {
+    let policy = aws_without("holder", |statement| statement["Action"] == "s3:ListBucket");
+    let store = open(&policy.connect(&Bucket::in_memory())).await;
+
+    let error = store.lock("APP/new").acquire().await.expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
+
+    let diagnosis = store.diagnose().await.expect("is open");
+    let obstacle = diagnosis.obstacle().expect("no new lock can be acquired");
+    assert_eq!(obstacle.feature, Feature::PlainLocks);
+    assert!(
+        obstacle.problems[0].hint().is_some_and(|it| it.contains("s3:ListBucket")),
+        "{obstacle:?}"
+    );
+}
+
+#[tokio::test]
+async fn diagnosis_says_that_google_needs_the_permission_to_delete() {
+    let role = shipped("gcp/holder.json").replace("\"storage.objects.delete\",", "");
+    let store = open(&Policy::new(Cloud::Google, &[role]).connect(&Bucket::in_memory())).await;
+
+    let diagnosis = store.diagnose().await.expect("is open");
+
+    let problem = &diagnosis.obstacle().expect("no lease can be renewed").problems[0];
+    assert!(problem.hint().is_some_and(|it| it.contains("storage.objects.delete")), "{problem:?}");
+}
+
+/// Google warns that conditions on the prefix of a listing fail unexpectedly in a role's binding.
+#[test]
+fn every_guide_checks_listings_and_googles_needs_no_condition() {
+    for guide in ["aws", "azure", "google-cloud"] {
+        let text = shipped(&format!("../how-to/{guide}.md"));
+        assert!(text.contains("\nleaselock ls"), "{guide}");
+        assert!(!text.contains("--condition-from-file"), "{guide}");
     }
 }
 
@@ -343,7 +408,7 @@ fn every_policy_is_well_formed_and_named_in_the_guide() {
             match name.as_str() {
                 "lifecycle.json" => assert_only_old_versions_expire(&file),
                 name if name.ends_with(".json") => assert_well_formed(cloud, &file),
-                _ => assert!(rules::has_placeholders(&text(&file)), "{file}"),
+                _ => assert!(has_placeholders(&shipped(&file)), "{file}"),
             }
         }
     }
@@ -352,15 +417,20 @@ fn every_policy_is_well_formed_and_named_in_the_guide() {
 
 fn assert_well_formed(cloud: &str, file: &str) {
     let policy = json(file);
-    let known: BTreeSet<_> = rules::known_actions(cloud).iter().copied().collect();
-    let actions = rules::actions(cloud, &policy);
-    let conditions = policy.get("expression").is_some();
-    assert!(conditions || !actions.is_empty(), "{file} grants nothing");
+    let actions = match cloud {
+        "aws" => {
+            let statements = policy["Statement"].as_array().into_iter().flatten();
+            statements.flat_map(|statement| strings(&statement["Action"])).collect()
+        }
+        "gcp" => strings(&policy["includedPermissions"]),
+        _ => strings(&policy["DataActions"]),
+    };
+    assert!(!actions.is_empty(), "{file} grants nothing");
+    let known = known_actions();
     for action in &actions {
-        assert!(known.contains(action.as_str()), "{file}: {action}");
+        assert!(known.contains(action), "{file}: {action}");
     }
-    let scoped = cloud == "aws" || cloud == "azure" || conditions;
-    assert!(!scoped || rules::has_placeholders(&text(file)), "{file} names a real place");
+    assert!(cloud == "gcp" || has_placeholders(&shipped(file)), "{file} names a real place");
     if cloud == "aws" {
         assert_eq!(policy["Version"], "2012-10-17", "{file}");
         let is_of_a_bucket = file == "aws/bucket.json";
@@ -368,15 +438,29 @@ fn assert_well_formed(cloud: &str, file: &str) {
             let effect = if is_of_a_bucket { "Deny" } else { "Allow" };
             assert_eq!(statement["Effect"], effect, "{file}");
             assert_eq!(statement.get("Principal").is_some(), is_of_a_bucket, "{file}");
-            for resource in rules::strings(&statement["Resource"]) {
+            for resource in strings(&statement["Resource"]) {
                 assert!(resource.starts_with("arn:aws:s3:::BUCKET"), "{file}: {resource}");
             }
         }
     }
-    if cloud == "azure" && !conditions {
+    if cloud == "azure" {
         assert_eq!(policy["IsCustom"], true, "{file}");
         assert_eq!(policy["Actions"].as_array().map(Vec::len), Some(0), "{file}");
     }
+}
+
+/// The actions on objects that the three clouds have.
+fn known_actions() -> BTreeSet<String> {
+    use Operation::{Create, Delete, DeleteVersion, List, Read};
+    let needed = Cloud::ALL.into_iter().flat_map(|cloud| {
+        [Read, Create, Delete, DeleteVersion, List].map(|it| cloud.permissions_for(it, "key"))
+    });
+    needed.flatten().map(|permission| permission.action).collect()
+}
+
+/// Whether a file names a placeholder, and not a real bucket or subscription.
+fn has_placeholders(text: &str) -> bool {
+    ["BUCKET", "PREFIX", "SUBSCRIPTION"].iter().any(|name| text.contains(name))
 }
 
 /// Fails if a lifecycle rule expires more than old versions: it would delete records.

@@ -11,6 +11,7 @@ pub mod emulators;
 pub mod exclusion;
 pub mod imports;
 pub mod loss;
+pub mod permissions;
 pub mod proxy;
 pub mod record;
 pub mod recorder;

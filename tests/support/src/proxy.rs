@@ -26,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
 use crate::bucket::{Cloud, Limiter, Limits, Profile};
+use crate::permissions::{HttpRequest, Policy};
 
 /// The treatment of one request.
 ///
@@ -197,6 +198,7 @@ struct RequestCounters {
 struct Shared {
     upstream: SocketAddr,
     plan: Mutex<Arc<Plan>>,
+    policy: Mutex<Option<Policy>>,
     latency: Mutex<Duration>,
     profile: Mutex<Profile>,
     limiter: Mutex<Limiter>,
@@ -242,6 +244,7 @@ impl FaultProxy {
         let shared = Arc::new(Shared {
             upstream,
             plan: Mutex::new(Arc::new(|_: &RequestView| Fault::Pass)),
+            policy: Mutex::default(),
             latency: Mutex::default(),
             profile: Mutex::default(),
             limiter: Mutex::default(),
@@ -349,6 +352,11 @@ impl FaultProxy {
     /// Changes how the store seems to behave. The faults of the plan come on top of that.
     pub fn configure(&self, change: impl FnOnce(&mut Profile)) {
         change(&mut lock(&self.shared.profile));
+    }
+
+    /// From now on, the store seems to deny what `policy` does not permit.
+    pub fn enforce(&self, policy: &Policy) {
+        *lock(&self.shared.policy) = Some(policy.clone());
     }
 
     /// From now on, forwards every request.
@@ -860,11 +868,26 @@ impl Shared {
             return Ok(imitation::throttle(limits.status, request));
         }
 
-        let response = self.ask_store(request).await?;
+        let response = self.ask_store_if_permitted(request).await?;
         if is_write && response.status >= 300 {
             lock(&self.limiter).on_unchanged(&limits, object);
         }
         Ok(response)
+    }
+
+    async fn ask_store_if_permitted(&self, request: &Request) -> io::Result<Response> {
+        let policy = lock(&self.policy).clone();
+        let Some(policy) = policy else { return self.ask_store(request).await };
+
+        let Request { method, target, headers, body, .. } = request;
+        let asked = HttpRequest { method, target, headers, body };
+        if policy.permits_http(asked) {
+            let response = self.ask_store(request).await?;
+            if response.status != 404 || policy.permits_http_miss(asked) {
+                return Ok(response);
+            }
+        }
+        Ok(coded_response(403, policy.denial_code()))
     }
 
     /// Sends the request to the store and reads the whole response.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leaselock_test_support::bucket::{Cloud, Limits, Profile};
+use leaselock_test_support::permissions::Policy;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, draw};
 
 const USAGE: &str = "usage: fault-proxy --upstream 127.0.0.1:PORT [OPTION...]
@@ -20,6 +21,10 @@ Forwards HTTP/1.1 to the store at --upstream, and delays, throttles or fails req
   --limits NAME         throttle otherwise: none; as s3 or gcs, but with bursts of only two writes;
                         or as a strict S3 that counts refused writes
   --object-writes N     change these limits to N writes of one object a second
+  --role NAME           deny what docs/policies/ does not grant to a holder, observer, operator or
+                        pruner on the cloud of --profile, and print all decisions at the end, as JSON
+  --prefix PREFIX       the store's prefix, for --role
+  --application NAME    on s3, a holder may use the names below NAME/; can be repeated
   --status-per-mille N  of 1000 requests, answer N with status 500 or 503
   --drop-per-mille N    of 1000 requests, close or reset the connection of N
   --seed S              chooses these requests (default 1); the same seed chooses the same ones
@@ -28,10 +33,13 @@ GET /fault-proxy/requests returns the number of responses by method and status, 
 The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. To run it
 in the background of a shell, keep its standard input open: sleep 600 | fault-proxy ... &";
 
+const ROLES: [&str; 4] = ["holder", "observer", "operator", "pruner"];
+
 struct Options {
     upstream: std::net::SocketAddr,
     latency: Duration,
     profile: Profile,
+    policy: Option<Policy>,
     seed: u64,
     status: u64,
     drop: u64,
@@ -40,7 +48,8 @@ struct Options {
 fn options() -> Result<Option<Options>, String> {
     let (mut upstream, mut seed, mut status, mut drop) = (None, 1, 0, 0);
     let (mut latency, mut limits, mut object_writes) = (Duration::ZERO, None, None);
-    let (mut profile, mut has_exact_dates) = (Profile::default(), false);
+    let (mut cloud, mut has_exact_dates) = (None, false);
+    let (mut role, mut prefix, mut applications) = (None, None, Vec::new());
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         if matches!(arg.as_str(), "-h" | "--help") {
@@ -61,13 +70,17 @@ fn options() -> Result<Option<Options>, String> {
             }
             "--latency" => latency = Duration::from_millis(number()?),
             "--profile" => {
-                profile = match value.as_str() {
-                    "s3" => Cloud::S3.profile(),
-                    "azure" => Cloud::Azure.profile(),
-                    "gcs" => Cloud::Google.profile(),
+                cloud = Some(match value.as_str() {
+                    "s3" => Cloud::S3,
+                    "azure" => Cloud::Azure,
+                    "gcs" => Cloud::Google,
                     _ => return Err(format!("--profile: not s3, azure or gcs: {value}")),
-                };
+                });
             }
+            "--role" if ROLES.contains(&value.as_str()) => role = Some(value),
+            "--role" => return Err(format!("--role: not one of {}: {value}", ROLES.join(", "))),
+            "--prefix" => prefix = Some(value),
+            "--application" => applications.push(value),
             "--dates" if value == "exact" => has_exact_dates = true,
             "--dates" => return Err(format!("--dates: not exact: {value}")),
             "--limits" => {
@@ -90,6 +103,15 @@ fn options() -> Result<Option<Options>, String> {
     if status + drop > 1000 {
         return Err("--status-per-mille and --drop-per-mille are more than 1000 together".into());
     }
+    let applications: Vec<_> = applications.iter().map(String::as_str).collect();
+    let policy = match (role, cloud, prefix) {
+        (None, ..) => None,
+        (Some(role), Some(cloud), Some(prefix)) => {
+            Some(Policy::of_role(cloud, &role, &prefix, &applications))
+        }
+        _ => return Err("--role needs --profile and --prefix".into()),
+    };
+    let mut profile = cloud.map(Cloud::profile).unwrap_or_default();
     if has_exact_dates {
         profile.dates = None;
     }
@@ -98,7 +120,7 @@ fn options() -> Result<Option<Options>, String> {
         let nanos = 1_000_000_000_u64.checked_div(per_second).ok_or("--object-writes is 0")?;
         profile.limits.write_interval = Duration::from_nanos(nanos);
     }
-    Ok(Some(Options { upstream, latency, profile, seed, status, drop }))
+    Ok(Some(Options { upstream, latency, profile, policy, seed, status, drop }))
 }
 
 fn random_faults(options: &Options) -> impl Fn(&RequestView) -> Fault + Send + Sync + 'static {
@@ -136,10 +158,16 @@ fn main() -> ExitCode {
     let proxy = FaultProxy::start(options.upstream);
     proxy.answer_after(options.latency);
     proxy.configure(|profile| *profile = options.profile);
+    if let Some(policy) = &options.policy {
+        proxy.enforce(policy);
+    }
     proxy.plan(random_faults(&options));
     println!("listening on {}", proxy.addr());
     let _ = std::io::stdout().flush();
     let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
+    if let Some(policy) = &options.policy {
+        println!("{}", policy.decisions());
+    }
     let log = proxy.log();
     let faults = log.iter().filter(|entry| entry.fault != "Pass").count();
     eprintln!("fault-proxy: {} requests, {faults} faults", proxy.total_requests());

@@ -33,6 +33,7 @@ pub(super) struct Gates {
 }
 
 type Hook<T> = Option<Arc<dyn Fn(&Request) -> T + Send + Sync>>;
+type Authorizer = Arc<dyn Fn(&Request, bool) -> bool + Send + Sync>;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -42,6 +43,7 @@ pub(super) struct State {
     pub(super) one_way_delay: Hook<Duration>,
     pub(super) on_request: Hook<Fate>,
     pub(super) on_applied: Hook<()>,
+    pub(super) authorizer: Option<Authorizer>,
     /// The kinds of requests that fail: how many more of them, and how.
     pub(super) failures: BTreeMap<Verb, (u64, FailKind)>,
     /// The held writes whose callers were dropped.
@@ -150,12 +152,26 @@ impl Connection {
             Verb::Get | Verb::List => {}
         }
 
-        let answer = self.server.within_limits(&request, serve).await?;
+        self.authorize(&request, false)?;
+        let answer = self.server.within_limits(&request, serve).await;
+        if request.verb == Verb::Get && matches!(answer, Err(object_store::Error::NotFound { .. }))
+        {
+            self.authorize(&request, true)?;
+        }
+        let answer = answer?;
         let hook = self.state().on_applied.clone();
         if let Some(hook) = hook {
             hook(&request);
         }
         Ok(answer)
+    }
+
+    fn authorize(&self, request: &Request, has_missed: bool) -> Result<()> {
+        let authorizer = self.state().authorizer.clone();
+        if authorizer.is_some_and(|permits| !permits(request, has_missed)) {
+            return Err(FailKind::BeforeDenied.error(request));
+        }
+        Ok(())
     }
 
     /// Passes the time of one way, and `extra`.

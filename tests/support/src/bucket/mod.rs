@@ -189,6 +189,12 @@ impl Bucket {
         });
     }
 
+    /// Denies the requests that `permits` does not. It is asked again, with `true`, before a read may
+    /// report that there is no object.
+    pub fn authorize(&self, permits: impl Fn(&Request, bool) -> bool + Send + Sync + 'static) {
+        self.connection.state().authorizer = Some(Arc::new(permits));
+    }
+
     /// Calls `hook` as soon as the server has carried out a request, or a copy of one, with success.
     pub fn on_applied(&self, hook: impl Fn(&Request) + Send + Sync + 'static) {
         self.connection.state().on_applied = Some(Arc::new(hook));

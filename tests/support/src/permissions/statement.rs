@@ -1,0 +1,123 @@
+//! How three clouds read their policies, as far as `docs/policies/` needs it. We turn the roles of
+//! Azure and Google into statements like Amazon's.
+
+use serde_json::Value;
+
+use super::needs::{CONTAINERS, Permission};
+use crate::bucket::Cloud;
+
+/// Allows or denies one action on the resources that match one pattern.
+#[derive(Debug)]
+pub(super) struct Statement {
+    pub(super) allows: bool,
+    action: String,
+    resource: String,
+    condition: Value,
+}
+
+/// The statements of these policy files. On Azure, a condition follows the role that it restricts.
+pub(super) fn parse(cloud: Cloud, files: &[String]) -> Vec<Statement> {
+    let mut statements = Vec::new();
+    for file in files {
+        if cloud == Cloud::Azure && file.starts_with('(') {
+            restrict_deletions(&mut statements, file);
+            continue;
+        }
+        let policy: Value = serde_json::from_str(file).expect("a policy is JSON");
+        let granted = match cloud {
+            Cloud::S3 => {
+                let all = policy["Statement"].as_array().expect("has statements");
+                statements.extend(all.iter().flat_map(split));
+                continue;
+            }
+            Cloud::Azure => [strings(&policy["Actions"]), strings(&policy["DataActions"])].concat(),
+            Cloud::Google => strings(&policy["includedPermissions"]),
+        };
+        statements.extend(granted.into_iter().map(|action| Statement {
+            allows: true,
+            action,
+            resource: "*".to_owned(),
+            condition: Value::Null,
+        }));
+    }
+    statements
+}
+
+/// A statement for each action and resource in one of Amazon's, so that we notice any that is unused.
+fn split(statement: &Value) -> Vec<Statement> {
+    let mut pairs = Vec::new();
+    for action in strings(&statement["Action"]) {
+        for resource in strings(&statement["Resource"]) {
+            pairs.push(Statement {
+                allows: statement["Effect"] == "Allow",
+                action: action.clone(),
+                resource,
+                condition: statement["Condition"].clone(),
+            });
+        }
+    }
+    pairs
+}
+
+/// Applies a condition of Azure. We only understand one that limits deletions to some paths.
+fn restrict_deletions(statements: &mut [Statement], condition: &str) {
+    let delete = format!("{CONTAINERS}/blobs/delete");
+    let words = condition.split_whitespace().collect::<Vec<_>>().join(" ");
+    let before = format!(
+        "( ( !(ActionMatches{{'{delete}'}}) ) OR ( @Resource[{CONTAINERS}/blobs:path] StringLike '"
+    );
+    let rest = words.strip_prefix(&before).expect("is a condition on deletions");
+    let paths = rest.strip_suffix("' ) )").expect("and on nothing else");
+    for statement in statements.iter_mut().filter(|statement| statement.action == delete) {
+        paths.clone_into(&mut statement.resource);
+    }
+}
+
+impl Statement {
+    pub(super) fn applies_to(&self, permission: &Permission) -> bool {
+        matches_pattern(&self.action, &permission.action)
+            && matches_pattern(&self.resource, &permission.resource)
+            && self.conditions_hold(permission)
+    }
+
+    /// The statement for messages.
+    pub(super) fn summary(&self) -> String {
+        format!("{} on {}", self.action, self.resource)
+    }
+
+    fn conditions_hold(&self, permission: &Permission) -> bool {
+        let Some(operators) = self.condition.as_object() else { return true };
+        operators.iter().all(|(operator, keys)| {
+            let mut keys = keys.as_object().expect("has keys").iter();
+            keys.all(|(key, wanted)| {
+                let context = permission.context.as_ref();
+                let found = context.filter(|(name, _)| name == key).map(|(_, value)| value);
+                match operator.as_str() {
+                    "Null" => found.is_none() == (wanted == "true"),
+                    "StringEquals" => found.is_some_and(|found| wanted == found),
+                    "StringNotEquals" => found.is_none_or(|found| wanted != found),
+                    "StringLike" => found.is_some_and(|found| {
+                        strings(wanted).iter().any(|pattern| matches_pattern(pattern, found))
+                    }),
+                    other => panic!("{other} is not understood here"),
+                }
+            })
+        })
+    }
+}
+
+/// Whether a text matches a pattern in which `*` matches any text, slashes included.
+fn matches_pattern(pattern: &str, text: &str) -> bool {
+    let Some((before, after)) = pattern.split_once('*') else { return pattern == text };
+    let Some(rest) = text.strip_prefix(before) else { return false };
+    (0..=rest.len()).any(|end| rest.is_char_boundary(end) && matches_pattern(after, &rest[end..]))
+}
+
+/// The texts in a value that is one text or a list of them.
+pub fn strings(value: &Value) -> Vec<String> {
+    let one = |value: &Value| value.as_str().map(str::to_owned);
+    match value.as_array() {
+        Some(values) => values.iter().filter_map(one).collect(),
+        None => one(value).into_iter().collect(),
+    }
+}
