@@ -26,19 +26,9 @@ install() ( # store
   case $1 in
     ministack | gcs) from_pypi emulators "${python_packages[@]}" ;;
     minio) from_conda minio "${conda_packages[@]}" ;;
-    azurite) install_azurite ;;
+    azurite) from_npm azurite "${node_packages[@]}" ;;
   esac
 )
-
-install_azurite() {
-  install_node
-  ! is_installed "$azurite" "${node_packages[@]}" || return 0
-  echo "installing ${node_packages[*]}"
-  rm -rf "$azurite"
-  mkdir -p "$azurite"
-  npm install --no-audit --no-fund --no-update-notifier --loglevel=error --prefix "$azurite" "${node_packages[@]}"
-  mark_installed "$azurite" "${node_packages[@]}"
-}
 
 # --- start -----------------------------------------------------------------
 

@@ -69,6 +69,26 @@ install_node() {
     from_conda node nodejs==22.22.3
 }
 
+# Installs packages of npm in target/FOLDER, where `require` then finds them.
+from_npm() { # folder packages…
+    local folder=$repository/target/$1
+    shift
+    install_node
+    if ! is_installed "$folder" "$@"; then
+        echo "installing $*"
+        rm -rf "$folder"
+        mkdir -p "$folder"
+        npm install --no-audit --no-fund --no-update-notifier --loglevel=error --prefix "$folder" "$@"
+        mark_installed "$folder" "$@"
+    fi
+    export NODE_PATH=$folder/node_modules
+}
+
+# An evaluator of Amazon's policies. It accepts any version of its own parts, so we pin those too.
+install_iam_evaluator() {
+    from_npm iam-evaluator @cloud-copilot/iam-{data@0.21.202609261,policy@0.1.109,simulate@0.1.173,utils@0.1.82}
+}
+
 # What builds the packages of a release. Zig links them for an old glibc.
 install_packaging_tools() {
     local pinned=(maturin==1.16.0)
