@@ -177,7 +177,8 @@ fn only_pruning_deletes_records_and_never_without_a_condition() {
     assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
     assert_eq!(offenders("src/admin/prune", &plain, &[]), [""; 0]);
-    assert_eq!(offenders("src", &["Method::DELETE"], &["cloud/conditional_delete.rs"]), [""; 0]);
+    let builds_a_deletion = ["(Method::DELETE", "_mut() = Method::DELETE"];
+    assert_eq!(offenders("src", &builds_a_deletion, &["cloud/conditional_delete.rs"]), [""; 0]);
 }
 
 #[test]

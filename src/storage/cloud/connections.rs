@@ -258,11 +258,11 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
 /// `object_store` has no option for that. But the client does not redirect a body that is a stream,
 /// which it could not send twice. Writes have one already, and the others get an empty one.
 fn without_redirects(mut request: HttpRequest) -> HttpRequest {
-    if request.method() == "DELETE" {
+    if request.method() == Method::DELETE {
         // Otherwise it would be sent in chunks, which S3 refuses. A `GET` never is.
         request.headers_mut().insert(CONTENT_LENGTH, 0.into());
     }
-    if matches!(request.method().as_str(), "GET" | "HEAD" | "DELETE") {
+    if matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE) {
         *request.body_mut() = PutPayload::new().into();
     }
     request

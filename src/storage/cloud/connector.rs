@@ -124,7 +124,7 @@ impl HttpService for ObservingClient {
 
         // `object_store` looks only at the status of a deletion. A ticket that a login page seemed
         // to have deleted would hold up its queue until it expires (hazard H30).
-        let is_deleted = request.method() == "DELETE" && response.status().is_success();
+        let is_deleted = request.method() == Method::DELETE && response.status().is_success();
         if is_deleted && is_html_page(&response) {
             let cause = std::io::Error::other(NOT_FROM_THE_STORE);
             return Err(HttpError::new(HttpErrorKind::Unknown, cause));
