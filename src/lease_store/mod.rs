@@ -158,9 +158,9 @@ impl LeaseStore {
     /// # Errors
     /// - [`Busy`](ErrorKind::Busy): somebody else holds the lock. The error names the
     ///   [holder](Error::holder).
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the write may have been applied, or may still be.
-    ///   Repeat the request: the next call recognises the write. If you do not, the lock is free
-    ///   after its TTL.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the write may have been applied, or may still be,
+    ///   or its answer came only after the lease had run out. Repeat the request: the next call
+    ///   recognises the write. If you do not, the lock is free after its TTL.
     /// - Other kinds: as for [`Lock::acquire`](crate::Lock::acquire).
     ///
     /// # Cancel safety
@@ -256,10 +256,19 @@ impl LeaseStore {
                 // good (hazard H65).
                 Swap::Applied if may_be_late => {}
                 Swap::Applied => {
+                    let entry = next.entry(params.id).expect("an acquisition writes its entry");
+                    let grant = LeaseGrant::new(name.clone(), entry, now);
+                    // After a pause or a slow answer, somebody may have taken over already. A caller
+                    // would hardly check a lease that it has only just been given.
+                    if grant.remaining(self.now()).is_zero() {
+                        let message =
+                            format!("the lease of {name} ran out before the store answered");
+                        return Err(Error::new(ErrorKind::Unconfirmed, message)
+                            .with_hint("acquire it again; if this repeats, use a longer TTL"));
+                    }
                     // The id now belongs to the lease. Another acquisition would adopt its entry.
                     id.retire();
-                    let entry = next.entry(params.id).expect("an acquisition writes its entry");
-                    return Ok(LeaseGrant::new(name.clone(), entry, now));
+                    return Ok(grant);
                 }
                 Swap::Conflict(newer) => after_conflict = Some(*newer),
             }

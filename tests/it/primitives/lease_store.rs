@@ -706,6 +706,25 @@ fn only_a_renewal_revives_an_expired_lease() {
     assert_eq!(lease.remaining(clock.now()), TTL / 10 * 9);
 }
 
+#[test]
+fn acquisition_whose_answer_comes_after_the_ttl_grants_nothing() {
+    let (store, clock, leases) = world();
+    let first = at_once(try_acquire(&leases)).expect("is free");
+    at_once(leases.release(&first)).expect("releases");
+    store.hold_put_answers();
+    let request = request();
+    let mut slow = leases.acquire(&request).boxed();
+    assert!((&mut slow).now_or_never().is_none(), "the answer is held");
+
+    clock.advance(TTL);
+    store.release_puts();
+
+    assert_eq!(error_of(slow), ErrorKind::Unconfirmed);
+    let lease = at_once(try_acquire(&leases)).expect("continues with its own entry");
+    assert_eq!(lease.token().get(), first.token().get() + 1);
+    assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10);
+}
+
 fn record_of(store: &Bucket) -> Record {
     let object = at_once(store.get(&"x.lock".into())).expect("is there");
     Record::decode(&at_once(object.bytes()).expect("is read")).expect("is a record")

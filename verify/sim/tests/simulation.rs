@@ -8,8 +8,9 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 8,560: a
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept. …600,000,094: an admitted waiter never polled. …600,009,161: a holder waited for itself.
-/// …700,038,951: a pruned session was opened again.
+/// …700,038,951: a pruned session was opened again. 2,369: a `LeaseStore` granted a lease that had run out.
 const REGRESSIONS: &[u64] = &[
+    2_369,
     12_270_800_060_844,
     12_270_800_000_483,
     12_270_700_043_882,
