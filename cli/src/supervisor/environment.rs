@@ -63,6 +63,19 @@ impl ChildEnvironment {
         self.set(STORE, addresses.join("\n"));
     }
 
+    /// Names the settings file and the profile that the user has chosen. A `leaselock` in the child
+    /// would otherwise read the usual ones, and could act with their keys as somebody else.
+    pub(super) fn set_settings(&mut self, global: &GlobalArgs) {
+        if let Some(file) = &global.config {
+            // The child may change its directory. An empty name, which means no file, stays as it is.
+            let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
+            self.set("LEASELOCK_CONFIG", file);
+        }
+        if let Some(profile) = &global.profile {
+            self.set("LEASELOCK_PROFILE", profile);
+        }
+    }
+
     /// Names the file in which the child can read the state of its lease. `None` means that it
     /// could not be created. The variable is then removed, or the child might read an outer run's
     /// file and trust the wrong lease.

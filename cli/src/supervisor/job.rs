@@ -167,6 +167,7 @@ impl Job<'_> {
         let mut environment = ChildEnvironment::default();
         environment.set_locks(&self.locks, tokens);
         environment.set_stores(self.global, stores);
+        environment.set_settings(self.global);
         environment.set_status_file(status_file.map(StatusFile::path));
         if self.args.once {
             environment.set_done_file(status_file.map(StatusFile::done_file));

@@ -95,6 +95,25 @@ fn inner_command_has_the_keys_of_variables_and_of_the_users_file(backend: Backen
     home.write(&bucket.table("store-options"));
     let passed = check(&mut bucket.outer(&home), "run");
     assert!(passed.contains(&format!("withheld.{name}=")), "{passed}");
+
+    // The inner commands must not go by the top of the usual file, which now leads nowhere.
+    let wrong = format!("[store-options]\n{name} = \"d3Jvbmc=\"\n");
+    home.write(&(wrong + &bucket.table("profile.p.store-options")));
+    check(bucket.outer(&home).args(["--profile", "p"]), "run");
+    write(&home.path().join("other.toml"), &bucket.table("store-options"));
+    check(bucket.outer(&home).current_dir(home.path()).args(["--config", "other.toml"]), "run");
+}
+
+#[test]
+fn inner_command_reads_no_file_if_the_outer_one_reads_none() {
+    let home = Home::new();
+    home.write("[store-options]\naws_access_key_id = \"somebody-else\"\n");
+    let mut outer = home.leaselock(&["--config", "", "--store", "memory:///"]);
+
+    let output = nest(&mut outer, "run", &["config"]);
+
+    assert_code(&output, 0);
+    assert!(!stdout(&output).contains("aws_access_key_id"), "{}", stdout(&output));
 }
 
 fn inner_command_says_which_secret_it_lacks(backend: Backend) {
@@ -102,17 +121,17 @@ fn inner_command_says_which_secret_it_lacks(backend: Backend) {
     let home = Home::new();
     let (name, secret) = &bucket.secret;
     // The inner command finds these keys, but nothing says that they are those of the outer one.
-    home.write(&(bucket.table("store-options") + &bucket.table("profile.p.store-options")));
-    let other_file = write(&home.path().join("other.toml"), &bucket.table("store-options"));
+    home.write(&bucket.table("store-options"));
+    let file = write(&home.path().join("other.toml"), &bucket.table("store-options"));
     let url_file = write(&home.path().join("url.toml"), &format!("store = {:?}", bucket.url));
 
     let run = ["run", "inner", "--", "true"];
-    let cases: [(Vec<&str>, &str, &[&str], &str); 6] = [
+    let without_file = ["--config", "", "run", "inner", "--", "true"];
+    let cases: [(Vec<&str>, &str, &[&str], &str); 5] = [
         (vec!["--store", &bucket.url], "run", &run, "(from --store)"),
         (vec!["--store", &bucket.url], "elect", &["hold", "inner"], "(from --store)"),
         (bucket.flags(), "run", &["elect", "inner", "--", "true"], "(from --store-option)"),
-        (vec!["--profile", "p"], "run", &run, "leaselock.toml:"),
-        (vec!["--config", other_file.to_str().unwrap()], "run", &run, "other.toml:"),
+        (vec!["--config", file.to_str().unwrap()], "run", &without_file, "other.toml:"),
         (vec!["--config", url_file.to_str().unwrap()], "run", &run, "url.toml:1"),
     ];
     for (arguments, subcommand, inner, origin) in cases {
