@@ -219,8 +219,15 @@ impl RecordStore {
                 WriteOutcome::Applied(_) | WriteOutcome::Conflict(_),
                 Ok(()) | Err(RequestError::PreconditionFailed(_)),
             ) => Ok(Race::Decided),
-            // A store with a strict limit throttles the loser before it looks at its condition.
-            (WriteOutcome::Applied(_), Err(error)) if error.is_throttled() => Ok(Race::Decided),
+            // A store with a strict limit throttles the loser before it looks at its condition. One that
+            // is merely overloaded has shown nothing, so the delete has to lose once it gets through.
+            (WriteOutcome::Applied(_), Err(error)) if error.is_throttled() => {
+                match self.delete_if_unchanged(&contested.target).await {
+                    Ok(Deletion::Refused) => Ok(Race::Decided),
+                    Ok(Deletion::Gone) => Err(both_won()),
+                    Err(_) => Ok(Race::Unclear),
+                }
+            }
             _ => Ok(Race::Unclear),
         }
     }

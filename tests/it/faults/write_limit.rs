@@ -2,6 +2,7 @@
 //! Google document it. A few quick attempts would all fall into that second.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -145,6 +146,24 @@ async fn prune_deletes_old_records_and_its_own_scratch_objects() {
     strict.run(work).await;
 
     assert_eq!(strict.keys().await, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn races_whose_deletes_never_get_through_pass_no_store_for_pruning() {
+    let strict = StrictStore::new();
+    let store = strict.process().await;
+    // The first two are those that the check sends one after the other.
+    let deletes = AtomicUsize::new(0);
+    strict.bucket.on_request(move |request| {
+        let is_conditional_delete = request.verb == Verb::Delete && request.is_conditional;
+        let is_in_a_race = is_conditional_delete && deletes.fetch_add(1, Ordering::Relaxed) >= 2;
+        if is_in_a_race { Fate::THROTTLED } else { Fate::Plain }
+    });
+
+    let error =
+        strict.clock.passing(store.prune("", &PruneOptions::new())).await.expect_err("fails");
+
+    assert!(format!("{error:#}").contains("had a clear outcome"), "{error:#}");
 }
 
 #[tokio::test]
