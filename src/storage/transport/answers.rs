@@ -193,6 +193,9 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
                     "IncompleteBody",
                     "BadDigest",
                     "XAmzContentSHA256Mismatch",
+                    "BadRequest",
+                    "ConnectionClosedByRequester",
+                    "UserNetworkTooSlow",
                 ]),
             ),
             (Azure, Codes(&["Md5Mismatch", "Crc64Mismatch"])),
@@ -583,6 +586,8 @@ mod tests {
         let unknown = answer(400, "<Code>Unheard</Code>").unwrap();
         assert_eq!(unknown.outlook, Outlook::Permanent(PermissionDenied));
         assert!(answer(400, "Bad Request").is_none());
+        // S3 says this when a connection has garbled a request.
+        assert_eq!(answer(400, "<Code>BadRequest</Code>").unwrap().outlook, Outlook::Passes);
         assert!(answer(409, "<Code>Unheard</Code>").is_none());
     }
 
