@@ -257,6 +257,7 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
 ///
 /// `object_store` has no option for that. But the client does not redirect a body that is a stream,
 /// which it could not send twice. Writes have one already, and the others get an empty one.
+/// This does not help against 303, which no store is known to send.
 fn without_redirects(mut request: HttpRequest) -> HttpRequest {
     if request.method() == Method::DELETE {
         // Otherwise it would be sent in chunks, which S3 refuses. A `GET` never is.

@@ -273,8 +273,18 @@ fn explain_unusable(
     if is_redirect(response) {
         // Networks send their guests to a login page, mostly by 302, and that will go away.
         let is_passing = responded_before || response.status() == StatusCode::FOUND;
-        let of_region = text("x-amz-bucket-region").and_then(hints::wrong_region);
-        return of_region.or_else(|| explain_redirect(text("location")?, is_passing));
+        let server = text("location").and_then(server_in);
+        return match (text("x-amz-bucket-region").and_then(hints::wrong_region), server) {
+            // For some hours, S3 also sends the requests for a new bucket on to the region that they name.
+            (Some(error), Some(server)) => {
+                let hint = error.hint().unwrap_or_default();
+                let hint = format!("{hint}; if you have, try later, or use the server {server}");
+                Some(error.with_hint(hint))
+            }
+            (Some(error), None) => Some(error),
+            (None, Some(server)) => Some(explain_redirect(&server, is_passing)),
+            (None, None) => None,
+        };
     }
 
     // Listings carry no exchange, and need no ETag. A response without a request id may be a login
@@ -302,18 +312,21 @@ fn is_redirect(response: &HttpResponse) -> bool {
     matches!(response.status().as_u16(), 301 | 302 | 307 | 308)
 }
 
-/// Explains a redirect to `location` that names no region. We show only its server, because the rest
-/// may be secret.
-fn explain_redirect(location: &str, is_passing: bool) -> Option<Error> {
-    let server = url::Url::parse(location).ok()?.origin().ascii_serialization();
+/// The server in a redirect's `location`. We show no more than that, because the rest may be secret.
+fn server_in(location: &str) -> Option<String> {
+    Some(url::Url::parse(location).ok()?.origin().ascii_serialization())
+}
+
+/// Explains a redirect to `server` that names no region.
+fn explain_redirect(server: &str, is_passing: bool) -> Error {
     if is_passing {
         let message = format!("something like a login page redirects requests to {server}");
         let hint = "log in to the network, or correct the endpoint";
-        return Some(Error::new(ErrorKind::Unavailable, message).with_hint(hint));
+        return Error::new(ErrorKind::Unavailable, message).with_hint(hint);
     }
     let message = format!("the store redirects requests to {server}");
     let hint = "set the region or the endpoint of that server";
-    Some(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint))
+    Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
 }
 
 /// The host and port of the proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the

@@ -276,6 +276,7 @@ async fn redirect_is_not_followed() {
     for (status, header, kind, words) in [
         (307, "x-amz-bucket-region: eu-west-1", InvalidUrl, "AWS_REGION=eu-west-1"),
         (301, "x-amz-bucket-region: eu-west-1", InvalidUrl, "AWS_REGION=eu-west-1"),
+        (307, "x-amz-bucket-region: us-east-1", InvalidUrl, &*origin),
         (308, "server: other", InvalidUrl, &*origin),
         // This is how a network sends its guests to a login page, which will go away.
         (302, "server: other", Unavailable, &*origin),
