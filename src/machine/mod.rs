@@ -960,7 +960,7 @@ impl RecordMachine {
         }
 
         // This is true once in each outage, so that waiting callers leave a warning but no flood.
-        if self.acquirers.should_report_outage(error) {
+        if self.acquirers.take_outage_report(error) {
             self.outbox.emit(Event::Outage(error.clone()));
         }
     }

@@ -25,6 +25,8 @@ pub(super) struct RetryState {
     retry_at: Option<BootTime>,
     /// Whether each mutation is sent in a write of its own. See [`Self::disable_batching_after`].
     unbatched: bool,
+    /// Whether the log has been told of these failures.
+    is_reported: bool,
 }
 
 impl RetryState {
@@ -37,6 +39,13 @@ impl RetryState {
     /// reports a run of them as a failure.
     pub(super) fn failures(&self) -> u32 {
         self.failures
+    }
+
+    /// Returns true the first time that it is asked after `failures` failures or more.
+    pub(super) fn take_report_after(&mut self, failures: u32) -> bool {
+        let is_due = !self.is_reported && self.failures >= failures;
+        self.is_reported |= is_due;
+        is_due
     }
 
     /// The conflicts since the last reset.

@@ -539,10 +539,10 @@ impl Acquirers {
     /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once
     /// in each outage, so that the log is not flooded. If all have given up, their callers have the
     /// error, and there is nothing to warn of.
-    pub(super) fn should_report_outage(&self, error: &Error) -> bool {
+    pub(super) fn take_outage_report(&mut self, error: &Error) -> bool {
         let due_at =
             if is_throttled(error) { THROTTLED_FAILURES_TO_REPORT } else { MAX_TRY_FAILURES };
-        self.retry.failures() == due_at && !self.is_empty()
+        !self.is_empty() && self.retry.take_report_after(due_at)
     }
 
     /// Keeps what we know of sessions from expiring before the decision that waits for this query
