@@ -174,7 +174,7 @@ def diagnose(cloud, roles):
         # Amazon's policies name the records that a role may write, and Google's cannot forbid deletions.
         locks = "limited" if cloud == "s3" and role.name != "operator" else "works"
         pruning = "works" if cloud == "gcs" or role.name == "pruner" else "fails"
-        assert found == {"plain_locks": locks, "queues": "works", "retention": "works", "pruning": pruning}, found
+        assert found == {"plain_locks": locks, "queues": locks, "retention": locks, "pruning": pruning}, found
 
 
 def pay_and_prune(roles, clock, journal):

@@ -91,7 +91,7 @@ fn verdict_without_obstacle(diagnosis: &Diagnosis) -> String {
     }
     text += ".";
     if has(Status::Limited) {
-        text += " Your policy decides under which names.";
+        text += " Your policy decides which names you may use, if any.";
     }
     // Only pruning can fail without being an obstacle.
     if has(Status::Fails) {
@@ -128,7 +128,7 @@ fn finding_lines(finding: &Finding) -> String {
 fn feature_lines(support: &Support) -> String {
     let (mark, status) = match support.status {
         Status::Works => (Mark::GOOD, "yes"),
-        Status::Limited => (Mark::WARNING, "at most under some names"),
+        Status::Limited => (Mark::WARNING, "only for the names that your policy allows"),
         Status::Fails => (Mark::BAD, "NO"),
         _ => (Mark::UNCLEAR, "unknown"),
     };

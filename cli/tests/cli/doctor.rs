@@ -129,7 +129,18 @@ fn queues_and_pruning_need_deletions() {
     let denied = |it: &RequestView| deletes(it).then_some(Fault::Status(403));
     assert_features(denied, 77, WITHOUT_QUEUES, "allow deleting");
     assert_features(|it| deletes(it).then_some(Fault::Status(400)), 78, WITHOUT_QUEUES, "refuses");
+    let unknown = |it: &RequestView| deletes(it).then_some(Fault::Code(400, "Unheard"));
+    assert_features(unknown, 78, WITHOUT_QUEUES, "ordinary DELETE");
     assert_features(|it| deletes(it).then_some(Fault::Status(204)), 78, WITHOUT_QUEUES, "keeps");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn nothing_works_where_only_scratch_objects_can_be_written() {
+    let refused = |it: &RequestView| {
+        (it.is_put() && it.path.ends_with(".lock")).then_some(Fault::Status(501))
+    };
+    assert_features(refused, 78, "fails fails fails fails", "cannot be written");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub enum Feature {
 pub enum Status {
     /// Nothing that it needs has failed.
     Works,
-    /// The credentials may not write every record. A diagnosis cannot tell which ones they may.
+    /// It works only for the names that a policy allows. A diagnosis cannot tell which, if any.
     Limited,
     /// The store gave no clear answer. Try again.
     Unclear,
@@ -192,7 +192,7 @@ pub(super) fn judge(trials: Trials) -> Vec<Support> {
         "the store's clock cannot be used",
         "allow reading below `.leaselock/`",
         "set the clocks of the store and of any proxy in front of it, and let its headers Date and \
-         Last-Modified through. Until then results never expire, and a takeover waits a whole TTL",
+         Last-Modified through",
     );
     let as_pruner = "run `prune` with credentials that may read and delete records. Your jobs do \
                      not need that permission";
@@ -207,26 +207,38 @@ pub(super) fn judge(trials: Trials) -> Vec<Support> {
 
     // Each of these fails if the one before it does, and would then only suggest a wrong remedy.
     let deletion = delete_own.clone().or(conditional_delete).or(delete_record);
-    vec![
-        plain_locks(trials.write_record),
-        Support::new(Feature::Queues, [write_ticket, list_own, delete_own].into_iter().flatten()),
-        Support::new(Feature::Retention, clock.clone()),
-        Support::new(Feature::Pruning, [list_records, deletion, clock].into_iter().flatten()),
-    ]
+    let locks = plain_locks(trials.write_record);
+    if let (Status::Fails | Status::Unclear, [problem, ..]) = (locks.status, &locks.problems[..]) {
+        return without_locks(problem);
+    }
+    let mut queues =
+        Support::new(Feature::Queues, [write_ticket, list_own, delete_own].into_iter().flatten());
+    let mut retention = Support::new(Feature::Retention, clock.clone());
+    // These two write records as well, so they work for no more names than plain locks do.
+    for support in [&mut queues, &mut retention] {
+        if support.status == Status::Works {
+            support.status = locks.status;
+        }
+    }
+    let pruning =
+        Support::new(Feature::Pruning, [list_records, deletion, clock].into_iter().flatten());
+    vec![locks, queues, retention, pruning]
 }
 
-/// A policy may well limit a job to the names of its application, so a denial is no failure here.
 fn plain_locks(write_record: Result<()>) -> Support {
     let feature = Feature::PlainLocks;
-    match write_record {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            let message = "these credentials may not write the record of every name";
-            let hint = "try one of your names with `leaselock run NAME -- true`";
-            let problem = Error::new(error.kind(), message).with_hint(hint).caused_by(error);
+    let problem = problem(
+        write_record,
+        "a record with an arbitrary name cannot be written",
+        "try one of your names with `leaselock run NAME -- true`",
+        "let the requests for all keys below the prefix reach the store",
+    );
+    match problem {
+        // A policy may well limit a job to the names of its application, so that is no failure.
+        Some(problem) if problem.kind() == ErrorKind::PermissionDenied => {
             Support { feature, status: Status::Limited, problems: vec![problem] }
         }
-        // The check has shown that conditional writes work, and nothing else was in question.
-        _ => Support::new(feature, None),
+        problem => Support::new(feature, problem),
     }
 }
 
@@ -289,14 +301,15 @@ fn missing_permission(check: &str, denial: &Error) -> String {
 fn problem(trial: Result<()>, what: &str, if_denied: &str, if_refused: &str) -> Option<Error> {
     let error = trial.err()?;
     let (kind, remedy) = match error.kind() {
+        // A status such as 400 objects to the request, whatever kind a lock would report for it. The
+        // store has just served hundreds of other requests, so it is no outage either.
+        _ if is_refusal(&error) => (ErrorKind::UnfitStore, if_refused),
         ErrorKind::PermissionDenied => (ErrorKind::PermissionDenied, if_denied),
-        // A lock would keep retrying after a 400 that it does not know. But the store has just served
-        // hundreds of other requests, and has refused each attempt at this one.
-        ErrorKind::Unavailable if !is_refusal(&error) => (ErrorKind::Unavailable, TRY_AGAIN),
+        ErrorKind::Unavailable => (ErrorKind::Unavailable, TRY_AGAIN),
         _ => (ErrorKind::UnfitStore, if_refused),
     };
     let message = if is_refusal(&error) {
-        format!("{what}: the store refuses the request")
+        format!("{what}, because the store refuses such requests")
     } else {
         format!("{what}: {error}")
     };

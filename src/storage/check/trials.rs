@@ -53,7 +53,8 @@ impl RecordStore {
 
         let clock = self.try_clock(&scratch, began).await;
         if let Err(error) = &clock {
-            let consequence = "results of once never expire, and prune deletes nothing";
+            let consequence = "results of once that never expire, a prune that fails, and takeovers \
+                               that are slower or go by this host's clock alone";
             let took = self.transport.now().since(began);
             steps.add_warning(
                 "date its answers by one clock",

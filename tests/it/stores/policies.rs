@@ -280,10 +280,10 @@ async fn diagnosis_says_what_each_role_can_do() {
     use Status::{Fails, Limited, Works};
     // Plain locks, queues, retention and pruning.
     for (cloud, role, expected) in [
-        (Cloud::S3, "holder", [Limited, Works, Works, Fails]),
-        (Cloud::S3, "holder-prefix", [Limited, Works, Works, Fails]),
+        (Cloud::S3, "holder", [Limited, Limited, Limited, Fails]),
+        (Cloud::S3, "holder-prefix", [Limited, Limited, Limited, Fails]),
         (Cloud::S3, "operator", [Works, Works, Works, Fails]),
-        (Cloud::S3, "pruner", [Limited, Works, Works, Works]),
+        (Cloud::S3, "pruner", [Limited, Limited, Limited, Works]),
         (Cloud::S3, "observer", [Fails; 4]),
         (Cloud::Azure, "holder", [Works, Works, Works, Fails]),
         (Cloud::Azure, "pruner", [Works; 4]),
