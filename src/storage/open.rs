@@ -228,7 +228,7 @@ fn require_withheld_options(options: &mut OpenOptions) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "the `leaselock` that has started this program has kept secrets out of LEASELOCK_STORE: {}",
+        "an outer `leaselock` command has kept these secrets out of LEASELOCK_STORE: {}",
         missing.join(", ")
     );
     Err(Error::new(ErrorKind::MissingCredentials, message).with_hint(

@@ -143,12 +143,21 @@ fn options_in(url: &str) -> BTreeMap<String, String> {
 /// option, so we can trust its name to tell a switch or a path from a secret. An empty value only
 /// cancels a variable, and a value such as an endpoint may itself be a URL with a password.
 fn is_secret(name: &str, value: &str) -> bool {
-    let harmless =
-        ["_enabled", "_file", "application_credentials", "credential_type", "skip_signature"];
-    if value.is_empty() || harmless.iter().any(|ending| name.ends_with(ending)) {
-        return false;
+    // The address of a proxy needs no scheme, and `redact` would then not take it for a URL.
+    let has_password = value.split_once('@').is_some_and(|(user, _)| user.contains(':'));
+    if has_password || redact::redact(value) != value {
+        return true;
     }
-    redact::is_secret(name) || redact::redact(value) != value
+    let harmless = [
+        "_enabled",
+        "_file",
+        "_uri",
+        "application_credentials",
+        "credential_type",
+        "skip_signature",
+    ];
+    let is_harmless = value.is_empty() || harmless.iter().any(|ending| name.ends_with(ending));
+    redact::is_secret(name) && !is_harmless
 }
 
 /// The prefixes of the options that belong to other providers than that of `url`. A prefix is the
@@ -185,6 +194,12 @@ mod tests {
                 "s3://b?aws_endpoint=http://u:S@h:1",
                 "s3://b",
                 "s3://b?withheld.aws_endpoint=--store",
+            ),
+            ("s3://b?proxy_url=u:S@h:1", "s3://b", "s3://b?withheld.proxy_url=--store"),
+            (
+                "s3://b?aws_container_credentials_relative_uri=x",
+                "s3://b",
+                "s3://b?aws_container_credentials_relative_uri=x",
             ),
             (
                 "s3://b?aws_skip_signature=true&aws_token=&withheld.aws_secret=file",

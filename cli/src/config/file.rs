@@ -101,8 +101,6 @@ impl ConfigFile {
     fn read(global: &GlobalArgs) -> Result<Option<Self>, CliError> {
         let path = global.config.as_ref().map(PathBuf::from).or_else(user_path);
         let Some(path) = path.filter(|path| path != Path::new("")) else { return Ok(None) };
-        // A nested command compares this name with ours, and may be in another directory.
-        let path = std::path::absolute(&path).unwrap_or(path);
         let name = format::printable(&path.to_string_lossy());
         let unreadable = |error| {
             CliError::new(exit::CONFIGURATION, format!("cannot read {name}: {error}"))

@@ -128,6 +128,17 @@ impl Origin {
     pub(super) fn is_option(&self) -> bool {
         matches!(self, Self::Option(_))
     }
+
+    /// The origin as a text that a nested command can compare with its own, from any directory.
+    pub(super) fn absolute(&self) -> String {
+        match self {
+            Self::File(place) => match std::path::absolute(place) {
+                Ok(absolute) => absolute.to_string_lossy().into_owned(),
+                Err(_) => place.clone(),
+            },
+            Self::Option(_) | Self::Variable(_) => self.to_string(),
+        }
+    }
 }
 
 impl fmt::Display for Origin {

@@ -154,7 +154,7 @@ impl Settings {
                 global.store_settings.add_option(StoreOption {
                     name: name.clone(),
                     value: setting.text.clone(),
-                    origin: setting.origin.to_string(),
+                    origin: setting.origin.absolute(),
                     is_from_command_line: setting.origin.is_option(),
                 });
             }

@@ -67,8 +67,14 @@ impl ChildEnvironment {
     /// would otherwise read the usual ones, and could act with their keys as somebody else.
     pub(super) fn set_settings(&mut self, global: &GlobalArgs) {
         if let Some(file) = &global.config {
-            // The child may change its directory. An empty name, which means no file, stays as it is.
-            let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
+            // The child may change its directory, and `/dev/stdin` is another file for it.
+            let file = std::path::absolute(file).ok();
+            let Some(file) = file.filter(|file| file.is_file() && !file.starts_with("/dev")) else {
+                // There is no file, or it is a pipe that we have emptied.
+                self.set("LEASELOCK_CONFIG", "");
+                self.set("LEASELOCK_PROFILE", "");
+                return;
+            };
             self.set("LEASELOCK_CONFIG", file);
         }
         if let Some(profile) = &global.profile {
