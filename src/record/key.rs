@@ -67,7 +67,7 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
     };
     if let Some(fault) = size_fault(prefix, name) {
         let hint = "use a shorter name, or `escape`, which makes one part of at most 150 bytes from \
-                    any text; each byte outside ASCII and each sign such as % or # counts as three";
+                    any text; each byte outside ASCII and each sign such as % or # takes three bytes";
         return Err(refusal(fault, hint));
     }
     if let Some(fault) = name_fault(name) {

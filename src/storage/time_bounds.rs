@@ -21,10 +21,12 @@ use crate::types::time::micros;
 pub(super) const RESOLUTION: Duration = Duration::from_secs(1);
 /// How far the clock that makes a date may be behind the store's time.
 ///
-/// The worst that we know is 2 s: S3 rounds the dates of successes up, and those of errors down from
-/// a clock that is up to a second old (recordings of google/go-cloud, 2026). The third second is for
-/// what those few recordings have not shown. A larger value delays each takeover by the store's
-/// clock, and a smaller one would turn that clock off on healthy stores.
+/// The worst that we know is 2 s. S3 rounds the dates of successes up, which puts them a second ahead,
+/// and the dates of its errors are up to a second old (recordings of google/go-cloud, 2026). The third
+/// second is for what those few recordings have not shown.
+///
+/// A larger value delays each takeover by the store's clock, and a smaller one would turn that clock
+/// off on healthy stores.
 const MAX_LAG: Duration = Duration::from_secs(3);
 /// How far a `Date` or `Last-Modified` of a bucket may be behind the store's time.
 pub(super) const DATE_MARGIN: Duration = RESOLUTION.saturating_add(MAX_LAG);
