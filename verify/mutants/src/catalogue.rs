@@ -805,8 +805,24 @@ pub(crate) const ALL: &[Mutant] = &[
         "the next call of a lease store adopts the entry of a lease that is in use",
         &[edit(
             "src/lease_store/mod.rs",
-            "id.retire();\n                    let entry",
-            "let entry",
+            "id.retire();\n                    return Ok(grant);",
+            "return Ok(grant);",
+        )],
+    ),
+    tested(
+        "grant-after-its-ttl",
+        "a lease store grants a lease that has run out while the answer was on its way",
+        "primitives::lease_store::acquisition_whose_answer_comes_after_the_ttl_grants_nothing",
+        &[edit("src/lease_store/mod.rs", "if grant.remaining(self.now()).is_zero() {", "if false {")],
+    ),
+    tested(
+        "throttled-delete-has-lost",
+        "the check before pruning counts a race in which the delete never got through",
+        "faults::write_limit::races_whose_deletes_never_get_through_pass_no_store_for_pruning",
+        &[edit(
+            "src/storage/check/deletion_check.rs",
+            "Err(_) => Ok(Race::Unclear),",
+            "Err(_) => Ok(Race::Decided),",
         )],
     ),
     tested(
