@@ -166,9 +166,10 @@ pub(crate) const ALL: &[Mutant] = &[
                 let (reply_to, reply) = oneshot::channel();
                 let command = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
                 Arc::clone(&self.backend).submit(command, Spawn::Inline);
-                return reply.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
-            }
-            self.release_as(ReleaseKind::Release).await",
+                reply.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed))
+            } else {
+                self.release_as(ReleaseKind::Release).await
+            }",
         )],
     ),
     library(
@@ -485,6 +486,7 @@ pub(crate) const ALL: &[Mutant] = &[
             edit("src/machine/mod.rs", "let cleanup = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
                 let cleanup = self.leases.advance("),
             edit("src/machine/leases/mod.rs", "leases: Vec<HeldLease>,", "leases: Vec<HeldLease>, pub(super) ignores_losses: bool,"),
+            edit("src/machine/leases/mod.rs", "let Self { leases, ticket_ends }", "let Self { leases, ticket_ends, .. }"),
             edit("src/machine/leases/mod.rs", ".loss(lease.guard())", ".loss(lease.guard()).filter(|_| !self.ignores_losses)"),
         ],
     ),
