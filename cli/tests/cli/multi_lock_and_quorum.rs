@@ -331,8 +331,8 @@ fn one_unreachable_store_of_three_is_tolerated() {
     assert_code(&output, 0);
     assert_eq!(report(&output)["outcome"], "completed");
     let printed = fs::read_to_string(sites.file("stores")).unwrap();
-    let address =
-        "s3://locks/x?aws_allow_http=true&aws_endpoint=http%3A%2F%2F127.0.0.1%3A1&aws_region=x";
+    let address = "s3://locks/x?aws_allow_http=true&aws_endpoint=http%3A%2F%2F127.0.0.1%3A1&aws_region=x\
+         &withheld.aws_access_key_id=--store&withheld.aws_secret_access_key=--store";
     assert_eq!(printed.lines().collect::<Vec<_>>(), [&*stores[0], address, &*stores[2]]);
     let tokens = [0, 1].map(|number| sites.show(number)["token"].as_u64().unwrap());
     assert_eq!(tokens[0], tokens[1]);
