@@ -30,7 +30,7 @@ use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::queue::is_crowded;
 use crate::record::Kind;
-use crate::storage::{WriteOutcome, is_transient};
+use crate::storage::{WriteOutcome, is_throttled, is_transient};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 
@@ -401,9 +401,12 @@ impl Leases {
 
             // The guard has ended, but what failed was a renewal, one of its operations or a
             // reservation of tokens. The release itself has not been tried yet, so it need not
-            // serve the backoff of that write.
+            // serve the backoff of that write. But a throttled operation is repeated for seconds
+            // before the release, and would hammer the store without its pauses.
             if mutation != Mutation::Release {
-                retry.cancel_backoff();
+                if !(is_throttled(error) && lease.has_ops()) {
+                    retry.cancel_backoff();
+                }
                 continue;
             }
 
