@@ -14,6 +14,7 @@ use object_store::path::Path;
 
 use crate::record::Mode;
 use crate::runtime::mutex::Mutex;
+use crate::storage::Version;
 use crate::types::holder::HolderId;
 
 /// The parts of an entry that no renewal changes. An acquisition can only adopt an entry that
@@ -28,7 +29,13 @@ pub(super) struct EntryShape {
 /// The ids that no acquisition is using now.
 #[derive(Default)]
 pub(super) struct AmbiguousIds {
-    ids: Mutex<HashMap<EntryShape, HolderId>>,
+    ids: Mutex<HashMap<EntryShape, UsedId>>,
+}
+
+struct UsedId {
+    id: HolderId,
+    /// The version that the last write with this id expected, or `None` if it was a creation.
+    expected: Option<Version>,
 }
 
 impl AmbiguousIds {
@@ -43,16 +50,33 @@ impl AmbiguousIds {
 pub(super) struct AcquisitionId<'a> {
     pool: &'a AmbiguousIds,
     shape: EntryShape,
-    id: Option<HolderId>,
+    id: Option<UsedId>,
 }
 
 impl AcquisitionId<'_> {
     pub(super) fn get(&self) -> Option<HolderId> {
-        self.id
+        self.id.as_ref().map(|used| used.id)
     }
 
-    pub(super) fn get_or_insert_with(&mut self, new_id: impl FnOnce() -> HolderId) -> HolderId {
-        *self.id.get_or_insert_with(new_id)
+    /// The id for a write that expects `version`. It calls `new_id` if it has none.
+    pub(super) fn for_write(
+        &mut self,
+        version: Option<&Version>,
+        new_id: impl FnOnce() -> HolderId,
+    ) -> HolderId {
+        let id = self.get().unwrap_or_else(new_id);
+        self.id = Some(UsedId { id, expected: version.cloned() });
+        id
+    }
+
+    /// Whether the record, which now has `version`, has changed since the last write with this id
+    /// was decided.
+    pub(super) fn has_record_changed(&self, version: Option<&Version>) -> bool {
+        match (self.id.as_ref().map(|used| &used.expected), version) {
+            (None, _) | (Some(None), None) => false,
+            (Some(Some(expected)), Some(version)) => !expected.is(version),
+            (Some(_), _) => true,
+        }
     }
 
     /// Makes sure that no acquisition uses the current id again.
@@ -63,7 +87,7 @@ impl AcquisitionId<'_> {
 
 impl Drop for AcquisitionId<'_> {
     fn drop(&mut self) {
-        if let Some(id) = self.id {
+        if let Some(id) = self.id.take() {
             self.pool.ids.lock().insert(self.shape.clone(), id);
         }
     }
@@ -82,7 +106,7 @@ mod tests {
     #[test]
     fn id_of_a_dropped_acquisition_goes_to_exactly_one_equal_acquisition() {
         let pool = AmbiguousIds::default();
-        pool.check_out(shape(Mode::Shared)).get_or_insert_with(|| ID);
+        pool.check_out(shape(Mode::Shared)).for_write(None, || ID);
 
         let writer = pool.check_out(shape(Mode::Exclusive));
         let first = pool.check_out(shape(Mode::Shared));
@@ -95,7 +119,7 @@ mod tests {
     fn retired_id_is_not_used_again() {
         let pool = AmbiguousIds::default();
         let mut id = pool.check_out(shape(Mode::Shared));
-        id.get_or_insert_with(|| ID);
+        id.for_write(None, || ID);
         id.retire();
         drop(id);
 

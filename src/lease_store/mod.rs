@@ -196,6 +196,12 @@ impl LeaseStore {
             {
                 id.retire();
             }
+            // The history is short, and may have lost that entry. If the record has changed without
+            // showing it, our earlier write can no longer be applied, so a new id costs nothing.
+            let has_entry = current.zip(id.get()).is_some_and(|(it, id)| it.entry(id).is_some());
+            if !has_entry && id.has_record_changed(snapshot.version()) {
+                id.retire();
+            }
 
             // The record may have been deleted, and its tokens must not be issued again (hazard
             // H9).
@@ -208,7 +214,7 @@ impl LeaseStore {
             let params = AcquireParams {
                 kind,
                 access: Access { mode, ..Access::EXCLUSIVE },
-                id: id.get_or_insert_with(|| HolderId::from_random(store.rng.bits())),
+                id: id.for_write(snapshot.version(), || HolderId::from_random(store.rng.bits())),
                 ttl: config.ttl,
                 owner: config.owner.clone(),
                 identity: None,

@@ -751,14 +751,21 @@ fn dropped_call_is_not_continued_after_a_break_of_its_entry() {
 
 #[test]
 fn dropped_call_is_not_continued_after_the_end_of_its_entry() {
-    let (store, clock, leases) = world();
-    apply_dropped_acquisition(&store, &leases);
-    let ended = record_of(&store).holders[0].id;
-    let operator = process(store.as_store(), "", &clock);
-    at_once(operator.break_lease("x", Break::force().now())).expect("breaks");
+    // Sixteen later holds push the entry out of the history.
+    for later_holds in [0, 16] {
+        let (store, clock, leases) = world();
+        apply_dropped_acquisition(&store, &leases);
+        let ended = record_of(&store).holders[0].id;
+        let other = process(store.as_store(), "", &clock);
+        at_once(other.break_lease("x", Break::force().now())).expect("breaks");
+        for _ in 0..later_holds {
+            let lease = at_once(try_acquire(&other)).expect("is free");
+            at_once(other.release(&lease)).expect("releases");
+        }
 
-    let lease = at_once(try_acquire(&leases)).expect("is free");
-    assert_ne!(lease.holder(), ended, "an entry that has left the record came back");
+        let lease = at_once(try_acquire(&leases)).expect("is free");
+        assert_ne!(lease.holder(), ended, "an entry that has left the record came back");
+    }
 }
 
 fn start_reading(leases: &LeaseStore) -> LeaseGrant {
