@@ -381,6 +381,9 @@ impl Checker {
                     self.sessions.is_marked(*id) && both().any(|own| std::ptr::eq(own, one))
                 })
             }
+            LossReason::RecordDeleted if tracked.quorum_role == QuorumRole::Lock => {
+                self.has_lost_a_record(acquisition.and_then(|acquisition| acquisition.call))
+            }
             LossReason::RecordDeleted => {
                 let call = acquisition.and_then(|acquisition| self.calls[acquisition.call?].with);
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);

@@ -60,6 +60,14 @@ impl Checker {
         acquisitions.any(|acquisition| acquisition.call == call && acquisition.left.is_some())
     }
 
+    /// Whether the record was deleted in a store in which this call had an entry.
+    pub(super) fn has_lost_a_record(&self, call: Option<usize>) -> bool {
+        self.locks.iter().any(|store| {
+            let had_entry = store.acquisitions.values().any(|it| it.call == call);
+            store.quorum_role == QuorumRole::Member && store.deleted.is_some() && had_entry
+        })
+    }
+
     /// A call has won a majority.
     pub(super) fn wins(&mut self, now: Time, call: usize, id: HolderId, token: u64) {
         let (lock, process) = (self.calls[call].lock, self.calls[call].process);
