@@ -335,9 +335,9 @@ impl Driver<'_> {
     }
 
     fn store_now(&self, served: u8) -> Option<StoreTimeBounds> {
-        self.config.store_clock.map(|_| StoreTimeBounds {
+        self.config.store_clock.map(|margin| StoreTimeBounds {
             at_least: self.config.store_time(served),
-            at_most: self.config.store_time(self.circumstances.tick),
+            at_most: self.config.store_time(self.circumstances.tick).plus(margin),
             at: self.judge.now.boot,
         })
     }
