@@ -304,7 +304,7 @@ impl LockInfo {
     /// Adds what a `listing` of the queue shows beside `record`: the waiters, and whether the holders
     /// have stopped renewing their tickets.
     pub(crate) fn add_queue(&mut self, record: &Record, listing: &Listing) {
-        let waiting = listing.waiting().iter();
+        let waiting = listing.waiting().iter().filter(|listed| !listed.ticket.has_priority());
         self.waiters = waiting.map(|listed| WaiterInfo::from_ticket(&listed.ticket)).collect();
 
         let expired = listing.all().filter(|listed| listed.looks_expired());

@@ -38,6 +38,10 @@ const ACTIONS_PER_TASK: usize = 16;
 /// read, and the lock stands still meanwhile. More would be faster, but each needs a connection.
 const CONCURRENT_SESSION_READS: usize = 64;
 
+/// How long a listing of a queue may take. Nobody waits that long for it, but even a late one lets the
+/// next write admit waiters, and make later listings shorter.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Starts a task for `action` and for those that follow from it.
 pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
     let services = record.services();
@@ -151,8 +155,9 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
             }
             Some(Response::TicketClosed(ticket.id, is_deleted))
         }
-        Action::ListTickets(store_time, timeout) => {
-            let listing = list::tickets(record.store(), record.key(), *store_time, *timeout);
+        Action::ListTickets(store_time, from) => {
+            let listing =
+                list::tickets(record.store(), record.key(), *from, *store_time, LISTING_TIMEOUT);
             Some(Response::Tickets(Box::pin(listing).await))
         }
         Action::RemoveTickets(dead, timeout) => {

@@ -91,7 +91,8 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
     let mut gone = BTreeSet::new();
     if let Some(record) = read.record.clone()
         && mentions_tickets(&record)
-        && let Ok(listed) = tickets(&store, &key, store_time, DEFAULT_REQUEST_TIMEOUT).await
+        && let Ok(listed) =
+            tickets(&store, &key, record.queue_from, store_time, DEFAULT_REQUEST_TIMEOUT).await
     {
         gone = deleted_tickets(&store, &key, &record, &listed).await?;
         listing = Some(Listing::new(listed, record.token));
@@ -171,17 +172,19 @@ async fn deleted_tickets(
 }
 
 /// Lists the queue of the lock at `key`, and works out for how long each ticket has not been
-/// renewed. `store_time` is what the caller has learned of the store's clock.
+/// renewed. Tickets from before the time `from` may be left out. `store_time` is what the caller has
+/// learned of the store's clock.
 ///
 /// # Errors
 /// The listing failed.
 pub(super) async fn tickets(
     store: &RecordStore,
     key: &Path,
+    from: Option<WallTime>,
     store_time: Option<StoreTimeBounds>,
     timeout: Duration,
 ) -> Result<Vec<ListedTicket>> {
-    let tickets = store.list_tickets(key, timeout).await?;
+    let tickets = store.list_tickets(key, from, timeout).await?;
     // Most listings are empty, and a directory would need a file to tell its time.
     if tickets.is_empty() {
         return Ok(Vec::new());

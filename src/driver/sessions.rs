@@ -150,6 +150,7 @@ impl SessionProbe<'_> {
             // An absent record means that the session has ended, which frees its locks. So we must
             // not believe a 404 that comes from a proxy (hazard H30).
             expect_present: true,
+            may_take_priority: false,
             request_timeout: self.timeout,
             total_timeout: self.timeout,
         };

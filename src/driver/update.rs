@@ -39,6 +39,7 @@ impl Update {
     pub(crate) const DEFAULT: Self = Self {
         needs_fresh_read: true,
         expect_present: false,
+        may_take_priority: true,
         request_timeout: DEFAULT_REQUEST_TIMEOUT,
         total_timeout: DEFAULT_TTL,
     };

@@ -22,6 +22,8 @@ pub(super) enum Mutation {
     Acquire,
     /// Notes in the record that somebody is waiting.
     MarkWanted,
+    /// Removes the expired entries of others, for a waiter whose own turn has not come.
+    RemoveExpired,
     /// An automatic renewal.
     Renew,
     /// A renewal that also reserves fencing tokens for hand-offs.
@@ -107,12 +109,18 @@ impl WriteBatch {
         }
     }
 
+    /// The record so far, if there is a mutation.
+    pub(super) fn record_mut(&mut self) -> Option<&mut Record> {
+        Some(&mut self.contents.as_mut()?.record)
+    }
+
     /// The record so far, if a mutation has added or removed a holder. Such a write is the occasion
     /// to admit waiters too.
     pub(super) fn record_with_new_holders(&mut self) -> Option<&mut Record> {
         let contents = self.contents.as_mut()?;
         let changes_holders = |(_, mutation): &(HolderId, Mutation)| {
-            matches!(mutation, Mutation::Acquire | Mutation::Release | Mutation::Cleanup)
+            use Mutation::{Acquire, Cleanup, Release, RemoveExpired};
+            matches!(mutation, Acquire | Release | Cleanup | RemoveExpired)
         };
         if contents.mutations.iter().any(changes_holders) {
             Some(&mut contents.record)

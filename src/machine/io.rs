@@ -116,6 +116,9 @@ pub struct Update {
     pub needs_fresh_read: bool,
     /// Whether the caller knows that the record has existed. See [`Action::Read`].
     pub expect_present: bool,
+    /// Whether it asks the users of a lock to pause, by a priority ticket, if its write keeps
+    /// conflicting with theirs.
+    pub may_take_priority: bool,
     /// The timeout of each request.
     pub request_timeout: Duration,
     /// The time for all attempts of one write.
@@ -149,8 +152,8 @@ pub enum Action {
         deletes: bool,
     },
     /// List the queue, and answer with [`Response::Tickets`]. It carries the store's time, if that
-    /// is known.
-    ListTickets(Option<StoreTimeBounds>, Duration),
+    /// is known, and the time before which tickets may be left out.
+    ListTickets(Option<StoreTimeBounds>, Option<WallTime>),
     /// End these tickets of others if they have expired, and then delete them. There is no answer.
     RemoveTickets(Vec<Ticket>, Duration),
 }

@@ -78,7 +78,7 @@ pub use crate::machine::io::{
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
 pub use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{OwnTickets, Queue};
+use crate::machine::queueing::{OwnTickets, Priority, Queue, Writer};
 pub(crate) use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
@@ -107,8 +107,9 @@ pub struct RecordMachine {
     /// What we know of the lock's queue. Acquisitions wait by it, and releases admit waiters from
     /// it.
     queue: Queue,
-    /// The tickets that acquisitions and leases use.
+    /// The tickets that acquisitions, leases and `priority` use.
     tickets: OwnTickets,
+    priority: Priority,
     leases: Leases,
     cleanups: Cleanups,
     /// The backoff of leases and cleanups, which share their writes.
@@ -218,15 +219,16 @@ impl RecordMachine {
         op
     }
 
-    /// Makes the acquisitions read the record now, because it or the queue has probably changed.
+    /// Makes the acquisitions read the record soon, because it or the queue has probably changed.
     pub fn poll_now(&mut self) {
         self.queue.on_woken();
-        self.acquirers.require_read(&mut self.outbox);
+        self.acquirers.read_again(&mut self.outbox);
     }
 
-    /// Notes that from now on, releases by other processes of this host lead to `poll_now`.
+    /// Notes that from now on, releases by other processes of this host lead to `poll_now`. One that
+    /// came just before has woken nobody, and we would sleep through it without one more read.
     pub(crate) fn on_wakeups_enabled(&mut self) {
-        self.acquirers.on_wakeups_enabled(&mut self.outbox);
+        self.acquirers.read_again(&mut self.outbox);
     }
 }
 
@@ -297,6 +299,9 @@ impl RecordMachine {
             }
         }
         self.promote_local_waiters(cx);
+        if !self.in_flight.is_writing() {
+            self.priority.advance(self.has_holders(), &self.snapshot, &self.tickets, cx);
+        }
         self.advance_tickets();
     }
 
@@ -317,7 +322,11 @@ impl RecordMachine {
             let expects_news = !self.leases.is_empty() || self.in_flight.is_writing();
             self.tickets.delete_expiring(self.snapshot.record(), expects_news);
 
-            let is_used = |id| self.acquirers.uses_ticket(id) || self.leases.uses_ticket(id);
+            let is_used = |id| {
+                self.acquirers.uses_ticket(id)
+                    || self.leases.uses_ticket(id)
+                    || self.priority.uses_ticket(id)
+            };
             for id in self.tickets.close_unused(is_used, &mut self.outbox) {
                 self.queue.on_ticket_ended(id);
             }
@@ -325,10 +334,15 @@ impl RecordMachine {
 
         if !self.in_flight.is_writing() {
             self.queue.remove_dead(&self.snapshot, DEFAULT_REQUEST_TIMEOUT, &mut self.outbox);
-            if self.acquirers.is_empty() && self.leases.is_empty() && self.cleanups.is_empty() {
+            if !self.has_holders() {
                 self.queue.on_idle();
             }
         }
+    }
+
+    /// Whether this process holds the lock, contends for it, or has yet to remove an entry.
+    fn has_holders(&self) -> bool {
+        !(self.acquirers.is_empty() && self.leases.is_empty() && self.cleanups.is_empty())
     }
 
     fn pass_on_ticket_ends(&mut self) {
@@ -538,6 +552,9 @@ impl RecordMachine {
         mut batch: WriteBatch,
         cx: &Context<'_>,
     ) -> Option<Action> {
+        if let Some(record) = batch.record_mut() {
+            self.queue.move_start(record, &self.snapshot, cx);
+        }
         if let Some(record) = batch.record_with_new_holders() {
             let unlisted = self.acquirers.first_unlisted(record, &self.queue, &self.snapshot, cx);
             self.queue.admit(record, unlisted, cx);
@@ -568,6 +585,13 @@ impl RecordMachine {
             expected: self.snapshot.version().cloned(),
             policy: self.retry_policy(source, batch.deadline),
         };
+
+        // We ask for a pause only when we write again, because the last conflict may have ended the need.
+        if self.writer_of(&pending).is_some() && self.queue.is_usable(cx.now.boot) {
+            // A request gets a sixth of the TTL, so this is the shortest TTL of those who are here.
+            let ttl = self.request_timeout() * 6;
+            self.priority.open_if_due(ttl, &self.snapshot, &mut self.tickets, &mut self.outbox, cx);
+        }
 
         self.in_flight.on_write_sent(pending);
         Some(Action::Write(write))
@@ -644,14 +668,19 @@ impl RecordMachine {
             Response::TicketOpened(id, result) => self.on_ticket_opened(id, result, cx),
             Response::TicketClosed(id, is_deleted) => {
                 self.tickets.on_closed(id, is_deleted, &mut self.outbox);
+                self.priority.on_ticket_closed(id, &mut self.outbox);
             }
             Response::Tickets(Ok(tickets)) => {
                 self.queue.set_round_trip(cx.env.store().round_trip);
                 self.queue.on_listed(tickets, &self.snapshot, cx.now.boot);
             }
             Response::Tickets(Err(error)) => {
-                self.queue.on_listing_failed(&error, cx.now.boot);
-                self.on_queue_failed(&error, cx);
+                self.queue.on_listing_failed(&error, cx);
+                // The queue retries by itself, until the listing is overdue. If the whole store is down,
+                // the acquisitions find that out by their own requests.
+                if !is_transient(&error) {
+                    self.on_queue_failed(&error, cx);
+                }
             }
         }
     }
@@ -736,6 +765,8 @@ impl RecordMachine {
         // tokens.
         self.snapshot.discard_initial_token();
 
+        let writer = self.writer_of(&write);
+
         // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a
         // lease would not recognise its own renewal in it, or would take its own release for a
         // loss.
@@ -756,6 +787,7 @@ impl RecordMachine {
                 if is_update {
                     self.updates.finish_first(Ok(Some(start.at)), &self.snapshot, &mut self.outbox);
                 }
+                self.priority.on_write_applied(&mut self.outbox);
                 // Another record of this name may have come and gone meanwhile, with larger tokens.
                 // Only a read tells when ours was created, so we must not grant its entries or
                 // write over it before that (hazard H65).
@@ -769,6 +801,9 @@ impl RecordMachine {
                 if is_update {
                     self.updates.on_conflict(&self.name, &self.snapshot, &mut self.outbox);
                 }
+                if let Some(writer) = writer {
+                    self.priority.on_conflict(writer, start.at.boot, cx);
+                }
             }
             // Leases and acquisitions retry, but an update ends here. If it was applied after all,
             // deciding it again could make its change twice.
@@ -776,6 +811,21 @@ impl RecordMachine {
                 if is_update {
                     self.updates.finish_first(Err(error), &self.snapshot, &mut self.outbox);
                 }
+            }
+        }
+    }
+
+    /// Who has to win the race for `write`, because no other process can make it for them. `None` for
+    /// a contender, which can wait to be admitted, and for a record without a queue.
+    fn writer_of(&self, write: &PendingWrite) -> Option<Writer> {
+        let record = self.snapshot.record().filter(|record| record.kind.has_queue())?;
+        let has_entry = |(id, _): &(HolderId, Mutation)| record.entry(*id).is_some();
+        match write.source {
+            WriteSource::Update if self.updates.may_take_priority() => Some(Writer::Operator),
+            WriteSource::Update => None,
+            // That leaves out a cleanup which only removes a sign. That is not worth a pause of all.
+            WriteSource::Leases | WriteSource::Acquirers => {
+                write.mutations.iter().any(has_entry).then_some(Writer::Holder)
             }
         }
     }
@@ -867,9 +917,16 @@ impl RecordMachine {
 
         match outcome {
             WriteOutcome::Applied(_) => self.acquirers.on_write_applied(write, &mut self.outbox),
-            WriteOutcome::Conflict(_) => {
+            WriteOutcome::Conflict(read) => {
                 self.queue.on_poll();
-                self.acquirers.on_write_conflict(write, &mut self.outbox, cx);
+                let winner = read.record.as_deref();
+                self.acquirers.on_write_conflict(
+                    write,
+                    &self.snapshot,
+                    winner,
+                    &mut self.outbox,
+                    cx,
+                );
             }
             WriteOutcome::Failed(error) => {
                 // If one acquisition of several may be at fault, each now tries alone and nobody
@@ -1100,7 +1157,8 @@ impl RecordMachine {
         self.in_flight.is_writing() || !self.updates.is_empty() || self.is_giving_back()
     }
 
-    /// Whether an entry or a ticket that nobody uses any more has yet to leave the store.
+    /// Whether an entry or a ticket that nobody uses any more has yet to leave the store. A priority
+    /// ticket always counts, because it is only needed for a moment.
     pub(crate) fn is_giving_back(&self) -> bool {
         let is_used = |id| self.acquirers.uses_ticket(id) || self.leases.uses_ticket(id);
         !self.cleanups.is_empty()
@@ -1173,6 +1231,7 @@ impl RecordMachine {
             acquirers,
             queue,
             tickets,
+            priority,
             leases,
             cleanups,
             updates,
@@ -1190,6 +1249,7 @@ impl RecordMachine {
             && acquirers.is_idle()
             && queue.is_idle()
             && tickets.is_empty()
+            && priority.is_idle()
             && cleanups.is_empty()
             && updates.is_empty()
             && outbox.is_idle();

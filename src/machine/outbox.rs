@@ -52,6 +52,14 @@ impl Outbox {
         std::mem::take(&mut self.events)
     }
 
+    /// Takes back the replies after which a program may well exit: those to releases and updates.
+    pub(super) fn take_last_words(&mut self) -> Vec<Event> {
+        let is_last = |event: &mut Event| {
+            matches!(event, Event::Reply(_, Ok(Reply::Released(_) | Reply::Updated(..))))
+        };
+        self.events.extract_if(.., is_last).collect()
+    }
+
     /// Queues a creation, listing or deletion of tickets. It does not touch the record, so it goes
     /// out even while a write is in flight.
     pub(super) fn push_background_action(&mut self, action: Action) {

@@ -793,6 +793,50 @@ fn ticket_stays_until_the_renewal_that_leaves_it_is_acknowledged() {
 }
 
 #[test]
+fn wake_up_during_a_read_puts_off_no_decision_and_leads_to_one_more_read() {
+    for wait in [Wait::Forever, Wait::Until(START.boot)] {
+        let mut talk = Conversation::new();
+        let op = talk.acquire(1, wait);
+        talk.expect_read();
+
+        talk.machine.poll_now();
+        let read = talk.read_of(&held_by_another());
+        talk.respond(Response::Read(Ok(read)));
+
+        if wait == Wait::Forever {
+            talk.expect_read_and_return(&held_by_another());
+            talk.expect_no_action();
+        } else {
+            talk.expect_no_action();
+            assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+        }
+    }
+}
+
+#[test]
+fn waiter_takes_a_new_ticket_if_listings_have_come_to_start_behind_its_own() {
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    let mut record = held_by_a_writer();
+    record.wanted_since = Some(START.wall.minus(SECOND));
+    talk.expect_read_and_return(&record);
+    let old = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(std::slice::from_ref(&old));
+
+    let start = START.wall.plus(SECOND);
+    record.queue_from = Some(start);
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&record);
+    talk.expect_read_and_return(&record);
+
+    let actions: Vec<_> = std::iter::from_fn(|| talk.next_action()).collect();
+    assert!(actions.iter().any(|it| matches!(it, Action::OpenTicket(new) if new.since == start)));
+    assert!(
+        actions.iter().any(|it| matches!(it, Action::CloseTicket { ticket, .. } if *ticket == old))
+    );
+}
+
+#[test]
 fn fair_waiter_fails_if_it_may_not_list_the_queue() {
     let mut talk = Conversation::new();
     talk.begin(fair_request(Mode::Exclusive));

@@ -20,6 +20,10 @@ use crate::machine::snapshot::Snapshot;
 use crate::types::error::{Error, Result};
 use crate::types::time::ClockReading;
 
+/// How many times [`MAX_CONFLICTS`] an update bears while it waits for others to pause. They may go by a
+/// listing for 2 s, in which a writer that is 50 ms from the store has 20 conflicts.
+const ROUNDS_WITH_PRIORITY: u32 = 4;
+
 /// The updates that have not been answered. Only the first one is ever in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Updates {
@@ -56,6 +60,11 @@ impl Updates {
     /// record that seems to be gone.
     pub(super) fn expect_record(&self) -> bool {
         self.queue.iter().any(|pending| pending.update.expect_present)
+    }
+
+    /// Whether the update in progress may ask others to pause.
+    pub(super) fn may_take_priority(&self) -> bool {
+        self.queue.front().is_some_and(|first| first.update.may_take_priority)
     }
 
     /// Queues an update behind the others. The ids must rise, because `on_read_failed` stops at the
@@ -106,11 +115,15 @@ impl Updates {
 
     /// Counts a conflict of the first update, which is then decided again. On a record that other
     /// processes change all the time, it eventually fails rather than keeping its caller for ever.
+    /// With a priority ticket it gets more attempts, because others take a while to notice that.
     pub(super) fn on_conflict(&mut self, name: &str, snapshot: &Snapshot, outbox: &mut Outbox) {
+        let has_queue = snapshot.record().is_some_and(|record| record.kind.has_queue());
+        let rounds = if has_queue && self.may_take_priority() { ROUNDS_WITH_PRIORITY } else { 1 };
+
         // Merely defensive: an update stays in the queue while its write is in flight.
         let Some(first) = self.queue.front_mut() else { return };
         first.conflicts += 1;
-        if first.conflicts >= MAX_CONFLICTS {
+        if first.conflicts >= MAX_CONFLICTS * rounds {
             self.finish_first(Err(too_many_conflicts(name)), snapshot, outbox);
         }
     }

@@ -95,7 +95,7 @@ impl Lock {
     /// As [`acquire`](Self::acquire), without waiting.
     ///
     /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
-    /// without the lock.
+    /// without the lock. The lock also counts as busy if another process takes it during this call.
     ///
     /// ```
     /// use leaselock::ErrorKind;

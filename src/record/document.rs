@@ -67,6 +67,14 @@ pub struct Record {
     /// waiters how far it has come. It is only a hint, and may be out of date in either direction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wanted_since: Option<WallTime>,
+    /// How many acquisitions in a row have followed each other quickly without listing the queue.
+    /// It tells the next contender when to look for waiters that were too slow to leave a sign.
+    #[serde(rename = "unlisted", skip_serializing_if = "is_zero")]
+    pub unlisted_turns: u32,
+    /// Where listings of the queue start. A ticket with an earlier time is not seen, and its waiter
+    /// has to take another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue_from: Option<WallTime>,
     /// The holders that an operator has told to stop. In a session's record, these are entries
     /// under that session, and they stay until its next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -97,6 +105,8 @@ impl Record {
             done: None,
             arrived: Vec::new(),
             wanted_since: None,
+            unlisted_turns: 0,
+            queue_from: None,
             breaks: Vec::new(),
             place: None,
             history: Vec::new(),
@@ -472,6 +482,8 @@ impl Record {
             _ => Vec::new(),
         };
         let wanted_since = fields.optional("wanted_since", Fields::time)?;
+        let unlisted_turns = fields.lenient("unlisted", |value| value.as_u64()?.try_into().ok());
+        let queue_from = fields.optional("queue_from", Fields::time)?;
         let breaks = fields.optional("breaks", |fields, key| {
             fields.list(key, usize::MAX, "a list", PendingBreak::decode)
         })?;
@@ -491,12 +503,18 @@ impl Record {
             done,
             arrived,
             wanted_since,
+            unlisted_turns: unlisted_turns.unwrap_or(0),
+            queue_from,
             breaks: breaks.unwrap_or_default(),
             place: place.map(String::into_boxed_str),
             history,
             unknown: fields.into_unknown(),
         })
     }
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Reads the field `format`, and refuses a newer one, whose rules we might break by a rewrite.

@@ -10,6 +10,9 @@
 //!
 //! The *body* of the object is a session: a lease that the waiter renews. That is how others tell
 //! whether the waiter is still alive, and it keeps the waiter's entry alive after its admission.
+//!
+//! A *priority ticket* has the access `x0`. Its owner does not wait for the lock, but for a pause in
+//! which it can write the record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +40,7 @@ pub struct Ticket {
     pub ttl: Duration,
     /// The mode that the waiter asks for.
     pub mode: Mode,
-    /// The number of permits that the waiter asks for.
+    /// The number of permits that the waiter asks for. It is 0 in a priority ticket.
     pub permits: u32,
     /// A listing may have thousands of tickets, and few of their owners are ever looked at. So the
     /// owner stays encoded in the name until somebody asks for it.
@@ -59,8 +62,8 @@ impl Ticket {
             Mode::Shared => 's',
         };
         let pid = owner.pid.map(|pid| pid.to_string()).unwrap_or_default();
-        let start =
-            format!("{:016}={id}={}={letter}{permits}={pid}", since.micros(), ttl.as_millis());
+        let time = Self::names_from(since);
+        let start = format!("{time}={id}={}={letter}{permits}={pid}", ttl.as_millis());
 
         let mut texts = vec![owner.host.as_str(), owner.label.as_str()];
         texts.extend(owner.note.as_deref());
@@ -80,6 +83,16 @@ impl Ticket {
         }
     }
 
+    /// A priority ticket. It never becomes an entry, so it describes no owner.
+    pub fn with_priority(since: WallTime, id: HolderId, ttl: Duration) -> Self {
+        Self::new(since, id, ttl, Mode::Exclusive, 0, &Owner::default())
+    }
+
+    /// Whether it only asks others to leave the record alone for a moment.
+    pub fn has_priority(&self) -> bool {
+        self.permits == 0
+    }
+
     /// Parses the name of a ticket. Returns `None` if another version or program has chosen it.
     pub fn from_name(name: &str) -> Option<Self> {
         if !is_well_spelled(name) {
@@ -97,8 +110,9 @@ impl Ticket {
         let label = parts.nth(2)?;
 
         // The ticket may become an entry, and such values would make the record unreadable.
+        let least_permits = if mode == Mode::Exclusive { 0 } else { 1 };
         let fits_into_record = (MIN_TTL..=MAX_TTL).contains(&ttl)
-            && (1..=MAX_PERMITS).contains(&permits)
+            && (least_permits..=MAX_PERMITS).contains(&permits)
             && label.len() <= Owner::MAX_LABEL;
         if !fits_into_record {
             return None;
@@ -119,7 +133,13 @@ impl Ticket {
 
     /// Its place in the queue. Of two tickets, the one with the smaller place goes first.
     pub fn place(&self) -> (WallTime, HolderId) {
-        (self.since, self.id)
+        let since = if self.has_priority() { WallTime::from_micros(i64::MIN) } else { self.since };
+        (since, self.id)
+    }
+
+    /// A text that sorts before the names of all tickets from `since` on, and after all earlier ones.
+    pub(crate) fn names_from(since: WallTime) -> String {
+        format!("{:016}", since.micros())
     }
 
     /// The waiter's description. A text that did not fit into the name ends with `…`.
@@ -205,6 +225,15 @@ mod tests {
         let Ticket { since, id, ttl, mode, permits, .. } = parsed;
         assert_eq!((ttl, mode, permits), (Duration::from_secs(30), Mode::Exclusive, 1));
         assert_eq!(Ticket::new(since, id, ttl, mode, permits, &parsed.owner()).name(), EXAMPLE);
+    }
+
+    #[test]
+    fn priority_ticket_survives_its_name_and_goes_before_earlier_tickets() {
+        let earlier = Ticket::from_name(EXAMPLE).unwrap();
+        let ticket = Ticket::with_priority(earlier.since.plus(MAX_TTL), earlier.id, MIN_TTL);
+
+        assert_eq!(Ticket::from_name(ticket.name()).as_ref(), Some(&ticket));
+        assert!(ticket.has_priority() && ticket.place() < earlier.place());
     }
 
     #[test]

@@ -90,6 +90,8 @@ pub(super) struct BucketListing {
     pub(super) bucket: Arc<dyn Bucket>,
     /// Whether the store refuses a prefix that does not end in a slash, as S3 Express does.
     pub(super) needs_whole_folders: bool,
+    /// Whether to let a listing start after a key. Only S3 needs that, to skip its delete markers.
+    pub(super) takes_offset: bool,
 }
 
 /// A client of a store, and where it leads.

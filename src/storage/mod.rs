@@ -392,9 +392,10 @@ impl RecordStore {
     pub(crate) async fn list_tickets(
         &self,
         lock: &Path,
+        from: Option<WallTime>,
         timeout: Duration,
     ) -> Result<Vec<(Ticket, Option<WallTime>)>> {
-        tickets::list(&self.transport, lock, timeout).await
+        tickets::list(&self.transport, lock, from, timeout).await
     }
 
     // The sessions and tickets of other processes.

@@ -4,6 +4,7 @@
 //! special: that says who waits, so one listing shows the whole queue. A listing may be out of date
 //! in any way, and callers expect that (hazard H33).
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -13,28 +14,44 @@ use crate::record::{Ticket, key};
 use crate::runtime::clock;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::last_modified;
 use crate::types::error::Result;
 use crate::types::time::WallTime;
 
 /// The tickets of the lock whose record is at `lock`, in any order, each with the store's time of
-/// its last write if the listing has that. Objects whose names are not tickets are skipped.
+/// its last write if the listing has that. Objects whose names are not tickets are skipped, and
+/// tickets from before the time `from` may be.
 ///
 /// # Errors
 /// The listing failed.
 pub(super) async fn list(
     transport: &Transport,
     lock: &Path,
+    from: Option<WallTime>,
     timeout: Duration,
 ) -> Result<Vec<(Ticket, Option<WallTime>)>> {
     let folder = key::ticket_folder(transport.prefix(), lock);
-    let tickets = transport.list(&folder).try_filter_map(|object| {
+    let offset = from.map(|from| folder.clone().join(Ticket::names_from(from)));
+    let tickets = transport.list_after(&folder, offset.as_ref()).try_filter_map(|object| {
         let ticket = key::ticket_at(&object.location);
         std::future::ready(Ok(ticket.map(|ticket| (ticket, last_modified(&object)))))
     });
 
-    // The transport only limits the wait for each object, so we limit the whole here.
-    match clock::timeout(&**transport.clock(), timeout, tickets.try_collect()).await {
+    let clock = &**transport.clock();
+    let mut tickets = pin!(tickets.try_collect());
+    let usual = MIN_TIMEOUT.min(timeout);
+    if let Ok(tickets) = clock::timeout(clock, usual, &mut tickets).await {
+        return tickets;
+    }
+    tracing::warn!(
+        %folder,
+        "listing the queue takes very long, so waiters may be served out of order; if the bucket has \
+         versioning, the delete markers in this folder can be the cause"
+    );
+
+    // The transport only limits the wait for each page, so we limit the whole here.
+    match clock::timeout(clock, timeout - usual, tickets).await {
         Ok(tickets) => tickets,
         Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into()).into_error(&folder)),
     }

@@ -35,7 +35,7 @@ use crate::machine::io::{AcquireRequest, Event, Role, SessionState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, ReleaseEstimate, waiting_since};
+use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, ReleaseEstimate, ticket_time};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::record::{Kind, Record, SessionAddress};
@@ -57,8 +57,9 @@ pub(super) struct Acquirers {
     polled_at: BootTime,
     /// If set, nobody decides before the response to a request that was sent after this point.
     must_read_after: Option<OpId>,
-    /// The point from which releases on this host wake us. See [`Self::poll_next_read`].
-    wakeups_enabled_at: Option<OpId>,
+    /// If set, they decide on each response, but do not sleep before that to a request which was sent
+    /// after this point.
+    woken_at: Option<OpId>,
 }
 
 /// The acquisitions for which a failed request was sent. A permanent error ends only these.
@@ -110,7 +111,7 @@ impl Acquirers {
             polls: _,
             polled_at: _,
             must_read_after: _,
-            wakeups_enabled_at: _,
+            woken_at: _,
         } = self;
         pending.is_empty()
     }
@@ -174,7 +175,7 @@ impl Acquirers {
             None => acquire.keeps_its_place() && record.entry(acquire.id()).is_none(),
         };
         let first = self.pending.iter().find(is_unlisted)?;
-        Some(waiting_since(first.request(), snapshot, cx))
+        Some(ticket_time(first.request().since.wall, snapshot, cx))
     }
 
     /// Whether one of them has sent its id in a write, so that the record may
@@ -299,7 +300,7 @@ impl Acquirers {
             self.sessions = SessionCache::default();
             self.polls = None;
             self.must_read_after = None;
-            self.wakeups_enabled_at = None;
+            self.woken_at = None;
         }
     }
 
@@ -365,10 +366,8 @@ impl Acquirers {
         snapshot: &Snapshot,
         cx: &mut Context<'_>,
     ) -> bool {
-        // A release on this host that came after our last request, but before we listened for
-        // wake-ups, has woken nobody. Without one more read we would sleep through it until the
-        // next poll.
-        if is_older_than(snapshot, self.wakeups_enabled_at) {
+        // The record may have changed after our last request, and no further wake-up would say so.
+        if !self.is_empty() && is_older_than(snapshot, self.woken_at) {
             return true;
         }
         // Nobody waits for a holder. Those that sleep have timers of their own, so a poll is
@@ -416,14 +415,14 @@ impl Acquirers {
     /// Makes all acquisitions read the record before they decide again. We do that by drawing a new
     /// operation id: only a response to a request that is sent from now on is newer, so a read that
     /// is already in flight does not count.
-    pub(super) fn require_read(&mut self, outbox: &mut Outbox) {
+    fn require_read(&mut self, outbox: &mut Outbox) {
         self.must_read_after = Some(outbox.next_op());
     }
 
-    /// Notes that releases on this host wake us from now on. One that came just before has woken
-    /// nobody, so `poll_next_read` asks for one more read.
-    pub(super) fn on_wakeups_enabled(&mut self, outbox: &mut Outbox) {
-        self.wakeups_enabled_at = Some(outbox.next_op());
+    /// Makes the acquisitions read the record once more before they sleep. Unlike `require_read`, it
+    /// puts off no decision, or a stream of wake-ups would keep a waiter even past its timeout.
+    pub(super) fn read_again(&mut self, outbox: &mut Outbox) {
+        self.woken_at = Some(outbox.next_op());
     }
 
     // Responses
@@ -459,15 +458,23 @@ impl Acquirers {
         }
     }
 
-    /// Takes a write that has lost a race against another process.
+    /// Takes a write over `snapshot` that has lost a race. `winner` is the record that has won, unless
+    /// that is absent or corrupt.
     pub(super) fn on_write_conflict(
         &mut self,
         write: &PendingWrite,
+        snapshot: &Snapshot,
+        winner: Option<&Record>,
         outbox: &mut Outbox,
         cx: &Context<'_>,
     ) {
         for acquire in &mut self.pending {
             acquire.on_store_answered();
+            if let Some(winner) = winner
+                && write.mutation_for(acquire.id()) == Some(Mutation::Acquire)
+            {
+                acquire.on_lost_race(snapshot, winner, cx.now.boot);
+            }
         }
         self.join_queue_after(write);
 
@@ -475,7 +482,7 @@ impl Acquirers {
         // room retry at once, and could lose in the same rhythm for ever. So from their second
         // conflict on they back off for a random time, and then read again.
         let conflicts = self.retry.on_conflict();
-        if conflicts >= 2 {
+        if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::is_beaten) {
             self.retry.back_off(RETRYING.pause(conflicts - 2, cx.env.rng()), cx);
             self.require_read(outbox);
         }

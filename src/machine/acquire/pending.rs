@@ -32,7 +32,9 @@ use crate::machine::leases::HeldLease;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue, Waiter};
-use crate::protocol::admission::queue::is_crowded;
+use crate::machine::retry::MAX_CONFLICTS;
+use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::queue::{is_below_start, is_crowded};
 use crate::protocol::expiry::until_first_renewal;
 use crate::protocol::late_creation;
 use crate::record::{HolderEntry, Kind, Mode, Record};
@@ -58,6 +60,10 @@ pub(in crate::machine) struct PendingAcquire {
     /// The time to its first renewal. It is drawn once, so that every attempt announces the same.
     renews_in: Option<Duration>,
     failures: Option<FailureStreak>,
+    /// How many of its writes have conflicted.
+    lost_races: u32,
+    /// Whether it has lost a race after which it must not write again, because its wait is over.
+    is_beaten: bool,
     waiter: Waiter,
 }
 
@@ -115,6 +121,8 @@ impl PendingAcquire {
             snapshot_requested: request.since,
             renews_in: request.config.until_renewal(cx.env.rng()),
             failures: None,
+            lost_races: 0,
+            is_beaten: false,
             waiter: Waiter::default(),
             request,
         }
@@ -212,6 +220,35 @@ impl PendingAcquire {
     /// this write, and can measure the lease from when it was `sent`.
     pub(super) fn on_entry_written(&mut self, sent: ClockReading) {
         self.presence = Presence::MaybeInRecord { sent };
+    }
+
+    pub(super) fn lost_races(&self) -> u32 {
+        self.lost_races
+    }
+
+    /// Whether it has to report the lock as busy even if it has room.
+    pub(super) fn is_beaten(&self) -> bool {
+        self.is_beaten
+    }
+
+    /// Counts a write of its entry over `snapshot` that has lost against `winner`.
+    ///
+    /// A caller whose wait is over gets one attempt, and a distant one could repeat that for ever. If
+    /// another process has had the lock during the call, "busy" is true for an exclusive caller. A
+    /// shared one may have had room all along, so it bears several conflicts.
+    pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
+        self.lost_races += 1;
+
+        let counter = snapshot.record().map(|record| record.token);
+        let past = winner.history.iter().map(|hold| hold.token);
+        let mut tokens = winner.holders.iter().map(|entry| entry.token).chain(past);
+        let was_taken = snapshot.was_requested_after(self.started_op)
+            && tokens.any(|token| Some(token) > counter);
+
+        let was_busy = was_taken && self.request.access.mode == Mode::Exclusive;
+        if self.request.wait.is_over(now) && (was_busy || self.lost_races >= MAX_CONFLICTS) {
+            self.is_beaten = true;
+        }
     }
 
     /// Its ticket could not be created. It may take another.
@@ -315,6 +352,14 @@ impl PendingAcquire {
         let is_lost = |ticket| !tickets.is_opening(ticket) && !tickets.is_usable(ticket, cx);
         let does_without = !self.request.access.queue && !queue.is_usable(cx.now.boot);
         if self.ticket_id().is_some_and(|ticket| is_lost(ticket) || does_without) {
+            return Resolution::Restart;
+        }
+
+        // Listings no longer show our ticket, so nobody would ever admit it.
+        if let (Some(record), Some(ticket)) = (record, self.waiter.ticket())
+            && is_below_start(ticket, record)
+            && record.entry(self.id()).is_none()
+        {
             return Resolution::Restart;
         }
 
@@ -430,8 +475,8 @@ impl PendingAcquire {
     /// who were there when it began. With a long TTL that can be hours, which must not bind a
     /// caller with less patience.
     fn poll_is_stalled(&self, in_flight: &InFlight, cx: &mut Context<'_>) -> bool {
-        // The last attempt of a wait may need a listing and a ticket. Their own timeouts follow from
-        // the TTL, and can be far longer than this caller meant to wait.
+        // The last attempt of a wait may need a ticket. Its own timeout follows from the TTL, and can
+        // be far longer than this caller meant to wait.
         if let Wait::Until(deadline) = self.request.wait
             && self.waiter.awaits_queue()
         {

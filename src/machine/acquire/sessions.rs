@@ -42,6 +42,19 @@ impl SessionCache {
         self.sessions.contains_key(&id)
     }
 
+    /// Whether we know that the session `id` has ended.
+    pub(super) fn has_ended(&self, id: HolderId) -> bool {
+        self.sessions.get(&id).is_some_and(|it| !matches!(it.state, SessionState::Open(_)))
+    }
+
+    /// When the session `id` expires unless it is renewed, if we know that it is open.
+    pub(super) fn expiry_of(&self, id: HolderId) -> Option<BootTime> {
+        match self.sessions.get(&id)?.state {
+            SessionState::Open(liveness) => Some(liveness.until),
+            SessionState::Ended | SessionState::Closed => None,
+        }
+    }
+
     /// Notes that the decision will go on after a query of any kind, so that the next
     /// `begin_decision` keeps the results that it has collected so far.
     pub(super) fn on_query_sent(&mut self) {

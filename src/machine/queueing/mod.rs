@@ -10,17 +10,20 @@
 //!   acquisitions wait in memory behind the first.
 //! - [`Waiter`] is the state of one acquisition, and says when that takes a ticket.
 //! - [`PollSchedule`] says when to read the record again.
+//! - [`Priority`] uses the queue for a process that is no waiter, but keeps losing races for the record.
 //!
 //! A listing only ever decides who tries to write, and when. Whether that write is allowed is
 //! decided from the record and from reads of single sessions. So a mistake about listings makes a
 //! wait unfair, longer or more expensive, but cannot give a lock two holders.
 
 mod poll;
+mod priority;
 mod queue;
 mod tickets;
 mod waiter;
 
 pub(super) use crate::machine::queueing::poll::{Outlook, PollSchedule, ReleaseEstimate};
+pub(super) use crate::machine::queueing::priority::{Priority, Writer};
 pub(super) use crate::machine::queueing::queue::Queue;
 pub(super) use crate::machine::queueing::tickets::{OwnTickets, TicketEnd};
-pub(super) use crate::machine::queueing::waiter::{Waiter, waiting_since};
+pub(super) use crate::machine::queueing::waiter::{Waiter, ticket_time};

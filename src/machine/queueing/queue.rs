@@ -3,7 +3,10 @@
 //! A listing costs as much as a write, so we make few. A waiter lists once to learn its place, and
 //! then follows the queue's progress in the record. It lists again shortly before its turn, so that
 //! its release can admit the next waiter without a delay. A lock for which nobody waits is not
-//! listed at all, except by a process that keeps taking it without ever reading the record.
+//! listed at all, unless it is so busy that a waiter might be unable to say so.
+//!
+//! A listing only decides the order, so nobody depends on getting one. If it is slow or keeps failing,
+//! it becomes *overdue*, and decisions are made without it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,9 +16,10 @@ use crate::machine::io::Action;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::snapshot::Snapshot;
-use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
+use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters, move_start};
 use crate::record::{Record, Ticket};
-use crate::storage::is_transient;
+use crate::runtime::backoff::RETRYING;
+use crate::storage::{USUAL_REQUEST, is_transient};
 use crate::types::error::Error;
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, WallTime};
@@ -34,11 +38,6 @@ const LISTING_LIFETIME_ROUND_TRIPS: u32 = 10;
 /// only means that the first waiter has to write the record itself.
 const MAX_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
-/// After this many acquisitions without a read, we list the queue in any case. A process that
-/// acquires again right after each release can beat every write by which a waiter tries to make
-/// itself known, and would starve it unnoticed.
-const LIST_EVERY_N_BLIND_ACQUIRES: u32 = 8;
-
 /// After this many failures in a row, or one that no retry will cure, waiters that are not fair do
 /// without the queue for [`UNUSABLE_FOR`]. So a plain lock works without the right to list.
 const MAX_FAILURES: u32 = 4;
@@ -52,6 +51,11 @@ const MAX_REMOVALS: usize = 32;
 pub(in crate::machine) struct Queue {
     listed: Option<Box<Listed>>,
     in_flight: Option<Request>,
+    /// From when on nobody waits for the listing that we have asked for. Its retries keep this time.
+    overdue_at: Option<BootTime>,
+    /// When the listing may be tried again, if the last one has failed.
+    retry_at: Option<BootTime>,
+    retries: u32,
     /// How long a request to the store took when the last listing arrived.
     round_trip: Duration,
     /// The version of the record that we knew when we last asked for a listing.
@@ -72,8 +76,6 @@ pub(in crate::machine) struct Queue {
     dead: Vec<Ticket>,
     /// Set while a release waits for a listing.
     release_wait: Option<ReleaseWait>,
-    /// The acquisitions in a row that were written over our own release, without a read.
-    blind_acquires: u32,
     failures: u32,
     unusable_until: BootTime,
 }
@@ -182,7 +184,9 @@ impl Queue {
             requested_at_version: _,
             was_woken: _,
             progress: _,
-            blind_acquires: _,
+            overdue_at: _,
+            retry_at: _,
+            retries: _,
             failures: _,
             unusable_until: _,
             // A machine whose lease is being released is not packed.
@@ -199,22 +203,38 @@ impl Queue {
 
 // Listings.
 impl Queue {
-    /// Has the driver list the queue, unless it is doing so already.
+    /// Has the driver list the queue, unless it is doing so already or backs off after a failure. The
+    /// listing is overdue once it has not succeeded for `patience`.
     pub(in crate::machine) fn list(
         &mut self,
         snapshot: &Snapshot,
-        timeout: Duration,
+        patience: Duration,
         outbox: &mut Outbox,
+        cx: &mut Context<'_>,
     ) {
-        if self.in_flight.is_some() {
+        if self.in_flight.is_some() || self.retry_at.is_some_and(|at| !cx.poll_deadline(at)) {
             return;
         }
+        // A failure that nobody has followed up says nothing about the store as it is now.
+        let is_retry = self.retry_at.take().is_some_and(|at| cx.now.boot.since(at) < patience);
+        if !is_retry {
+            self.overdue_at = Some(cx.after(patience));
+            self.retries = 0;
+        }
+
         let record = snapshot.record();
         let seen_token = record.map_or(FencingToken::ZERO, |record| record.token);
         self.in_flight = Some(Request { op: outbox.next_op(), seen_token });
         self.requested_at_version = record.map(|record| record.nonce);
         self.was_woken = false;
-        outbox.push_background_action(Action::ListTickets(snapshot.store_time(), timeout));
+        let from = record.and_then(|record| record.queue_from);
+        outbox.push_background_action(Action::ListTickets(snapshot.store_time(), from));
+    }
+
+    /// Returns whether to go on without the listing that we have asked for, and otherwise sets the
+    /// timer.
+    pub(in crate::machine) fn poll_is_overdue(&self, cx: &mut Context<'_>) -> bool {
+        self.overdue_at.is_some_and(|at| cx.poll_deadline(at))
     }
 
     /// Notes how long a request to the store takes, which decides how long a listing lasts.
@@ -232,6 +252,7 @@ impl Queue {
         // Merely defensive: the driver answers each listing once.
         let Some(request) = self.in_flight.take() else { return };
         self.failures = 0;
+        self.overdue_at = None;
 
         // We need to remember an ended ticket only for as long as listings still show it.
         let ended = std::mem::take(&mut self.ended);
@@ -256,12 +277,16 @@ impl Queue {
     }
 
     /// Takes the failure of a listing. A release that has waited for it goes on without.
-    pub(in crate::machine) fn on_listing_failed(&mut self, error: &Error, now: BootTime) {
+    pub(in crate::machine) fn on_listing_failed(&mut self, error: &Error, cx: &Context<'_>) {
         self.in_flight = None;
         if let Some(wait) = &mut self.release_wait {
-            wait.deadline = now;
+            wait.deadline = cx.now.boot;
         }
-        self.on_failure(error, now);
+
+        let range = RETRYING.at_least(cx.env.store().round_trip);
+        self.retry_at = Some(cx.after(range.pause(self.retries, cx.env.rng())));
+        self.retries = self.retries.saturating_add(1);
+        self.on_failure(error, cx.now.boot);
     }
 
     /// Counts a listing, or the creation of a ticket, that has failed.
@@ -317,16 +342,6 @@ impl Queue {
         }
     }
 
-    /// Counts an acquisition, and returns whether it should list the queue although there is no
-    /// sign of a waiter. `is_blind` means that it writes over a version of our own, without a read.
-    pub(in crate::machine) fn on_acquire(&mut self, is_blind: bool) -> bool {
-        // The count runs from 1 to N and starts again. An acquisition that has read first resets
-        // it.
-        self.blind_acquires =
-            if is_blind { self.blind_acquires % LIST_EVERY_N_BLIND_ACQUIRES + 1 } else { 0 };
-        self.blind_acquires == LIST_EVERY_N_BLIND_ACQUIRES
-    }
-
     /// Frees the memory of a wait, once this process neither waits for the lock nor holds it.
     pub(in crate::machine) fn on_idle(&mut self) {
         self.listed = None;
@@ -363,13 +378,40 @@ impl Queue {
         if knows_next || is_up_to_date || cx.poll_deadline(wait.deadline) {
             return false;
         }
-        self.list(snapshot, timeout, outbox);
+        self.list(snapshot, timeout.min(USUAL_REQUEST), outbox, cx);
         true
     }
 
     /// Notes that no release waits for a listing any more.
     pub(in crate::machine) fn end_release_wait(&mut self) {
         self.release_wait = None;
+    }
+
+    /// Lets later listings of the queue of `record`, which is about to be written, skip the past.
+    pub(in crate::machine) fn move_start(
+        &self,
+        record: &mut Record,
+        snapshot: &Snapshot,
+        cx: &Context<'_>,
+    ) {
+        // If the store answers reads but not the listing, it may never get through the markers. We
+        // then skip all but the waiter that the record knows of. Others take new tickets.
+        let is_stuck = self.in_flight.is_some()
+            && self.overdue_at.is_some_and(|at| snapshot.last_seen() >= at);
+        let first = match self.recent_listing(OpId::default(), cx.now.boot) {
+            Some(listing) => listing.all().map(|listed| listed.ticket.since).min(),
+            None if is_stuck => {
+                let sign = snapshot.record().and_then(|record| record.wanted_since);
+                sign.or(Some(WallTime::from_micros(i64::MAX)))
+            }
+            None => None,
+        };
+
+        // Our own clock may be a year ahead, so we only go by the store's.
+        let now = snapshot.store_time().map(|time| time.at_least).or(snapshot.last_modified());
+        if let (Some(first), Some(now)) = (first, now) {
+            move_start(record, first, now);
+        }
     }
 
     /// Adds the waiters whose turn has come to `record`, which is about to be written. Does nothing
@@ -457,7 +499,7 @@ mod tests {
     /// Makes a listing at `START`, which shows `tickets`.
     fn list(queue: &mut Queue, tickets: &[Ticket], outbox: &mut Outbox) {
         let snapshot = snapshot_of(free());
-        queue.list(&snapshot, TTL, outbox);
+        queue.list(&snapshot, TTL, outbox, &mut Context::new(START, &mut TestEnv::new()));
         assert!(matches!(outbox.pop_background_action(), Some(Action::ListTickets(..))));
         queue.on_listed(listed(tickets), &snapshot, START.boot);
     }
@@ -500,7 +542,7 @@ mod tests {
         let snapshot = snapshot_of(free());
         // Returns how many tickets a write admits, and whether it has dead ones removed.
         let mut write_after_listing = |age| {
-            queue.list(&snapshot, TTL, &mut outbox);
+            queue.list(&snapshot, TTL, &mut outbox, &mut Context::new(START, &mut TestEnv::new()));
             outbox.pop_background_action().expect("lists");
             let ticket = ListedTicket { ticket: writer(1), age: Some(age) };
             queue.on_listed(vec![ticket], &snapshot, START.boot);
@@ -534,7 +576,7 @@ mod tests {
         assert!(release_waits(&mut queue, &mut outbox, Duration::ZERO));
         assert!(!release_waits(&mut queue, &mut outbox, MAX_RELEASE_DELAY));
 
-        queue.on_listing_failed(&unavailable(), START.boot);
+        queue.on_listing_failed(&unavailable(), &Context::new(START, &mut TestEnv::new()));
         assert!(!release_waits(&mut queue, &mut outbox, Duration::ZERO));
     }
 
@@ -554,14 +596,28 @@ mod tests {
     }
 
     #[test]
-    fn only_a_run_of_acquisitions_without_a_read_causes_a_listing() {
+    fn retries_of_a_listing_pause_and_share_one_patience() {
         let mut queue = Queue::default();
-        let mut listings =
-            |count, is_blind| (0..count).filter(|_| queue.on_acquire(is_blind)).count();
+        let mut outbox = Outbox::default();
+        let mut env = TestEnv::with_longest_delays();
+        let patience = Duration::from_secs(5);
+        // Returns whether a listing is sent, which then fails, and whether it is overdue.
+        let mut ask_at = |millis| {
+            let mut cx = Context::new(later(Duration::from_millis(millis)), &mut env);
+            queue.list(&snapshot_of(free()), patience, &mut outbox, &mut cx);
+            let is_sent = outbox.pop_background_action().is_some();
+            if is_sent {
+                queue.on_listing_failed(&unavailable(), &cx);
+            }
+            (is_sent, queue.poll_is_overdue(&mut cx))
+        };
 
-        assert_eq!(listings(LIST_EVERY_N_BLIND_ACQUIRES - 1, true), 0);
-        assert_eq!(listings(LIST_EVERY_N_BLIND_ACQUIRES, false), 0);
-        assert_eq!(listings(LIST_EVERY_N_BLIND_ACQUIRES * 3 - 1, true), 2);
+        assert_eq!(ask_at(0), (true, false));
+        assert_eq!(ask_at(10), (false, false));
+        assert_eq!(ask_at(3000), (true, false));
+        assert_eq!(ask_at(5000), (true, true));
+        assert_eq!(ask_at(5100), (false, true));
+        assert_eq!(ask_at(60_000), (true, false), "old failures do not count");
     }
 
     #[test]

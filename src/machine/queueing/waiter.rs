@@ -33,8 +33,12 @@ pub(in crate::machine) struct Waiter {
     outlook: Option<Outlook>,
     /// Whether it has made the listing for its own release.
     has_listed_ahead: bool,
-    /// When it last checked that the waiter before it is alive.
-    watched_at: BootTime,
+    /// When it last checked that those before it are alive.
+    watched_at: Option<BootTime>,
+    /// When the first of them expires, unless it has been renewed since that check.
+    watched_until: Option<BootTime>,
+    /// When a priority ticket first kept it from a lock that had room.
+    paused_since: Option<BootTime>,
     /// The last holder in another process that it has seen.
     remote_holder: Option<HolderId>,
     /// The time that it last tried to write into the record as a sign that it waits, and when.
@@ -121,20 +125,50 @@ impl Waiter {
         !std::mem::replace(&mut self.has_listed_ahead, true)
     }
 
-    /// Returns whether it is time to check the waiter before this one, and then notes that check.
-    /// That is so at the first poll after the queue has stood still for `patience` without one.
-    pub(in crate::machine) fn begin_watch(
-        &mut self,
+    /// Whether the last poll has shown that the queue has stood still for `patience`, without a check
+    /// of those before this waiter.
+    pub(in crate::machine) fn has_stood_still(
+        &self,
         unmoved_since: BootTime,
         patience: Duration,
         snapshot: &Snapshot,
-        now: BootTime,
     ) -> bool {
-        let is_due = snapshot.last_seen().since(unmoved_since.max(self.watched_at)) >= patience;
-        if is_due {
-            self.watched_at = now;
-        }
-        is_due
+        let since = unmoved_since.max(self.watched_at.unwrap_or_default());
+        snapshot.last_seen().since(since) >= patience
+    }
+
+    /// Returns whether the last check is `interval` old or there was none, and otherwise sets the timer.
+    pub(in crate::machine) fn poll_watch_is_older(
+        &self,
+        interval: Duration,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        self.watched_at.is_none_or(|at| cx.poll_deadline(at.plus(interval)))
+    }
+
+    /// Returns whether a lease may have expired that it has checked after `since`, and otherwise sets
+    /// the timer. Leaving that to the next regular check would add many seconds to each takeover.
+    pub(in crate::machine) fn poll_watched_expiry(
+        &self,
+        since: BootTime,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        self.watched_at >= Some(since) && self.watched_until.is_some_and(|at| cx.poll_deadline(at))
+    }
+
+    pub(in crate::machine) fn on_watch_begun(&mut self, now: BootTime) {
+        self.watched_at = Some(now);
+        self.watched_until = None;
+    }
+
+    /// Notes that one of those that it watches expires at `until`, unless it is renewed.
+    pub(in crate::machine) fn on_watched(&mut self, until: BootTime) {
+        self.watched_until = Some(until);
+    }
+
+    /// Notes that a priority ticket is in its way, and returns since when one has been.
+    pub(in crate::machine) fn on_paused(&mut self, now: BootTime) -> BootTime {
+        *self.paused_since.get_or_insert(now)
     }
 }
 
@@ -194,16 +228,21 @@ impl Waiter {
     }
 }
 
-/// The time by which `request` is sorted into the queue: when it began, by our wall clock.
-///
-/// A host whose clock is an hour ahead would wait behind an hour of later arrivals. So if the
-/// store's time shows that our clock is wrong, we correct the time by as much.
-pub(in crate::machine) fn waiting_since(
-    request: &AcquireRequest,
+/// The time for a ticket whose wait began at `since` by our wall clock. It is not before the start of
+/// the queue's listings, or nobody would see the ticket.
+pub(in crate::machine) fn ticket_time(
+    since: WallTime,
     snapshot: &Snapshot,
     cx: &Context<'_>,
 ) -> WallTime {
-    let since = request.since.wall;
+    let since = corrected(since, snapshot, cx);
+    let start = snapshot.record().and_then(|record| record.queue_from);
+    start.map_or(since, |start| since.max(start))
+}
+
+/// A host whose clock is an hour ahead would wait behind an hour of later arrivals. So if the
+/// store's time shows that our clock is wrong, we correct `since` by as much.
+fn corrected(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
     let Some(store) = snapshot.store_time() else { return since };
 
     let our_time = cx.now.wall.minus(cx.now.boot.since(store.at));
@@ -283,7 +322,7 @@ mod tests {
             snapshot.on_store_time(Some(time));
 
             let cx = Context::new(later(TTL), &mut env);
-            assert_eq!(waiting_since(&request(1, Wait::Forever), &snapshot, &cx), at_store);
+            assert_eq!(ticket_time(START.wall, &snapshot, &cx), at_store);
         }
     }
 }

@@ -556,6 +556,8 @@ impl WorkerTask {
         let update = Update {
             needs_fresh_read: false,
             expect_present: true,
+            // All workers make much the same change, and whoever wins makes it for the others.
+            may_take_priority: false,
             total_timeout: self.config.ttl / 3,
             ..Update::DEFAULT
         };

@@ -119,6 +119,21 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     Admission::NeedsSessions(unknown)
 }
 
+/// `current` without the holders whose own leases have expired, and the rule by which one of them has.
+/// `None` if there are none. It is a takeover for somebody else, and as safe as one's own.
+pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Record, ExpiryRule)> {
+    let rule_for = |entry: &HolderEntry| match holder_liveness(entry, evidence) {
+        HolderLiveness::Expired(rule) => Some(rule),
+        _ => None,
+    };
+    let rule = current.holders.iter().find_map(rule_for)?;
+
+    let mut record = current.clone();
+    let end_reason = |entry: &HolderEntry| rule_for(entry).map(|_| reason_for_expiry(entry));
+    record.move_holders_to_history(end_reason, evidence.now.wall);
+    Some((record, rule))
+}
+
 /// Whether a holder's entry may be removed.
 enum HolderLiveness {
     /// No. Unless it or its session is renewed, it expires at this time.

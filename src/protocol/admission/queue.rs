@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::protocol::expiry::takeover_delay;
 use crate::record::{Kind, MAX_HISTORY, Mode, Record, SessionAddress, Ticket};
 use crate::types::holder::HolderId;
-use crate::types::time::WallTime;
+use crate::types::time::{WallTime, micros};
 use crate::types::token::FencingToken;
 
 /// A record with more holders than this is *crowded*.
@@ -26,6 +26,19 @@ use crate::types::token::FencingToken;
 /// renew their own entries use less than half of that. In a crowded record, holders therefore stay
 /// under their tickets, and renew and delete only those.
 pub const MAX_OWN_LEASES: usize = 4;
+
+/// After this many quick acquisitions in a row without a listing, the next contender has to list the
+/// queue. A waiter leaves its sign by a write, and loses every such race if the record changes
+/// within its round trip. It would starve unnoticed (hazard H69).
+pub const MAX_UNLISTED_TURNS: u32 = 7;
+
+/// The fewest conflicts in a row after which a process takes a priority ticket. The first says
+/// nothing, because the version that it expected may have been many seconds old.
+pub const CONFLICTS_BEFORE_PRIORITY: u32 = 2;
+
+/// The start of the listings of a queue is a multiple of this time, and at least this long ago. If it
+/// moved with every turn, it would keep passing the ticket that a distant waiter is just creating.
+const QUEUE_START_STEP: Duration = Duration::from_secs(30);
 
 /// The longest TTL of the ticket of an exclusive waiter. A dead waiter holds up the queue until its
 /// ticket expires, which must not take hours just because it has asked for a long lease.
@@ -52,6 +65,26 @@ pub(crate) fn note_crowd(record: &mut Record) {
         for entry in record.holders.iter_mut().filter(|entry| entry.ticket.is_some()) {
             entry.was_in_crowd = true;
         }
+    }
+}
+
+/// Whether listings of the queue of `record` start after `ticket`, so that nobody sees it.
+pub fn is_below_start(ticket: &Ticket, record: &Record) -> bool {
+    record.queue_from.is_some_and(|start| ticket.since < start)
+}
+
+/// Lets later listings of the queue skip the tickets from before `first`, as far as those are old
+/// by `now`, a time that the store's clock has reached.
+///
+/// In a bucket with versioning, each deleted ticket leaves a marker that a listing has to pass.
+/// Without a start, a queue would get slower with every waiter that it has ever had.
+pub fn move_start(record: &mut Record, first: WallTime, now: WallTime) {
+    let latest = first.min(now.minus(QUEUE_START_STEP)).micros();
+    let start = WallTime::from_micros(latest - latest.rem_euclid(micros(QUEUE_START_STEP)));
+
+    // A start in the future, as after the store's clock was set back, would give all waiters one time.
+    if record.queue_from.is_none_or(|before| before < start || before > now) {
+        record.queue_from = Some(start);
     }
 }
 
@@ -134,9 +167,9 @@ impl Listing {
 
         let no_longer_waits = |listed: &mut ListedTicket| {
             let ticket = &listed.ticket;
-            served.contains(&ticket.id)
-                || is_passed(ticket)
-                || !record.kind.allows(ticket.mode, ticket.permits)
+            let is_out_of_place =
+                is_passed(ticket) || !record.kind.allows(ticket.mode, ticket.permits);
+            served.contains(&ticket.id) || (is_out_of_place && !ticket.has_priority())
         };
         self.others.extend(self.waiting.extract_if(.., no_longer_waits));
         self.seen_token = record.token;
@@ -169,6 +202,11 @@ pub fn admit_waiters(
     unlisted: Option<WallTime>,
     now: WallTime,
 ) {
+    // Each new holder would write the record again, and the owner of that ticket needs it quiet.
+    if listing.waiting().first().is_some_and(|first| first.ticket.has_priority()) {
+        return;
+    }
+
     let served = served_tickets(record);
     record.wanted_since = None;
 
@@ -194,7 +232,8 @@ pub fn admit_waiters(
 }
 
 /// The first of the waiters `ahead` that a contender would keep out, if `record`, which has that
-/// contender as a holder, were written. `None` if they all have room beside it.
+/// contender as a holder, were written. `None` if they all have room beside it. Any write keeps out
+/// the owner of a priority ticket.
 pub fn first_overtaken<'a>(record: &Record, ahead: &'a [ListedTicket]) -> Option<&'a Ticket> {
     // Nearly every acquisition has nobody ahead, and should not pay for the set below.
     if ahead.is_empty() {
@@ -209,7 +248,7 @@ pub fn first_overtaken<'a>(record: &Record, ahead: &'a [ListedTicket]) -> Option
         }
         permits += u64::from(ticket.permits);
         let is_over_limit = record.kind == Kind::Semaphore && permits > u64::from(record.limit);
-        if is_over_limit || !record.has_room(ticket.mode, ticket.permits) {
+        if ticket.has_priority() || is_over_limit || !record.has_room(ticket.mode, ticket.permits) {
             return Some(ticket);
         }
     }
@@ -269,6 +308,35 @@ mod tests {
         let tokens: Vec<_> = record.holders.iter().map(|entry| entry.token).collect();
         assert_eq!(tokens, [token(1), token(2)]);
         assert_eq!(record.token, token(2));
+    }
+
+    #[test]
+    fn priority_ticket_keeps_everybody_out_and_is_neither_admitted_nor_a_sign() {
+        let priority = Ticket::with_priority(wall(5), writer(5).id, TTL);
+        for record in [free(Kind::RwLock, 1), free(Kind::Semaphore, 3)] {
+            let mut listing = Listing::new(listed(&[reader(1), priority.clone()]), token(0));
+            listing.compare_with(&record);
+
+            let mut after = record.clone();
+            admit_waiters(&mut after, &listing, None, NOW.wall);
+
+            assert_eq!(after, record);
+            assert_eq!(
+                first_overtaken(&record, listing.ahead_of(reader(1).place())),
+                Some(&priority)
+            );
+        }
+    }
+
+    #[test]
+    fn start_of_listings_moves_in_steps_and_back_only_from_the_future() {
+        let at = |seconds: i64| WallTime::from_micros(seconds * 1_000_000);
+        let mut record = free(Kind::Lock, 1);
+        for (first, now, start) in [(100, 500, 90), (499, 500, 450), (10, 500, 450), (99, 100, 60)]
+        {
+            move_start(&mut record, at(first), at(now));
+            assert_eq!(record.queue_from, Some(at(start)));
+        }
     }
 
     #[test]

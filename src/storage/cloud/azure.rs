@@ -56,7 +56,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
-        listing: Some(BucketListing { bucket, needs_whole_folders: false }),
+        listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
         deleter: Some(deleter(provider, built, settings.is_on("azure_skip_signature"))),
         // Azure gives each write a new ETag, whatever its body.
         backend: Backend::Cloud { has_digest_etags: false },

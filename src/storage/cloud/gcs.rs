@@ -59,7 +59,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
-        listing: Some(BucketListing { bucket, needs_whole_folders: false }),
+        listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
         deleter: Some(deleter(Google, built, settings.is_on("google_skip_signature"))),
         // Conditions compare the generation number, which is new for each write.
         backend: Backend::Cloud { has_digest_etags: false },

@@ -87,7 +87,12 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
-        listing: Some(BucketListing { bucket, needs_whole_folders }),
+        // S3 Express has no `start-after`, but no versioning either.
+        listing: Some(BucketListing {
+            bucket,
+            needs_whole_folders,
+            takes_offset: !needs_whole_folders,
+        }),
         deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
         // An ETag of S3 is usually a digest of the body, so equal bodies get equal versions.
         backend: Backend::Cloud { has_digest_etags: true },

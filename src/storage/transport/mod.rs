@@ -560,15 +560,32 @@ impl Transport {
 
     /// As [`list`](Self::list), but may leave out the objects whose next part of the key does not
     /// begin with `start`. Not all stores can, so the caller has to compare the keys too.
-    ///
-    /// A listing may be of any length, so the timeout applies to each page and not to the whole.
     pub(super) fn list_matching(
         &self,
         folder: &Path,
         start: &PathPart<'_>,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let pages =
-            pages::list(&*self.objects, &self.backend, self.listing.as_ref(), folder, start);
+        self.list_pages(folder, start, None)
+    }
+
+    /// As [`list`](Self::list), but may leave out the objects up to the key `offset`.
+    pub(super) fn list_after(
+        &self,
+        folder: &Path,
+        offset: Option<&Path>,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.list_pages(folder, &PathPart::default(), offset)
+    }
+
+    /// A listing may be of any length, so the timeout applies to each page and not to the whole.
+    fn list_pages(
+        &self,
+        folder: &Path,
+        start: &PathPart<'_>,
+        offset: Option<&Path>,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        let bucket = self.listing.as_ref();
+        let pages = pages::list(&*self.objects, &self.backend, bucket, folder, start, offset);
         let state = (pages, Arc::clone(&self.clock), self.queue.clone());
         let pages = stream::try_unfold(state, |(mut pages, clock, queue)| async move {
             // Only the first page waits for a slot, or a listing in a busy process would wait once

@@ -19,20 +19,25 @@ use crate::storage::backend::{Backend, Bucket, BucketListing};
 pub(super) type Pages = BoxStream<'static, Result<Vec<ObjectMeta>>>;
 
 /// Lists the objects below `folder`, in any order. If the store is able to, it leaves out those
-/// whose next part of the key does not begin with `start`.
+/// whose next part of the key does not begin with `start`, and those up to the key `offset`.
 pub(super) fn list(
     objects: &dyn ObjectStore,
     backend: &Backend,
     bucket: Option<&BucketListing>,
     folder: &Path,
     start: &PathPart<'_>,
+    offset: Option<&Path>,
 ) -> Pages {
     if let Backend::Directory(directory) = backend {
         return directory.list_pages(folder, start.as_ref());
     }
     let Some(listing) = bucket else {
+        let listed = match offset {
+            Some(offset) => objects.list_with_offset(Some(folder), offset),
+            None => objects.list(Some(folder)),
+        };
         // We cannot see the pages of memory or of the caller's own store, so each object is one.
-        return objects.list(Some(folder)).map_ok(|object| vec![object]).boxed();
+        return listed.map_ok(|object| vec![object]).boxed();
     };
 
     let mut prefix = folder.to_string();
@@ -42,7 +47,8 @@ pub(super) fn list(
     if !listing.needs_whole_folders {
         prefix.push_str(start.as_ref());
     }
-    list_bucket(Arc::clone(&listing.bucket), prefix, None)
+    let offset = if listing.takes_offset { offset.map(Path::to_string) } else { None };
+    list_bucket(Arc::clone(&listing.bucket), prefix, None, offset)
 }
 
 /// Whether a bucket that lists in order shows an object at `key`. The cost does not depend on how
@@ -50,7 +56,7 @@ pub(super) fn list(
 pub(super) async fn shows(listing: &BucketListing, key: &Path) -> Result<bool> {
     // Of all keys that begin like this one, it comes first. We ask for two, because MinIO may answer
     // a listing of one by a read, and it is a read that the caller doubts.
-    let mut pages = list_bucket(Arc::clone(&listing.bucket), key.to_string(), Some(2));
+    let mut pages = list_bucket(Arc::clone(&listing.bucket), key.to_string(), Some(2), None);
     while let Some(page) = pages.try_next().await? {
         if let Some(first) = page.first() {
             return Ok(first.location == *key);
@@ -61,15 +67,21 @@ pub(super) async fn shows(listing: &BucketListing, key: &Path) -> Result<bool> {
 
 /// The page that a listing of a bucket asks for next.
 enum NextPage {
-    First,
+    /// It starts after this key, if there is one.
+    First(Option<String>),
     /// The store's token for the rest of the listing.
     After(String),
     None,
 }
 
-fn list_bucket(bucket: Arc<dyn Bucket>, prefix: String, max_keys: Option<usize>) -> Pages {
+fn list_bucket(
+    bucket: Arc<dyn Bucket>,
+    prefix: String,
+    max_keys: Option<usize>,
+    offset: Option<String>,
+) -> Pages {
     let fetch = move |next| fetch_page(Arc::clone(&bucket), prefix.clone(), max_keys, next);
-    stream::try_unfold(NextPage::First, fetch).boxed()
+    stream::try_unfold(NextPage::First(offset), fetch).boxed()
 }
 
 /// Returns the page and what follows it, or `None` after the last page.
@@ -79,13 +91,14 @@ async fn fetch_page(
     max_keys: Option<usize>,
     next: NextPage,
 ) -> Result<Option<(Vec<ObjectMeta>, NextPage)>> {
-    let page_token = match next {
-        NextPage::First => None,
-        NextPage::After(token) => Some(token),
+    let (offset, page_token) = match next {
+        NextPage::First(offset) => (offset, None),
+        NextPage::After(token) => (None, Some(token)),
         NextPage::None => return Ok(None),
     };
     let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
-    let options = PaginatedListOptions { page_token, max_keys, ..PaginatedListOptions::default() };
+    let options =
+        PaginatedListOptions { offset, page_token, max_keys, ..PaginatedListOptions::default() };
     let page = bucket.list_paginated(prefix, options).await?;
 
     // Only the token tells whether there is more, because a store may send short and empty pages.

@@ -14,9 +14,11 @@
 //! - No guard is made here. Even the acquisition that takes a free lock only adds a mutation. It is
 //!   granted later, when its entry is in a record that the store has acknowledged.
 //!
-//! Whether the acquisition has *room* is decided here. Whether it is its *turn* is in [`turn`].
+//! Whether the acquisition has *room* is decided here. Whether it is its *turn* is in [`turn`], and
+//! what it does about the dead until then is in [`watch`].
 
 mod turn;
+mod watch;
 
 use std::time::Duration;
 
@@ -186,8 +188,7 @@ impl Decider<'_> {
     /// Whether the snapshot is likely enough to be current that we decide on it without a read.
     fn can_reuse_snapshot(&self, cx: &Context<'_>) -> bool {
         let snapshot = self.view.snapshot;
-        // There is a reason to think that the record has changed, such as a wake-up or a failed
-        // write.
+        // There is a reason to think that the record has changed, such as a failed write.
         if self.must_read {
             return false;
         }
@@ -290,6 +291,10 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None)));
         }
 
+        if self.acquire.is_beaten() {
+            return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), Some(cx.now.boot))));
+        }
+
         // For a while, we leave the lock to a waiter that we cannot see in the queue. Afterwards we
         // read again, and a snapshot from after `until` that still shows the lock free ends the
         // yielding. A last attempt does not yield, since it cannot wait and the lock is free.
@@ -311,10 +316,10 @@ impl Decider<'_> {
         if let Some(next) = self.tie_to_ticket(&mut record, cx) {
             return next;
         }
-        self.list_if_blind(cx);
+        record.unlisted_turns = self.unlisted_turns_with_ours(cx);
         // Without a listing we cannot tell whether the sign of a waiter is still true, and it may be
         // our own. Every later holder would feel wanted, whereas a real waiter sets it again.
-        if !self.may_use_queue(cx) {
+        if !self.may_use_queue(cx) || self.lacks_listing(cx) {
             record.wanted_since = None;
         }
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use super::{Decider, Earlier, Next};
 use crate::machine::batch::Mutation;
 use crate::machine::context::{Context, NEVER};
-use crate::machine::io::{Query, SessionLiveness, SessionState};
-use crate::machine::queueing::{Outlook, Waiter, waiting_since};
+use crate::machine::io::{Query, Role, SessionLiveness, SessionState};
+use crate::machine::queueing::{Outlook, Waiter, ticket_time};
 use crate::protocol::admission::queue::{
-    ListedTicket, MAX_OWN_LEASES, first_overtaken, hold_under, is_crowded, ticket_ttl, use_turn,
+    CONFLICTS_BEFORE_PRIORITY, ListedTicket, MAX_OWN_LEASES, MAX_UNLISTED_TURNS, first_overtaken,
+    hold_under, is_crowded, ticket_ttl, use_turn,
 };
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions};
 use crate::protocol::lock;
@@ -33,8 +34,11 @@ const GRACE_ROUND_TRIPS: u32 = 5;
 /// With at most this many tickets ahead, a waiter's turn may come before its next poll.
 const NEAR_THE_FRONT: usize = 3;
 
+/// A record that has not changed for this long is not too busy for a waiter to leave its sign.
+const QUIET: Duration = Duration::from_secs(2);
+
 /// [`GRACE`], or longer on a slow store.
-fn grace(cx: &Context<'_>) -> Duration {
+pub(super) fn grace(cx: &Context<'_>) -> Duration {
     GRACE.max(cx.env.store().round_trip.saturating_mul(GRACE_ROUND_TRIPS))
 }
 
@@ -194,14 +198,18 @@ impl Decider<'_> {
     fn wait_with_ticket(&mut self, ticket: &Ticket, cx: &mut Context<'_>) -> Option<Next> {
         let snapshot = self.view.snapshot;
         let record = snapshot.record();
-        let Some(listing) = self.queue.listing() else { return Some(self.await_listing()) };
+        if self.queue.listing().is_none()
+            && let Some(next) = self.await_listing(cx)
+        {
+            return Some(next);
+        }
 
         // The record says how far the queue has come. Listed tickets before that point have
         // probably left, so we ignore them when we estimate our wait. But they may instead have been
         // passed over, so we do not go ahead of them until a new listing shows that they are gone.
-        let ahead = listing.ahead_of(ticket.place());
+        let ahead = self.queue.listing().map_or(&[][..], |it| it.ahead_of(ticket.place()));
         let first = record.and_then(|record| record.wanted_since);
-        let passed = ahead.partition_point(|listed| Some(listed.ticket.since) < first);
+        let passed = ahead.partition_point(|listed| Some(listed.ticket.place().0) < first);
         let still_ahead = &ahead[passed..];
 
         let unmoved_since = self.queue.unmoved_since(cx.now.boot);
@@ -210,13 +218,12 @@ impl Decider<'_> {
         let is_near = still_ahead.len() <= NEAR_THE_FRONT;
         let may_be_first = is_near && (still_ahead.is_empty() || first.is_none());
         let head = ahead.first().map(|listed| listed.ticket.clone());
-        let predecessor = ahead.last().map(|listed| listed.ticket.clone());
 
         self.acquire.waiter_mut().0.set_outlook(outlook);
         if is_near {
             self.list_for_release(ticket, outlook, cx);
         }
-        let (Some(head), Some(predecessor)) = (head, predecessor) else {
+        let Some(head) = head else {
             // Nobody is ahead of us.
             return None;
         };
@@ -224,27 +231,19 @@ impl Decider<'_> {
         // Those ahead of us may have given up, and the record may be telling us so.
         let is_in_grace = record.is_some_and(|record| self.grace_until(record, cx).is_some());
         if may_be_first && !is_in_grace && self.queue.has_record_changed(snapshot) {
-            self.list();
+            self.list(cx);
         }
 
         // If we have room, a wake-up may mean the same before the record says so.
         let has_room = record.is_some_and(|it| it.has_room(ticket.mode, ticket.permits));
         if is_near && has_room && ticket.mode == Mode::Shared && self.queue.was_woken() {
-            self.list();
+            self.list(cx);
         }
 
-        // While the queue moves, those at its front deal with the dead. When it stands still, each
-        // waiter watches just the one before it, as in ZooKeeper, and lists again if that has
-        // ended.
-        // A free lock has no room for a ticket that wants more permits than its present limit.
-        let is_head_overdue =
-            record.is_none_or(|it| it.holders.is_empty() || it.has_room(head.mode, head.permits));
-        let patience = if is_head_overdue { grace(cx) } else { predecessor.ttl / 3 };
-        let (waiter, _) = self.acquire.waiter_mut();
         if self.batch.is_empty()
-            && waiter.begin_watch(unmoved_since, patience, snapshot, cx.now.boot)
+            && let Some(next) = self.watch(ticket, &head, cx)
         {
-            return Some(self.query_sessions(vec![(predecessor.address(), predecessor.ttl)]));
+            return Some(next);
         }
 
         self.acquire.on_store_answered();
@@ -253,7 +252,7 @@ impl Decider<'_> {
 
     /// Lists the queue shortly before our turn, if we expect to release while that listing is still
     /// recent. With holds that short, a listing at the release would slow the queue down a lot.
-    fn list_for_release(&mut self, ticket: &Ticket, outlook: Outlook, cx: &Context<'_>) {
+    fn list_for_release(&mut self, ticket: &Ticket, outlook: Outlook, cx: &mut Context<'_>) {
         // The wait does not include our own hold, and is only a lower bound.
         let until_release = outlook.least_wait * 2;
         let is_useful = ticket.mode == Mode::Exclusive
@@ -262,7 +261,7 @@ impl Decider<'_> {
             // Until the queue has moved, we have hardly anything to add to our first listing.
             && self.queue.has_moved(self.view.snapshot);
         if is_useful && self.acquire.waiter_mut().0.begin_listing_ahead() {
-            self.list();
+            self.list(cx);
         }
     }
 
@@ -297,7 +296,7 @@ impl Decider<'_> {
         &mut self,
         record: &Record,
         is_last_attempt: bool,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Option<Next> {
         let snapshot = self.view.snapshot;
         if !record.kind.has_queue() || !self.may_use_queue(cx) || self.replaces_holder() {
@@ -306,6 +305,7 @@ impl Decider<'_> {
 
         let expects_waiters = self.acquire.waiter().has_joined()
             || self.queue.has_seen_waiters()
+            || self.unlisted_turns(cx).is_some_and(|turns| turns >= MAX_UNLISTED_TURNS)
             || snapshot.record().is_some_and(|before| {
                 self.shows_queue(before) || self.must_queue_for_crowd(before, cx)
             });
@@ -314,7 +314,7 @@ impl Decider<'_> {
         }
         let Some(listing) = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot)
         else {
-            return Some(self.await_listing());
+            return self.await_listing(cx);
         };
 
         if let Some(earlier) = first_overtaken(record, listing.ahead_of(self.place(cx))) {
@@ -322,11 +322,19 @@ impl Decider<'_> {
             if !self.sessions.contains(earlier.id) {
                 return Some(self.query_sessions(vec![(earlier.address(), earlier.ttl)]));
             }
-            if is_last_attempt {
-                return Some(self.report_busy(NEVER));
-            }
             if !self.batch.is_empty() {
                 return Some(Next::Sleep);
+            }
+            // A priority ticket is usually gone after a moment, which is not worth a ticket of ours.
+            // And a caller that does not wait should not hear "busy" of a lock that has room.
+            if earlier.has_priority() {
+                let until = self.acquire.waiter_mut().0.on_paused(cx.now.boot).plus(grace(cx) * 2);
+                if cx.now.boot < until {
+                    return Some(Next::Blocked(until));
+                }
+            }
+            if is_last_attempt {
+                return Some(self.report_busy(NEVER));
             }
             let (waiter, request) = self.acquire.waiter_mut();
             return Some(if waiter.join(request) { Next::Retry } else { Next::Blocked(NEVER) });
@@ -372,6 +380,8 @@ impl Decider<'_> {
             let address = ticket.address();
             self.acquire.on_put_under_ticket(address.id);
             hold_under(record, id, address);
+        } else if self.needs_admission(cx) {
+            return Some(self.open_ticket(cx));
         }
 
         if let Some(ticket) = self.acquire.ticket_id() {
@@ -383,6 +393,16 @@ impl Decider<'_> {
             use_turn(record, id, ticket);
         }
         None
+    }
+
+    /// Whether a reader or a permit that does not wait keeps losing races although it has room. With
+    /// a ticket, it is admitted by the winners.
+    fn needs_admission(&self, cx: &Context<'_>) -> bool {
+        self.acquire.request().access.mode == Mode::Shared
+            && self.acquire.lost_races() >= CONFLICTS_BEFORE_PRIORITY
+            && self.acquire.ticket_id().is_none()
+            && self.batch.is_empty()
+            && self.queue.is_usable(cx.now.boot)
     }
 
     /// Whether `record`, which has us as a holder, is crowded or is about to be.
@@ -403,13 +423,32 @@ impl Decider<'_> {
         expected > MAX_OWN_LEASES
     }
 
-    /// Lists the queue now and then if we keep acquiring the lock without reading its record.
-    pub(super) fn list_if_blind(&mut self, cx: &Context<'_>) {
-        let is_blind = self.view.snapshot.is_written_by_us();
-        let may_list = self.acquire.request().kind.has_queue() && self.queue.is_usable(cx.now.boot);
-        // All acquisitions in one write count as one.
-        if may_list && self.batch.is_empty() && self.queue.on_acquire(is_blind) {
-            self.list();
+    /// How many acquisitions have not listed the queue since the record was last quiet. `None` if it
+    /// is quiet now, or if this acquisition has no queue to list.
+    fn unlisted_turns(&self, cx: &Context<'_>) -> Option<u32> {
+        let request = self.acquire.request();
+        if !request.kind.has_queue() || request.role != Role::Single {
+            return None;
+        }
+
+        // Our wall clock is no measure. One that is ahead would find every record quiet.
+        let snapshot = self.view.snapshot;
+        let by_us = cx.now.boot.since(snapshot.first_seen());
+        let by_store = match (snapshot.store_time(), snapshot.last_modified()) {
+            (Some(now), Some(written)) => now.at_least.since(written.plus(cx.env.store().margin)),
+            _ => Duration::ZERO,
+        };
+        if by_us.max(by_store) < QUIET { Some(snapshot.record()?.unlisted_turns) } else { None }
+    }
+
+    /// That count for the record in which this acquisition is a holder.
+    pub(super) fn unlisted_turns_with_ours(&self, cx: &Context<'_>) -> u32 {
+        let has_listed =
+            self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_some();
+        match self.unlisted_turns(cx) {
+            // If we cannot list, the count stays at its limit for the next process that can.
+            Some(turns) if !has_listed => turns.saturating_add(1).min(MAX_UNLISTED_TURNS),
+            _ => 0,
         }
     }
 }
@@ -460,7 +499,7 @@ impl Decider<'_> {
     pub(super) fn check_sessions(
         &mut self,
         sessions: Vec<SessionAddress>,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Next {
         // Some may be our own, of which we know without a read that they are alive. One of ours
         // that is overdue may have been ended by others, so it is looked up like theirs.
@@ -480,8 +519,11 @@ impl Decider<'_> {
         let Some(record) = self.view.snapshot.record() else { return self.read() };
         let tickets = sessions.iter().filter(|session| session.ticket.is_some()).count();
         let may_list = self.queue.is_usable(cx.now.boot) && self.queue.current_listing().is_none();
-        if tickets > MAX_OWN_LEASES && may_list {
-            return self.await_listing();
+        if tickets > MAX_OWN_LEASES
+            && may_list
+            && let Some(next) = self.await_listing(cx)
+        {
+            return next;
         }
 
         // If a session's own record is corrupt, it expires by the TTL that its entries state. If
@@ -495,7 +537,7 @@ impl Decider<'_> {
         self.query_sessions(sessions.into_iter().map(with_ttl).collect())
     }
 
-    fn query_sessions(&self, sessions: Vec<(SessionAddress, Duration)>) -> Next {
+    pub(super) fn query_sessions(&self, sessions: Vec<(SessionAddress, Duration)>) -> Next {
         let store_clock = self.acquire.request().config.store_clock;
         self.query(Query::Sessions { sessions, store_clock })
     }
@@ -522,19 +564,29 @@ impl Decider<'_> {
     fn place(&self, cx: &Context<'_>) -> (WallTime, HolderId) {
         match self.acquire.waiter().ticket() {
             Some(ticket) => ticket.place(),
-            None => (waiting_since(self.acquire.request(), self.view.snapshot, cx), HolderId::LAST),
+            None => {
+                let since = self.acquire.request().since.wall;
+                (ticket_time(since, self.view.snapshot, cx), HolderId::LAST)
+            }
         }
     }
 
     /// Asks for a listing, without waiting for it.
-    fn list(&mut self) {
-        let timeout = self.acquire.request().config.request_timeout;
-        self.queue.list(self.view.snapshot, timeout, self.outbox);
+    fn list(&mut self, cx: &mut Context<'_>) {
+        let patience = self.acquire.request().config.request_allowance();
+        self.queue.list(self.view.snapshot, patience, self.outbox, cx);
     }
 
-    fn await_listing(&mut self) -> Next {
-        self.list();
-        self.await_queue()
+    /// Asks for a listing, and sleeps until it has come. `None` if we have to do without.
+    fn await_listing(&mut self, cx: &mut Context<'_>) -> Option<Next> {
+        self.list(cx);
+        if self.queue.poll_is_overdue(cx) { None } else { Some(self.await_queue()) }
+    }
+
+    /// Whether we do without a listing because it is overdue.
+    pub(super) fn lacks_listing(&self, cx: &mut Context<'_>) -> bool {
+        self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_none()
+            && self.queue.poll_is_overdue(cx)
     }
 
     /// Sleeps until a listing or a ticket has its response.

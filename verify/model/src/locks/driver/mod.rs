@@ -205,6 +205,7 @@ impl Driver<'_> {
         let number = self.node.machine.update(Update {
             needs_fresh_read: !self.config.has(Mutant::EndedUnconditionally),
             expect_present: true,
+            may_take_priority: false,
             request_timeout: self.config.ttl,
             total_timeout: self.config.ttl,
         });
@@ -304,6 +305,7 @@ impl Driver<'_> {
         let update = Update {
             needs_fresh_read: is_retry,
             expect_present: true,
+            may_take_priority: false,
             request_timeout: self.config.ttl,
             total_timeout: self.config.ttl,
         };

@@ -1,0 +1,133 @@
+//! What a waiter does about dead holders and waiters while its own turn has not come.
+//!
+//! Normally the first waiter takes over from a dead holder. But it may be dead too, or it may have only
+//! just come, and need a whole TTL to prove what we know already. With one newcomer after another,
+//! nobody would ever get the lock. So every waiter times those before it, side by side, and whoever can
+//! prove an expiry acts on it. Nothing here acquires the lock.
+
+use std::time::Duration;
+
+use super::turn::grace;
+use super::{Decider, Next};
+use crate::machine::batch::Mutation;
+use crate::machine::context::Context;
+use crate::protocol::admission::queue::MAX_OWN_LEASES;
+use crate::protocol::admission::without_expired;
+use crate::protocol::expiry::{Sessions, takeover_delay};
+use crate::record::{HolderEntry, Record, SessionAddress, Ticket};
+use crate::types::time::BootTime;
+
+impl Decider<'_> {
+    /// The step that the waiter with `ticket` has to take for the queue to move, if any. `head` is the
+    /// first ticket, and the batch is empty.
+    pub(super) fn watch(
+        &mut self,
+        ticket: &Ticket,
+        head: &Ticket,
+        cx: &mut Context<'_>,
+    ) -> Option<Next> {
+        let snapshot = self.view.snapshot;
+        // A free lock has no room for a ticket that wants more permits than its present limit.
+        let in_its_way = snapshot.record().filter(|record| {
+            let has_room = head.has_priority() || record.has_room(head.mode, head.permits);
+            !record.holders.is_empty() && !has_room
+        });
+
+        if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, cx)) {
+            return Some(next);
+        }
+        self.watch_sessions(ticket, in_its_way, cx)
+    }
+
+    /// Removes the holders whose own leases have expired, if the first waiter has not done so.
+    fn remove_expired(&mut self, record: &Record, cx: &mut Context<'_>) -> Option<Next> {
+        let snapshot = self.view.snapshot;
+        let expiry_of = |entry: &HolderEntry| -> Option<BootTime> {
+            Some(snapshot.unchanged_since(entry)?.plus(takeover_delay(entry.own_ttl()?)))
+        };
+
+        // The first waiter gets a head start, or all would write at once after each crash.
+        let due = record.holders.iter().filter_map(expiry_of).min()?.plus(grace(cx));
+        if !cx.poll_deadline(due) {
+            return None;
+        }
+        if snapshot.last_seen() < due {
+            return Some(self.read());
+        }
+
+        let no_sessions = Sessions::new();
+        let (record, rule) =
+            without_expired(record, &snapshot.evidence(cx.now, None, &no_sessions))?;
+        let request = self.acquire.request();
+        let deadline = cx.after(request.config.request_timeout);
+        self.batch.push(record.into(), request.id, Mutation::RemoveExpired, deadline);
+        self.batch.on_takeover(rule);
+        Some(Next::Batched)
+    }
+
+    /// Reads the tickets and sessions before us when that is due, which ends those that have expired.
+    /// `in_its_way` is the record if its holders keep the first waiter out.
+    ///
+    /// While the queue moves, those at its front deal with the dead. When it stands still, each waiter
+    /// watches the one before it, as in ZooKeeper. If that has ended, a new listing shows by their ages
+    /// who else has died. A listing without ages cannot, and dead tickets would expire one after the
+    /// other. So we time all of those, all the time.
+    fn watch_sessions(
+        &mut self,
+        ticket: &Ticket,
+        in_its_way: Option<&Record>,
+        cx: &mut Context<'_>,
+    ) -> Option<Next> {
+        let (predecessor, earlier) = self.queue.listing()?.ahead_of(ticket.place()).split_last()?;
+        let lacks_ages = predecessor.age.is_none();
+        let ahead = if lacks_ages { earlier } else { &[] };
+        let tickets = ahead.iter().chain([predecessor]).map(|listed| &listed.ticket);
+        let mut watched: Vec<_> = tickets.map(|it| (it.address(), it.ttl)).collect();
+        let shortest_ttl = watched.iter().map(|(_, ttl)| *ttl).min()?;
+
+        let patience = match in_its_way {
+            // Its owner needs only a few round trips, and the whole queue waits for that.
+            _ if predecessor.ticket.has_priority() => grace(cx) / 8,
+            Some(_) => predecessor.ticket.ttl / 3,
+            None => grace(cx),
+        };
+        watched.extend(in_its_way.map(|record| self.sessions_of(record, cx)).unwrap_or_default());
+
+        let (waiter, _) = self.acquire.waiter_mut();
+        let expiries =
+            watched.iter().filter_map(|(session, _)| self.sessions.expiry_of(session.id));
+        if let Some(until) = expiries.filter(|until| cx.now.boot < *until).min() {
+            waiter.on_watched(until);
+        }
+
+        let unmoved_since = self.queue.unmoved_since(cx.now.boot);
+        let watching_since = if lacks_ages { BootTime::default() } else { unmoved_since };
+        let is_due = waiter.has_stood_still(unmoved_since, patience, self.view.snapshot)
+            || (lacks_ages && waiter.poll_watch_is_older(shortest_ttl / 4, cx))
+            || waiter.poll_watched_expiry(watching_since, cx);
+        if !is_due {
+            return None;
+        }
+        waiter.on_watch_begun(cx.now.boot);
+        Some(self.query_sessions(watched))
+    }
+
+    /// The sessions of the oldest holders in other processes that may be alive, each with its TTL. A
+    /// crowd has hundreds, which would be too many for every waiter to read.
+    fn sessions_of(&self, record: &Record, cx: &Context<'_>) -> Vec<(SessionAddress, Duration)> {
+        let mut sessions: Vec<(SessionAddress, Duration)> = Vec::new();
+        for entry in &record.holders {
+            let Some(session) = entry.session_address() else { continue };
+            let is_known = self.sessions.has_ended(session.id)
+                || cx.is_session_held(session.id)
+                || sessions.iter().any(|(other, _)| other.id == session.id);
+            if !is_known {
+                sessions.push((session, entry.ttl));
+            }
+            if sessions.len() == MAX_OWN_LEASES {
+                break;
+            }
+        }
+        sessions
+    }
+}

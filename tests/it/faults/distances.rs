@@ -1,0 +1,405 @@
+//! Processes at unequal distances from a healthy store, in virtual time. Nobody's progress may depend on
+//! winning a race for the record, on one other waiter, or on a listing.
+
+#![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
+use leaselock::inspect::EndReason;
+use leaselock::internals::record::Record;
+use leaselock::{
+    Break, Lock, LockGuard, LockOptions, LossReason, ReleaseOutcome, Result, Store, TaskRuntime,
+};
+use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
+use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::record::{record_in, tickets_in};
+use object_store::memory::InMemory;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const NEAR: Duration = Duration::from_millis(10);
+const FAR: [Duration; 3] =
+    [Duration::from_millis(60), Duration::from_millis(150), Duration::from_millis(400)];
+/// The neighbour's holds, which are shorter than any of the round trips in [`FAR`].
+const SHORT_HOLD: Duration = Duration::from_millis(20);
+
+/// Makes a lock on the name `x`.
+type Kind = fn(&Store) -> Lock;
+const PLAIN: Kind = |store| store.lock("x");
+const FAIR: Kind = |store| store.lock("x").fair();
+const READER: Kind = |store| store.rwlock("x").reader();
+const WRITER: Kind = |store| store.rwlock("x").writer();
+const PERMIT: Kind = |store| store.semaphore("x", 4).permits(1);
+
+/// The clocks of a host, which follow tokio's.
+#[derive(Clone, Debug)]
+struct HostClock {
+    start: Instant,
+    behind: Duration,
+}
+
+impl Clock for HostClock {
+    fn now(&self) -> ClockReading {
+        let elapsed = self.start.elapsed();
+        let wall = WallTime::from_micros(1_795_000_000_000_000).plus(elapsed).minus(self.behind);
+        ClockReading { boot: BootTime::new(elapsed), wall }
+    }
+
+    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep_until(
+            self.start + until.since_origin().min(SECOND * 1_000_000),
+        ))
+    }
+}
+
+struct World {
+    clock: HostClock,
+    raw: Arc<InMemory>,
+    server: Bucket,
+    processes: AtomicU64,
+}
+
+impl World {
+    fn new() -> Arc<Self> {
+        let clock = HostClock { start: Instant::now(), behind: Duration::ZERO };
+        let raw = Arc::new(InMemory::new());
+        let server = Bucket::new(Arc::clone(&raw) as _);
+        server.stamp_by(&clock);
+        Arc::new(Self { clock, raw, server, processes: AtomicU64::new(0) })
+    }
+
+    async fn process(&self, round_trip: Duration) -> (Store, Bucket) {
+        self.process_behind(round_trip, Duration::ZERO).await
+    }
+
+    /// A process whose wall clock is `behind` that of the store.
+    async fn process_behind(&self, round_trip: Duration, behind: Duration) -> (Store, Bucket) {
+        let connection = self.server.connect();
+        connection.answer_after(&self.clock, round_trip);
+        let builder = Store::from_object_store(connection.as_store())
+            .check_preconditions(false)
+            .runtime(TaskRuntime::Current)
+            .clock(Arc::new(HostClock { behind, ..self.clock.clone() }))
+            .seed(self.processes.fetch_add(1, SeqCst));
+        (builder.open().await.expect("opens"), connection)
+    }
+
+    /// One new process after another takes the lock near the store, as a shell loop does.
+    async fn start_neighbour(self: &Arc<Self>, kind: Kind) -> Neighbour {
+        self.repeat(move |store| async move {
+            let guard = kind(&store).acquire().await.expect("acquires");
+            sleep(SHORT_HOLD).await;
+            guard.release().await.expect("releases");
+        })
+        .await
+    }
+
+    /// Runs `turn` again and again, each time in a new process near the store.
+    async fn repeat<F: Future<Output = ()> + Send>(
+        self: &Arc<Self>,
+        turn: impl Fn(Store) -> F + Send + 'static,
+    ) -> Neighbour {
+        let turns = Arc::new(AtomicU64::new(0));
+        let (world, counter) = (Arc::clone(self), Arc::clone(&turns));
+        let task = tokio::spawn(async move {
+            loop {
+                let (store, _) = world.process(NEAR).await;
+                turn(store).await;
+                counter.fetch_add(1, SeqCst);
+            }
+        });
+        sleep(SECOND).await;
+        Neighbour { turns, task }
+    }
+
+    /// A process that waits for the fair lock until it is killed by a cut of its line.
+    async fn waiter(&self) -> (Bucket, JoinHandle<Result<LockGuard>>) {
+        let (store, line) = self.process(NEAR).await;
+        let waiting = tokio::spawn(async move { FAIR(&store).acquire().await });
+        sleep(SECOND / 4).await;
+        (line, waiting)
+    }
+
+    fn record(&self) -> Record {
+        record_in(&self.raw, "x.lock").expect("is there")
+    }
+}
+
+struct Neighbour {
+    turns: Arc<AtomicU64>,
+    task: JoinHandle<()>,
+}
+
+impl Neighbour {
+    fn turns(&self) -> u64 {
+        assert!(!self.task.is_finished(), "a call of the neighbour has failed");
+        self.turns.load(SeqCst)
+    }
+}
+
+impl Drop for Neighbour {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_waiter_is_served_beside_a_busy_neighbour() {
+    let pairs =
+        [(PLAIN, PLAIN), (FAIR, FAIR), (READER, WRITER), (READER, READER), (PERMIT, PERMIT)];
+    for (near, far) in pairs {
+        for round_trip in FAR {
+            let world = World::new();
+            let neighbour = world.start_neighbour(near).await;
+            let (store, _) = world.process(round_trip).await;
+
+            let guard = timeout(round_trip * 12 + SECOND, far(&store).acquire()).await;
+
+            assert!(guard.expect("is served").expect("acquires").is_held());
+            assert!(neighbour.turns() > 8, "the record was busy");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_its_turns() {
+    for kind in [READER, PERMIT] {
+        for round_trip in FAR {
+            let world = World::new();
+            let (store, _) = world.process(round_trip).await;
+            let guard = kind(&store).acquire().await.expect("is free");
+            let neighbour = world.start_neighbour(kind).await;
+            let turns_a_second = neighbour.turns();
+
+            sleep(SECOND * 39).await;
+
+            assert!(guard.is_held(), "{round_trip:?}");
+            assert!(neighbour.turns() > turns_a_second * 30, "{round_trip:?}");
+            guard.mark_failed("only a write can say this");
+            let id = guard.id();
+            assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+            assert_eq!(
+                world.record().history_entry(id).expect("is recent").ended,
+                EndReason::Failed
+            );
+            assert!(!tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_refused() {
+    let world = World::new();
+    let (store, _) = world.process(FAR[1]).await;
+    let guard = READER(&store).acquire().await.expect("is free");
+    let neighbour = world
+        .repeat(|store| async move {
+            let guard = READER(&store).try_acquire().await.expect("has room");
+            guard.release().await.expect("releases");
+        })
+        .await;
+
+    sleep(SECOND * 35).await;
+
+    assert!(guard.is_held() && neighbour.turns() > 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
+    let world = World::new();
+    let (store, _) = world.process(FAR[2]).await;
+    let guard = FAIR(&store).acquire().await.expect("is free");
+    // Each of them writes its sign into the record, and removes it again.
+    let neighbour = world
+        .repeat(|store| async move {
+            assert!(FAIR(&store).acquire_timeout(SECOND / 10).await.is_busy());
+            FAIR(&store).flush().await;
+        })
+        .await;
+
+    sleep(SECOND * 35).await;
+
+    assert!(guard.is_held() && neighbour.turns() > 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_operator_can_change_a_busy_record() {
+    for round_trip in FAR {
+        let world = World::new();
+        let (holder, _) = world.process(NEAR).await;
+        let guard = PERMIT(&holder).acquire().await.expect("is free");
+        let _neighbour = world.start_neighbour(PERMIT).await;
+        let (store, _) = world.process(round_trip).await;
+
+        PERMIT(&store).break_lease(Break::expecting(guard.token())).await.expect("breaks");
+
+        assert!(!tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()));
+        assert!(matches!(guard.lost().await, LossReason::Broken { .. }));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn priority_ticket_of_a_dead_holder_stops_others_only_briefly() {
+    let world = World::new();
+    let (store, line) = world.process(FAR[2]).await;
+    let _guard = READER(&store).acquire().await.expect("is free");
+    let neighbour = world.start_neighbour(READER).await;
+    while !tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()) {
+        assert!(world.clock.start.elapsed() < SECOND * 20, "it takes a priority ticket");
+        sleep(NEAR).await;
+    }
+
+    line.set_line(Line::Down);
+    sleep(SECOND * 2).await;
+    let before = neighbour.turns();
+    sleep(SECOND * 5).await;
+    assert_eq!(neighbour.turns(), before);
+    sleep(SECOND * 8).await;
+
+    assert!(neighbour.turns() > before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_whose_wait_is_over_returns_after_a_few_round_trips() {
+    for round_trip in FAR {
+        for limit in [Duration::ZERO, round_trip / 2, round_trip * 2] {
+            let world = World::new();
+            // It leaves the lock free nearly all the time, so that each of our reads invites a write.
+            let _neighbour = world
+                .repeat(|store| async move {
+                    let guard = PLAIN(&store).acquire().await.expect("acquires");
+                    guard.release().await.expect("releases");
+                    sleep(NEAR * 2).await;
+                })
+                .await;
+            let (store, _) = world.process(round_trip).await;
+
+            for _ in 0..10 {
+                let lock = PLAIN(&store);
+                let result = timeout(limit + round_trip * 8, lock.acquire_timeout(limit)).await;
+                drop(result.expect("returns in time").acquired());
+                lock.flush().await;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_reader_that_does_not_wait_is_admitted_by_those_who_beat_it() {
+    for round_trip in FAR {
+        let world = World::new();
+        let _neighbour = world.start_neighbour(READER).await;
+        let (store, _) = world.process(round_trip).await;
+
+        let guard = timeout(round_trip * 16 + SECOND, READER(&store).try_acquire()).await;
+
+        assert!(guard.expect("returns in time").expect("has room").is_held());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
+    for is_under_session in [false, true] {
+        let world = World::new();
+        let (store, line) = world.process(NEAR).await;
+        let session = store.session().open().await.expect("opens");
+        let lock = if is_under_session { session.lock("x") } else { PLAIN(&store) };
+        let guard = lock.acquire().await.expect("is free");
+        line.set_line(Line::Down);
+
+        // Their clocks put them before the patient waiter, and none stays long enough to see an expiry.
+        let mut patient = None;
+        for _ in 0..5 {
+            let (store, _) = world.process_behind(NEAR, SECOND * 3600).await;
+            tokio::spawn(async move { FAIR(&store).acquire_timeout(SECOND * 20).await.map(drop) });
+            sleep(SECOND / 4).await;
+            if patient.is_none() {
+                patient = Some(world.waiter().await);
+            }
+            sleep(SECOND * 10).await;
+        }
+
+        assert_eq!(
+            world.record().history_entry(guard.id()).expect("has ended").ended,
+            EndReason::Expired
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
+    for dead in [1, 3, 10] {
+        let world = World::new();
+        world.server.configure(|profile| profile.lists_only_keys = true);
+        let (store, line) = world.process(NEAR).await;
+        let _guard = PLAIN(&store)
+            .options(LockOptions::new().store_clock(false))
+            .fair()
+            .acquire()
+            .await
+            .expect("is free");
+        let mut lines = vec![line];
+        for _ in 0..dead {
+            lines.push(world.waiter().await.0);
+        }
+        let (store, _) = world.process(NEAR).await;
+        let waiting = tokio::spawn(async move {
+            PLAIN(&store).options(LockOptions::new().store_clock(false)).fair().acquire().await
+        });
+        sleep(SECOND * 11).await;
+
+        for line in &lines {
+            line.set_line(Line::Down);
+        }
+
+        let guard = timeout(SECOND * 42, waiting).await.expect("takes over in time").unwrap();
+        assert!(guard.expect("acquires").is_held());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings() {
+    for fate in [Fate::Late(SECOND * 6), Fate::Lost, Fate::THROTTLED] {
+        let world = World::new();
+        let (holder, _) = world.process(NEAR).await;
+        let guard = FAIR(&holder).acquire().await.expect("is free");
+        let (store, line) = world.process(NEAR).await;
+        line.on_request(move |request| if request.verb == Verb::List { fate } else { Fate::Plain });
+        let waiting = tokio::spawn(async move { FAIR(&store).acquire_timeout(SECOND * 30).await });
+        sleep(SECOND * 3).await;
+
+        guard.release().await.expect("releases");
+
+        let guard = timeout(SECOND * 5, waiting).await.expect("is in time").unwrap();
+        assert!(guard.expect("acquires").is_held());
+        assert!(line.counts().lists < 20, "{fate:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listings_start_behind_old_tickets_and_a_waiter_from_before_that_is_still_served() {
+    let world = World::new();
+    let began = world.clock.now().wall;
+    sleep(SECOND * 600).await;
+    let (holder, _) = world.process(NEAR).await;
+    let guard = FAIR(&holder).acquire().await.expect("is free");
+    let (_, first) = world.waiter().await;
+    let start = world.record().queue_from.expect("the first waiter has set it");
+    assert!(start > began.plus(SECOND * 500));
+
+    let (store, _) = world.process_behind(NEAR, SECOND * 3600).await;
+    let behind = tokio::spawn(async move { FAIR(&store).acquire().await });
+    sleep(SECOND).await;
+    assert!(tickets_in(&world.raw).iter().all(|ticket| ticket.since >= start));
+    guard.release().await.expect("releases");
+
+    for waiting in [behind, first] {
+        let guard = timeout(SECOND * 2, waiting).await.expect("is served").unwrap();
+        guard.expect("acquires").release().await.expect("releases");
+    }
+}
