@@ -111,13 +111,7 @@ class Acquirer:
 
 @final
 class Polling:
-    def __new__(
-        cls,
-        *,
-        shortest: Optional[Seconds] = None,
-        longest: Optional[Seconds] = None,
-        reads_in_first_minute: Optional[int] = 30,
-    ) -> Polling: ...
+    def __new__(cls, *, shortest: Optional[Seconds] = None, longest: Optional[Seconds] = None) -> Polling: ...
     @classmethod
     def fast(cls) -> Polling: ...
 

@@ -83,8 +83,10 @@ def test_release_wakes_a_single_waiter(start, tmp_path, options):
     holder.ask("lock.acquire()")
     waiter.begin("lock.acquire().is_held")
     eventually("a waiter", lambda: listens(tmp_path))
-    holder.ask("lock.release()")
+    released = float(holder.ask("(lock.release(), time.monotonic())[1]"))
     assert waiter.result() == "True"
+    # A waiter with a ticket would poll by itself after 20 s.
+    assert float(waiter.ask("time.monotonic()")) - released < 15
     waiter.ask("lock.release()")
     eventually("no file is left", lambda: not list(tmp_path.glob("relative/*/*")))
 

@@ -6,34 +6,30 @@
 
 use std::time::Duration;
 
-use crate::lease::bounds::{MILLISECOND, check_duration, invalid_options};
+use crate::lease::bounds::{MILLISECOND, check_duration};
 use crate::types::error::Result;
 
 /// The longest delay between two polls that a user may ask for. The value is a matter of judgment:
 /// longer delays would save next to nothing, while a free lock would go unnoticed for hours.
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
-/// The fewest reads that a user may allow for the first minute of a wait.
-///
-/// Half of them form a burst, so the limiter cannot work with fewer than two. The other half set
-/// the rate for the rest of the wait. Five is a matter of judgment, and still allows a poll every
-/// 20 s.
-const MIN_READS_IN_FIRST_MINUTE: u32 = 5;
+/// The longest pause of the default policy.
+const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
+
+/// The longest pause of the waiter whose turn is next. Its polls then cost less than twice as much as
+/// the renewals of its ticket.
+const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 
 /// How often a waiter polls a lock. Each poll is one conditional read of its record. If a holder is
 /// under a ticket, the first waiter may also read that ticket.
 ///
-/// The first polls come when the holder is likely to be done, judging by the lock's history. After
-/// that, or without a history, the pauses double from the shortest to the longest. Jitter shortens
-/// each pause by up to a quarter. When another process gets the lock, both start again.
+/// A waiter without a ticket pauses for a sixteenth of the time that it has waited. A waiter in the
+/// lock's queue goes by its place instead, so it polls often at the front and rarely behind. It
+/// pauses for at most 0.5 s if its turn is next, and for up to 0.5 s more for each turn ahead of it.
 ///
-/// A waiter in the lock's queue goes by its place instead. It pauses for half of the time until it
-/// expects its turn, so it polls rarely at the back and often at the front. Its pauses grow again
-/// while the queue stands still, and stay between the shortest and the longest.
-///
-/// The number of polls is limited. Half of the polls of the first minute may come at any time, the
-/// other half after pauses that grow with the wait. Later polls are spread evenly. In the queue,
-/// that first minute begins again whenever the lock gets a new holder.
+/// Every pause lies between the [`shortest`](Self::shortest) and the [`longest`](Self::longest), and
+/// jitter then shortens it by up to a quarter. There is one exception, because others wait behind a
+/// ticket: its owner polls at least three times per TTL, and at least every 20 s.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -41,7 +37,7 @@ const MIN_READS_IN_FIRST_MINUTE: u32 = 5;
 /// # fn wait(store: leaselock::Store) {
 /// // Several hundred reads per second, for locks that are held for milliseconds.
 /// let hot = store.lock("ledger/7").polling(PollPolicy::fast());
-/// // Four reads per minute, for a lock that is held for hours.
+/// // Four to six reads per minute, for a lock that is held for hours.
 /// let cold = store.lock("yearly").polling(PollPolicy::new().longest(Duration::from_secs(15)));
 /// # }
 /// ```
@@ -49,30 +45,20 @@ const MIN_READS_IN_FIRST_MINUTE: u32 = 5;
 pub struct PollPolicy {
     pub(crate) shortest: Duration,
     pub(crate) longest: Duration,
-    /// The most reads in the first minute of a wait. `None` for any number.
-    pub(crate) first_minute: Option<u32>,
 }
 
 impl PollPolicy {
-    /// The default: pauses from 5 ms to 5 s, and at most 30 reads in the first minute.
+    /// The default: pauses from 5 ms to 5 s.
     #[must_use]
     pub const fn new() -> Self {
-        Self {
-            shortest: Duration::from_millis(5),
-            longest: Duration::from_secs(5),
-            first_minute: Some(30),
-        }
+        Self { shortest: Duration::from_millis(5), longest: DEFAULT_LONGEST }
     }
 
-    /// Pauses of 2 to 6 ms, and any number of reads. A waiter notices a free lock within about
-    /// 3 ms, for some 200 reads per second.
+    /// Pauses of 2 to 6 ms. A waiter notices a free lock within about 3 ms, for some 200 reads per
+    /// second.
     #[must_use]
     pub const fn fast() -> Self {
-        Self {
-            shortest: Duration::from_millis(2),
-            longest: Duration::from_millis(6),
-            first_minute: None,
-        }
+        Self { shortest: Duration::from_millis(2), longest: Duration::from_millis(6) }
     }
 
     /// Sets the shortest pause: from 1 ms to the longest pause. A value outside these bounds is
@@ -84,22 +70,31 @@ impl PollPolicy {
 
     /// Sets the longest pause: from the shortest pause to 1 h. A value outside these bounds is
     /// refused by the acquisition that uses the policy.
+    ///
+    /// More than the default of 5 s asks for fewer requests, so it also replaces the bound of 0.5 s
+    /// at the front of the queue.
     #[must_use]
     pub const fn longest(self, pause: Duration) -> Self {
         Self { longest: pause, ..self }
     }
 
-    /// Sets the largest number of reads in the first minute of a wait: at least 5. `None` removes
-    /// the limit.
+    /// The shortest and the longest pause.
     #[must_use]
-    pub const fn reads_in_first_minute(self, reads: Option<u32>) -> Self {
-        Self { first_minute: reads, ..self }
+    pub const fn bounds(self) -> (Duration, Duration) {
+        (self.shortest, self.longest)
     }
 
-    /// The shortest pause, the longest pause, and the reads in the first minute.
-    #[must_use]
-    pub const fn bounds(self) -> (Duration, Duration, Option<u32>) {
-        (self.shortest, self.longest, self.first_minute)
+    /// The longest pause of a waiter whose turn is next, before the policy's bounds are applied.
+    pub(crate) fn longest_at_front(self) -> Duration {
+        if self.longest > DEFAULT_LONGEST { self.longest } else { LONGEST_AT_FRONT }
+    }
+
+    /// The policy for polls that two waiters share, with which neither pauses longer than alone.
+    pub(crate) fn as_often_as_both(self, other: Self) -> Self {
+        Self {
+            shortest: self.shortest.min(other.shortest),
+            longest: self.longest.min(other.longest),
+        }
     }
 
     /// Returns the policy if its values are within their bounds. The setters cannot fail, so an
@@ -108,17 +103,10 @@ impl PollPolicy {
     /// # Errors
     /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
     pub(crate) fn check(self) -> Result<Self> {
-        // The pauses double from the shortest to the longest. A pause of zero would never grow, and
-        // a longest one below the shortest leaves none that satisfies both.
+        // A pause of zero would be a busy loop, and a longest one below the shortest leaves none that
+        // satisfies both.
         check_duration("the shortest pause between polls", self.shortest, MILLISECOND..=MAX_DELAY)?;
         check_duration("the longest pause between polls", self.longest, self.shortest..=MAX_DELAY)?;
-
-        // `None` means no limit, which is always allowed.
-        if self.first_minute.is_some_and(|reads| reads < MIN_READS_IN_FIRST_MINUTE) {
-            return Err(invalid_options(format!(
-                "the first minute of a wait needs at least {MIN_READS_IN_FIRST_MINUTE} reads"
-            )));
-        }
         Ok(self)
     }
 }
@@ -150,8 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn first_minute_needs_five_reads() {
-        assert!(PollPolicy::new().reads_in_first_minute(Some(4)).check().is_err());
-        assert!(PollPolicy::new().reads_in_first_minute(Some(5)).check().is_ok());
+    fn shared_polls_take_the_lower_of_each_bound() {
+        let steady = Duration::from_secs(4);
+        let shared = PollPolicy::new().shortest(steady).longest(steady);
+
+        assert_eq!(shared.as_often_as_both(PollPolicy::new()), PollPolicy::new().longest(steady));
     }
 }

@@ -15,8 +15,10 @@ use crate::convert::values::Seconds;
 /// - shortest, longest: the limits of the pause between two polls, by
 ///   default 0.005 and 5 seconds. The pauses are short when a wait begins,
 ///   and get longer while the lock stays busy.
-/// - reads_in_first_minute: the most polls that a waiter makes in the first
-///   minute of its wait. None removes the limit.
+///
+/// The first waiter in a lock's queue polls at least twice a second, unless
+/// `shortest` forbids that or `longest` is above 5 seconds. Every waiter in
+/// the queue polls at least three times per TTL, and every 20 seconds.
 #[pyclass(frozen, from_py_object, weakref, module = "leaselock")]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Polling {
@@ -32,16 +34,9 @@ impl From<Polling> for PollPolicy {
 #[pymethods]
 impl Polling {
     #[new]
-    #[pyo3(
-        signature = (*, shortest = None, longest = None, reads_in_first_minute = Some(30)),
-        text_signature = "(*, shortest=None, longest=None, reads_in_first_minute=30)",
-    )]
-    fn new(
-        shortest: Option<Seconds>,
-        longest: Option<Seconds>,
-        reads_in_first_minute: Option<u32>,
-    ) -> Self {
-        let mut policy = PollPolicy::new().reads_in_first_minute(reads_in_first_minute);
+    #[pyo3(signature = (*, shortest = None, longest = None))]
+    fn new(shortest: Option<Seconds>, longest: Option<Seconds>) -> Self {
+        let mut policy = PollPolicy::new();
         if let Some(shortest) = shortest {
             policy = policy.shortest(shortest.into());
         }
@@ -59,21 +54,19 @@ impl Polling {
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let (shortest, longest, reads_in_first_minute) = self.policy.bounds();
+        let (shortest, longest) = self.policy.bounds();
         let keywords = PyDict::new(py);
         keywords.set_item("shortest", shortest.as_secs_f64())?;
         keywords.set_item("longest", longest.as_secs_f64())?;
-        keywords.set_item("reads_in_first_minute", reads_in_first_minute)?;
         pickle::recipe(py.get_type::<Self>().into_any(), (), Some(&keywords))
     }
 
     fn __repr__(&self) -> String {
-        let (shortest, longest, reads) = self.policy.bounds();
+        let (shortest, longest) = self.policy.bounds();
         format!(
-            "leaselock.Polling(shortest={}, longest={}, reads_in_first_minute={})",
+            "leaselock.Polling(shortest={}, longest={})",
             shortest.as_secs_f64(),
             longest.as_secs_f64(),
-            reads.map_or("None".to_owned(), |reads| reads.to_string()),
         )
     }
 }

@@ -18,7 +18,7 @@ mod sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::options::LeaseConfig;
+use crate::lease::options::{LeaseConfig, PollPolicy};
 use crate::machine::acquire::decide::Decider;
 pub(super) use crate::machine::acquire::decide::{Earlier, Next, View};
 use crate::machine::acquire::outage::{
@@ -35,7 +35,7 @@ use crate::machine::io::{AcquireRequest, Event, Role, SessionState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, ReleaseEstimate, ticket_time};
+use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, longest_pause_with, ticket_time};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::record::{Kind, Record, SessionAddress};
@@ -381,27 +381,23 @@ impl Acquirers {
         // One read serves all of them, so it has to come as early as the one with the least
         // patience would want it. If that one has come or gone, the old schedule no longer fits.
         let policies = self.pending.iter().map(|acquire| acquire.request().config.polling);
-        let Some(policy) = policies.min_by_key(|policy| policy.longest) else { return false };
+        let Some(policy) = policies.reduce(PollPolicy::as_often_as_both) else { return false };
         if self.polls.as_ref().is_some_and(|polls| polls.policy() != policy) {
             self.polls = None;
         }
-        let polls = self.polls.get_or_insert_with(|| PollSchedule::new(policy).into());
-
         let now = cx.now.boot;
+        let polls = self.polls.get_or_insert_with(|| PollSchedule::new(policy, now).into());
+
         let first = &self.pending[first_blocked];
-        // Without a ticket and without a holder, as when a waiter blocks a free lock, there is no
-        // release to aim at, and the schedule goes on as it is.
-        if let Some(outlook) = first.waiter().outlook() {
-            polls.on_outlook(outlook);
-        } else if let (Some(record), Some(holder)) = (snapshot.record(), snapshot.holder()) {
-            let estimate = ReleaseEstimate::new(record, holder.id, &first.request().config.owner);
-            polls.on_holder_seen(&estimate, snapshot.unchanged_since(holder).unwrap_or(now), now);
+        polls.on_waiter(first.request().since.boot, first.waiter().outlook());
+        for ticket in self.pending.iter().filter_map(|acquire| acquire.waiter().ticket()) {
+            polls.poll_by(now.plus(longest_pause_with(ticket)));
         }
 
         let next = polls.next_poll(now, cx.env.store().round_trip, cx.env.rng());
         let is_due = cx.poll_deadline(next);
         if is_due {
-            polls.on_polled(now);
+            polls.on_polled();
         }
         is_due
     }

@@ -196,7 +196,8 @@ async fn waiting_costs_one_conditional_read_per_poll_and_one_write() {
     assert_eq!(clock.now().boot.since(began), Duration::from_secs(60));
     // A renewal of the holder meets the waiter hint, and reads it back.
     assert_eq!(minute.gets, 2, "only the first read is unconditional: {minute:?}");
-    assert!((20..=30).contains(&minute.conditional_gets), "{minute:?}");
+    // It soon is the first in the queue, and polls twice a second.
+    assert!((100..=140).contains(&minute.conditional_gets), "{minute:?}");
     assert_eq!(minute.creates + minute.overwrites, 0, "{minute:?}");
     let others = minute.updates - guard.watch().status().renewals;
     assert_eq!(others, 2, "the waiter hint, and the renewal that it refused: {minute:?}");

@@ -25,6 +25,7 @@ mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
 mod shards;
+mod speed;
 mod testing;
 mod testing_page;
 mod testing_paused;

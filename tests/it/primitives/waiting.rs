@@ -181,23 +181,26 @@ async fn waiter_at_its_timeout_takes_no_ticket() {
 }
 
 #[tokio::test]
-async fn waiter_keeps_to_its_reads_per_minute() {
+async fn pauses_without_a_ticket_keep_growing_although_the_holder_changes_at_every_poll() {
     let world = World::new();
     let mut guard = world.lock().await.acquire().await.expect("acquires");
     let (lock, own) = world.lock_without_queue().await;
-    let waiting = tokio::spawn(async move { lock.acquire_timeout(60 * SECOND).await });
+    let waiting = tokio::spawn(async move { lock.acquire().await });
     run_ready_tasks().await;
-    for _ in 0..119 {
-        world.clock.pass(SECOND / 2).await;
-        guard.release().await.expect("releases");
-        guard = world.lock().await.try_acquire().await.expect("is free");
+
+    let mut reads_in_each_half_minute = Vec::new();
+    for _ in 0..4 {
+        own.reset();
+        for _ in 0..60 {
+            world.clock.pass(SECOND / 2).await;
+            guard.release().await.expect("releases");
+            guard = world.lock().await.try_acquire().await.expect("is free");
+        }
+        reads_in_each_half_minute.push(own.counts().reads());
     }
-    world.clock.advance(Duration::from_millis(499));
-    run_ready_tasks().await;
-    let reads = own.counts().reads();
-    // The refused listing is followed by one more read.
-    assert!((26..=31).contains(&reads), "{reads} reads");
-    waiting.abort();
+    let reads = reads_in_each_half_minute;
+    assert!(reads[1] <= 15 && (6..=8).contains(&reads[3]), "{reads:?}");
+    assert!(!waiting.is_finished());
     assert!(guard.is_held());
 }
 

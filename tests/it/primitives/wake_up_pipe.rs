@@ -69,8 +69,9 @@ impl World {
     }
 }
 
+/// A waiter with a ticket would poll by itself after 20 s.
 async fn woken<T>(waiter: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), waiter).await.expect("the waiter was not woken")
+    tokio::time::timeout(Duration::from_secs(15), waiter).await.expect("the waiter was not woken")
 }
 
 #[tokio::test]

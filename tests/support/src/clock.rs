@@ -73,12 +73,17 @@ impl ManualClock {
 
     /// Lets time pass until `work` is done, in steps of 0.1 s.
     pub async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
+        self.passing_in_steps(Duration::from_millis(100), work).await
+    }
+
+    /// Lets time pass until `work` is done. Every sleep ends up to one `step` late.
+    pub async fn passing_in_steps<T>(&self, step: Duration, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 biased;
                 output = &mut work => return output,
-                () = run_ready_tasks() => while !self.advance_and_wake(Duration::from_millis(100)) {
+                () = run_ready_tasks() => while !self.advance_and_wake(step) {
                     // Other threads may have work to do.
                     tokio::task::yield_now().await;
                     if self.sleepers() == 0 {

@@ -154,7 +154,7 @@ impl Config {
 
     /// The lease config of all acquisitions of a process after this number of restarts.
     pub(super) fn lease_config(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
-        let never = PollPolicy::new().shortest(HOUR).longest(HOUR).reads_in_first_minute(None);
+        let never = PollPolicy::new().shortest(HOUR).longest(HOUR);
         let mut options = LockOptions::new()
             .ttl(self.ttl)
             .store_clock(self.store_clock.is_some())
