@@ -1,18 +1,23 @@
 //! [`MultiLock`]: several locks at once, all of them or none.
 //!
-//! Each lock is an ordinary one with a lease of its own. Every caller acquires them one after the
-//! other, in the order of their names. No caller therefore waits for a lock while it holds a later
-//! one, so waiters cannot form a cycle.
+//! Each lock is an ordinary one with a lease of its own. Waiters cannot form a cycle, because of one
+//! rule: nobody *waits* for a lock while holding one with a later name.
+//!
+//! So we wait for the first name, and then try a *window* of the next ones at once, without
+//! waiting. It grows while all are free. If one is busy, we give back those after it, wait for it,
+//! and begin again with a small window. Trying all names at once would be faster still, but callers
+//! with equal names would then each win a part.
 //!
 //! An *attempt* is one pass over the names. If a lock is lost while we wait for a later one, we
 //! cannot simply acquire it again, since that would break the order. We release all of them and
 //! begin another attempt.
 //!
-//! Everything runs in the caller's future. If that is dropped, so are the guards that it has
-//! collected, which releases them.
+//! Everything runs in the caller's future. If that is dropped, the locks that it has collected are
+//! released as unused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -29,18 +34,27 @@ use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
+use crate::storage::is_transient;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
+
+/// How many names are tried at once after a wait, and the factor by which that number grows.
+const FIRST_WINDOW: usize = 4;
+const WINDOW_GROWTH: usize = 4;
+
+/// The most names that are tried at once. This bounds the writes that one busy name can waste.
+const MAX_WINDOW: usize = 64;
 
 /// Several locks of one store that are acquired together: all of them or none. Cheap to clone.
 /// Nothing is sent before the first acquisition.
 ///
-/// The order of the names does not matter, and duplicates count once. The library always locks in
-/// the order of names, so callers cannot deadlock. If you acquire another lock while you hold some,
-/// keep that order yourself.
+/// The order of the names does not matter, and duplicates count once. The library never waits for a
+/// lock while it holds one with a later name, so callers cannot deadlock. If you acquire another
+/// lock while you hold some, keep the order of names yourself.
 ///
 /// The locks do not change hands in one instant: the first ones are held during the wait for the
-/// last one.
+/// last one. Up to 64 locks are tried at once, so those after a busy one may be held for a moment
+/// too. Their histories then show a hold that was [abandoned](crate::inspect::EndReason::Abandoned).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -77,7 +91,7 @@ impl MultiLock {
         Self { target, names, options: LockOptions::default() }
     }
 
-    /// The names, in the order of acquisition.
+    /// The names, sorted.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str)
     }
@@ -85,7 +99,7 @@ impl MultiLock {
     option_methods!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
 
     waiting_methods! {
-        /// Acquires all locks, one after the other. Waits while somebody else holds one of them.
+        /// Acquires all locks. Waits while somebody else holds one of them.
         ///
         /// If a lock is still busy at the limit, the locks that were acquired before are released.
         /// If one is lost during the wait for another, the call starts again within the same limit.
@@ -106,13 +120,14 @@ impl MultiLock {
 
     async fn contend(&self, wait: Wait) -> Result<MultiLockGuard> {
         let config = self.check()?;
+        let allowance = config.request_allowance();
         loop {
-            let mut guards = Vec::with_capacity(self.names.len());
-            match self.attempt(wait, &mut guards).await {
-                Ok(Attempt::AllHeld) => return Ok(MultiLockGuard { guards }),
-                Ok(Attempt::OneLost) => self.abandon(guards, config.request_allowance()).await,
+            let mut held = Unused::default();
+            match self.attempt(wait, allowance, &mut held).await {
+                Ok(Attempt::AllHeld) => return Ok(MultiLockGuard { guards: held.into_guards() }),
+                Ok(Attempt::OneLost) => self.abandon(held, allowance).await,
                 Err(error) => {
-                    self.abandon(guards, config.request_allowance()).await;
+                    self.abandon(held, allowance).await;
                     return Err(error);
                 }
             }
@@ -132,49 +147,82 @@ impl MultiLock {
         self.options.check()
     }
 
-    /// Acquires each lock in turn, and adds its guard to `guards`. They stay there after a failure
-    /// too, for the caller to release.
-    async fn attempt(&self, wait: Wait, guards: &mut Vec<LockGuard>) -> Result<Attempt> {
+    /// Acquires all locks, and adds their guards to `held`. They stay there after a failure too, for
+    /// the caller to release.
+    async fn attempt(&self, wait: Wait, allowance: Duration, held: &mut Unused) -> Result<Attempt> {
         // Each lock gets an entry and a lease of its own: it is not handed over by another task.
         let options = LockOptions { local_handoff: false, ..self.options.clone() };
+        let target = |name: &String| LockTarget { name: name.clone(), ..self.target.clone() };
+        let targets: Vec<_> = self.names.iter().map(target).collect();
 
         let mut losses = FuturesUnordered::new();
-        for name in &self.names {
-            let target = LockTarget { name: name.clone(), ..self.target.clone() };
-            let acquisition = target.guard(&options, wait);
+        let mut width = 1;
+        while held.guards.len() < targets.len() {
+            let start = held.guards.len();
+            let window = start..targets.len().min(start + width);
+
+            // For a single name we may wait, because we hold only earlier ones. Several get a
+            // deadline that has passed. Unlike a `Try`, that does not retry in an outage, which
+            // could outlast the caller's timeout.
+            let may_wait = window.len() == 1;
+            let began = self.clock().now().boot;
+            let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
+            let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
             // After a loss this attempt cannot succeed, and waiting on would block others for
             // nothing.
-            let guard = tokio::select! {
+            let mut failures = tokio::select! {
                 biased;
                 Some(_) = losses.next() => return Ok(Attempt::OneLost),
-                acquired = acquisition => acquired?,
+                failures = acquisitions => failures,
             };
 
-            // Suspend `max_hold`. It limits the caller's work, and a long wait for the other locks
-            // would use it up before that work begins.
-            guard.state.delay_max_hold(Duration::MAX);
-            losses.push(guard.lost());
-            guards.push(guard);
+            // Waiting would not help with such an error, and only put off its report.
+            let is_permanent =
+                |error: &Error| error.kind() != ErrorKind::Busy && !is_transient(error);
+            if let Some(index) = failures.iter().position(|(_, error)| is_permanent(error)) {
+                return Err(failures.swap_remove(index).1);
+            }
+
+            match failures.into_iter().min_by_key(|(index, _)| *index) {
+                None if width == 1 => width = FIRST_WINDOW,
+                None => width = MAX_WINDOW.min(width * WINDOW_GROWTH),
+                Some((missing, error)) => {
+                    // "Busy" only counts if we have looked at the deadline or later.
+                    let failed_at = if error.kind() == ErrorKind::Busy {
+                        began
+                    } else {
+                        self.clock().now().boot
+                    };
+                    if may_wait || wait.is_over(failed_at) {
+                        return Err(error);
+                    }
+                    // We are about to wait for this lock, so we must not hold a later one.
+                    self.abandon(held.split_off(missing), allowance).await;
+                    width = 1;
+                }
+            }
+            losses.extend(held.guards.range(window).map(|(_, guard)| guard.lost()));
         }
 
         // A lease may have ended without `losses` having reported it yet.
-        if !guards.iter().all(LockGuard::is_held) {
+        if !held.guards.values().all(LockGuard::is_held) {
             return Ok(Attempt::OneLost);
         }
 
         // The work begins now, and so does `max_hold` for every lock.
-        for guard in guards.iter() {
+        for guard in held.guards.values() {
             guard.state.delay_max_hold(guard.state.held_for());
         }
         Ok(Attempt::AllHeld)
     }
 
-    /// Releases the locks of a failed attempt as unused.
+    /// Releases locks that an attempt cannot keep.
     ///
     /// We wait for the releases so that the caller's next attempt does not find its own entries. We
     /// wait only for `allowance`, so that a slow store cannot delay the result for long. Late
     /// releases complete in the background.
-    async fn abandon(&self, guards: Vec<LockGuard>, allowance: Duration) {
+    async fn abandon(&self, unused: Unused, allowance: Duration) {
+        let guards = unused.into_guards();
         if guards.is_empty() {
             return;
         }
@@ -184,6 +232,66 @@ impl MultiLock {
         // The timer runs in a task of the library, because the caller may have no runtime.
         let wait_for_releases = async move { Ok(timeout(&*clock, allowance, releases).await) };
         let _ = self.target.client.call(wait_for_releases).await;
+    }
+}
+
+/// Acquires the `window` of `targets` at once, and adds their guards to `held`. Returns the index and
+/// the error of each that has failed.
+async fn acquire_each(
+    targets: &[LockTarget],
+    window: Range<usize>,
+    options: &LockOptions,
+    wait: Wait,
+    held: &mut Unused,
+) -> Vec<(usize, Error)> {
+    let mut acquisitions = FuturesUnordered::new();
+    for index in window {
+        acquisitions.push(async move { (index, targets[index].guard(options, wait).await) });
+    }
+
+    let mut failures = Vec::new();
+    while let Some((index, acquired)) = acquisitions.next().await {
+        match acquired {
+            Ok(guard) => {
+                // Suspend `max_hold`. It limits the caller's work, and a long wait for the other
+                // locks would use it up before that work begins.
+                guard.state.delay_max_hold(Duration::MAX);
+                held.guards.insert(index, guard);
+            }
+            Err(error) => failures.push((index, error)),
+        }
+    }
+    failures
+}
+
+/// The guards that an attempt has collected. No work has run under them.
+#[derive(Default)]
+struct Unused {
+    /// By the index of their names.
+    guards: BTreeMap<usize, LockGuard>,
+}
+
+impl Unused {
+    /// Takes out the guards from `index` on.
+    fn split_off(&mut self, index: usize) -> Self {
+        Self { guards: self.guards.split_off(&index) }
+    }
+
+    /// The guards in the order of their names.
+    fn into_guards(mut self) -> Vec<LockGuard> {
+        std::mem::take(&mut self.guards).into_values().collect()
+    }
+}
+
+impl Drop for Unused {
+    /// Dropping the guards would release the locks too, but their histories would then show ordinary
+    /// holds. That would hide from the next holder how the last real hold has ended.
+    fn drop(&mut self) {
+        for guard in std::mem::take(&mut self.guards).into_values() {
+            // The call starts the release. Its future would only report the outcome.
+            let outcome = guard.abandon();
+            drop(outcome);
+        }
     }
 }
 

@@ -207,7 +207,7 @@ impl Store {
     }
 
     /// One `Lock` that stands for all of `names`: you get all of them or none.
-    /// leaselock acquires them in a fixed order, so two callers cannot
+    /// leaselock waits for them in a fixed order, so two callers cannot
     /// deadlock, even if they list the names in different orders.
     #[pyo3(signature = (names, **options))]
     fn lock_all(&self, names: Vec<String>, options: Option<&Keywords<'_>>) -> PyResult<Lock> {

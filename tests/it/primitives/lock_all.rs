@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use leaselock::inspect::LockState;
+use leaselock::clock::Clock;
+use leaselock::inspect::{EndReason, LockState};
 use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockOptions, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::exclusion::ExclusionChecker;
@@ -74,9 +75,9 @@ async fn busy_lock_leaves_the_others_free(test_store: TestStore) {
     let info = all.try_acquire().await.expect_busy();
     assert_eq!((info.name.as_str(), info.holders[0].id), ("b", other.id()));
     assert_eq!(info.holders[0].owner.label, "them");
-    // "a" was acquired and released again. "c" comes after "b", and was never touched.
+    // "a" was acquired and released again, and so was "c", which is tried together with "b".
     assert_eq!(state(&elsewhere, "a").await, LockState::Free);
-    assert_eq!(state(&elsewhere, "c").await, LockState::Absent);
+    assert_eq!(state(&elsewhere, "c").await, LockState::Free);
     let earlier = elsewhere.lock("a").inspect().await.expect("reads").token.expect("was taken");
     all.acquire_timeout(SECOND / 2).await.expect_busy();
     assert_eq!(state(&elsewhere, "a").await, LockState::Free);
@@ -234,8 +235,125 @@ async fn acquired_locks_are_released_if_a_later_one_is_held() {
     let all = world.open().await.lock_all(["a", "b", "c", "d"]);
     let info = all.try_acquire().await.expect_busy();
     assert_eq!(info.name, "c");
-    assert_eq!(written(&writes), ["+a.lock", "+b.lock", "-a.lock", "-b.lock"]);
+    assert_eq!(
+        written(&writes),
+        ["+a.lock", "+b.lock", "+d.lock", "-a.lock", "-b.lock", "-d.lock"]
+    );
     drop(other);
+}
+
+#[tokio::test]
+async fn waiter_holds_no_lock_after_the_one_that_it_waits_for() {
+    let world = World::new();
+    let store = world.open().await;
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let c = store.lock("c").acquire().await.expect("acquires");
+    let g = store.lock("g").acquire().await.expect("acquires");
+    let all = world.open().await.lock_all(names);
+    let waiting = tokio::spawn(async move { all.acquire().await });
+    let held = async || {
+        let states = join_all(names.map(|name| state(&store, name))).await;
+        let held = names.into_iter().zip(states).filter(|(_, state)| *state == LockState::Held);
+        held.map(|(name, _)| name).collect::<String>()
+    };
+
+    world.pass(SECOND).await;
+    assert_eq!(held().await, "abcg");
+    assert_eq!(state(&store, "d").await, LockState::Free, "it was tried, and given back");
+    c.release().await.expect("releases");
+    world.pass(SECOND).await;
+    assert_eq!(held().await, "abcdefg");
+    g.release().await.expect("releases");
+
+    let guard = world.passing(waiting).await.expect("no panic").expect("acquires");
+    assert_eq!(guard.guards().iter().map(|guard| guard.name()).collect::<Vec<_>>(), names);
+    assert!(guard.is_held());
+}
+
+#[tokio::test]
+async fn locks_that_are_given_back_do_not_hide_how_the_hold_before_has_ended() {
+    let world = World::new();
+    let store = world.open().await;
+    for name in ["a", "c"] {
+        let guard = store.lock(name).acquire().await.expect("acquires");
+        guard.mark_failed("the disk is full");
+        guard.release().await.expect("releases");
+    }
+    let _held = store.lock("b").acquire().await.expect("acquires");
+
+    // The call gives back "c" before it waits, and "a" when it is cancelled.
+    let all = world.open().await.lock_all(["a", "b", "c"]);
+    let waiting = tokio::spawn(async move { all.acquire().await.map(drop) });
+    world.pass(SECOND).await;
+    waiting.abort();
+    world.pass(SECOND).await;
+
+    for name in ["a", "c"] {
+        let guard = store.lock(name).try_acquire().await.expect("is free");
+        assert_eq!(guard.previous().map(|hold| hold.ended), Some(EndReason::Failed), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn denied_lock_fails_the_call_although_an_earlier_one_is_busy() {
+    let world = World::new();
+    let store = world.open().await;
+    let _held = store.lock("b").acquire().await.expect("acquires");
+    let all = world.open().await.lock_all(["a", "b", "c", "d"]);
+    world.objects.on_request(|request| match (request.verb, request.key.as_ref()) {
+        (Verb::Put, "c.lock") => Fate::DENIED,
+        _ => Fate::Plain,
+    });
+
+    let error = world.passing(all.acquire_timeout(LONG)).await.expect_err("is denied");
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+    for name in ["a", "d"] {
+        assert_eq!(state(&store, name).await, LockState::Free, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn outage_of_one_lock_is_borne_until_the_timeout_and_no_longer() {
+    for (outage, limit) in [(20 * SECOND, LONG), (LONG, 2 * SECOND)] {
+        let world = World::new();
+        let all = world.open().await.lock_all(["a", "b", "c", "d"]);
+        let (clock, began) = (world.clock.clone(), world.clock.now());
+        world.objects.on_request(move |request| {
+            let is_lost = request.key.as_ref() == "c.lock" && clock.now().since(began) < outage;
+            if is_lost { Fate::Lost } else { Fate::Plain }
+        });
+
+        let outcome = world.passing(all.acquire_timeout(limit)).await;
+        let expected = if outage < limit { Ok(()) } else { Err(ErrorKind::Unavailable) };
+        assert_eq!(outcome.map(drop).map_err(|error| error.kind()), expected);
+        let took = world.clock.now().since(began);
+        assert!(took < limit + 5 * SECOND, "{took:?}");
+    }
+}
+
+#[tokio::test]
+async fn fair_call_does_not_overtake_the_waiter_of_a_lock_that_it_only_tries() {
+    let world = World::new();
+    let store = world.open().await;
+    let held = store.lock("b").acquire().await.expect("acquires");
+    let lock = world.open().await.lock("b").fair();
+    let earlier = tokio::spawn(async move { lock.acquire().await });
+    world.pass(5 * SECOND).await;
+    // Without a listing the release admits nobody, so the lock is free although somebody waits.
+    world.objects.on_request(|request| match request.verb {
+        Verb::List => Fate::DENIED,
+        _ => Fate::Plain,
+    });
+    held.release().await.expect("releases");
+    world.objects.on_request(|_| Fate::Plain);
+    assert_eq!(state(&store, "b").await, LockState::Free);
+
+    let all = world.open().await.lock_all(["a", "b", "c"]).options(LockOptions::new().fair());
+    let later = tokio::spawn(async move { all.acquire().await });
+    world.pass(2 * SECOND).await;
+    assert!(earlier.is_finished() && !later.is_finished());
+    earlier.await.expect("no panic").expect("acquires").release().await.expect("releases");
+    assert!(world.passing(later).await.expect("no panic").expect("acquires").is_held());
 }
 
 #[tokio::test]
@@ -257,20 +375,19 @@ async fn timeout_covers_all_locks_together() {
     let store = world.open().await;
     let a = store.lock("a").acquire().await.expect("acquires");
     let _b = store.lock("b").acquire().await.expect("acquires");
-    let begun = leaselock::clock::Clock::now(&world.clock);
+    let begun = world.clock.now();
     let all = world.open().await.lock_all(["a", "b"]);
     let waiting = all.acquire_timeout(10 * SECOND);
     let waiting = async {
         let (waited, ()) = tokio::join!(waiting, async {
-            let clock = &world.clock;
-            leaselock::clock::Clock::sleep_until(clock, begun.boot.plus(6 * SECOND)).await;
+            world.clock.sleep_until(begun.boot.plus(6 * SECOND)).await;
             a.release().await.expect("releases");
         });
         waited
     };
     let info = world.passing(waiting).await.expect_busy();
     assert_eq!(info.name, "b");
-    let took = leaselock::clock::Clock::now(&world.clock).since(begun);
+    let took = world.clock.now().since(begun);
     assert!((10 * SECOND..12 * SECOND).contains(&took), "{took:?}");
 }
 

@@ -1,13 +1,16 @@
 //! How long callers wait, in virtual time, on a store whose reads take 25 ms and whose writes 60 ms.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::once::Outcome;
-use leaselock::{Lock, LockGuard, PollPolicy, Store};
+use leaselock::{FencingToken, Lock, LockGuard, PollPolicy, Store};
 use leaselock_test_support::bucket::{Bucket, Verb};
 use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::exclusion::ExclusionChecker;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Half of a read, and of a write or a listing, are multiples of this.
@@ -179,4 +182,71 @@ async fn task_that_polls_rarely_does_not_slow_down_another_of_its_process() {
     let both = async { tokio::join!(world.gap(&holder, SECOND, &lock), other_task) };
     let (gap, ()) = world.run(both).await;
     assert!(gap <= ms(500), "{gap:?}");
+}
+
+fn names(numbers: impl IntoIterator<Item = u64>) -> Vec<String> {
+    numbers.into_iter().map(|number| format!("accounts/{number:03}")).collect()
+}
+
+#[tokio::test]
+async fn lock_all_takes_a_hundred_free_names_in_a_few_round_trips() {
+    let world = World::new();
+    let (store, own) = world.counted_process(1).await;
+    // The first lock of a process may have to check the store.
+    let _first = world.run(store.lock("x").acquire()).await.expect("acquires");
+    own.reset();
+
+    let began = world.clock.now();
+    let guard = world.run(store.lock_all(names(0..100)).acquire()).await.expect("acquires");
+    let took = world.clock.now().since(began);
+    println!("100 names in {took:?}");
+    assert!(took <= ms(600), "{took:?}");
+    assert_eq!((guard.guards().len(), own.counts().total()), (100, 200));
+}
+
+/// Lets one process for each of these `sets` lock it ten times for 0.1 s. Returns their waits.
+async fn keep_locking(sets: Vec<Vec<String>>) -> Vec<Duration> {
+    let world = World::new();
+    let checkers: BTreeMap<_, _> =
+        sets.iter().flatten().map(|name| (name.as_str(), ExclusionChecker::new())).collect();
+    let mut locks = Vec::new();
+    for (seed, set) in (1..).zip(&sets) {
+        locks.push(world.process(seed).await.lock_all(set));
+    }
+
+    let processes = locks.iter().map(async |all| {
+        let mut waits = Vec::new();
+        for _ in 0..10 {
+            let began = world.clock.now();
+            let guard = all.acquire_timeout(120 * SECOND).await.expect("does not deadlock");
+            waits.push(world.clock.now().since(began));
+
+            let enter = |(name, token): (&str, FencingToken)| checkers[name].enter(token.get());
+            let inside: Vec<_> = guard.tokens().into_iter().map(enter).collect();
+            world.sleep(ms(100)).await;
+            drop(inside);
+            guard.release().await.expect("releases");
+        }
+        waits
+    });
+    let waits = world.run(join_all(processes)).await.concat();
+    for checker in checkers.values() {
+        checker.assert_clean();
+    }
+    waits
+}
+
+#[tokio::test]
+async fn four_processes_that_keep_locking_the_same_twenty_names_wait_briefly() {
+    let waits = keep_locking(vec![names(0..20); 4]).await;
+
+    println!("a mean wait of {:?}, at most {:?}", mean(&waits), waits.iter().max());
+    assert!(mean(&waits) <= ms(2500), "{waits:?}");
+}
+
+/// Each begins with a name of its own, so they meet in the middle of their windows.
+#[tokio::test]
+async fn processes_that_keep_locking_overlapping_names_do_not_deadlock() {
+    let set = |own: u64| names((10..30).filter(|number| number % 5 != own).chain([own]));
+    assert_eq!(keep_locking((0..5).map(set).collect()).await.len(), 50);
 }
