@@ -3,13 +3,16 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::Entry;
 use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    Running, Sandbox, assert_code, line_of, lives, pid_in, report, stderr, stdout, wait_for,
-    wait_until, watchdog_of,
+    Running, Sandbox, assert_code, leaselock, line_of, lives, pid_in, report, stderr, stdout,
+    wait_for, wait_until, watchdog_of,
 };
 
 /// Records its term and its process number, and runs on.
@@ -261,4 +264,34 @@ fn standby_takes_no_ticket() {
     wait_until("the sign of a waiter", || sandbox.record("a").text().contains("wanted_since"));
 
     assert_eq!(sandbox.show("a")["waiters"], serde_json::json!([]));
+}
+
+/// OPERATIONS.md prices a standby by its polls alone.
+#[test]
+#[ignore = "needs an emulator"]
+#[allow(clippy::disallowed_methods, reason = "the command runs in real time")]
+fn standby_on_ministack_only_reads_the_record_and_ever_more_rarely() {
+    let url = Backend::Ministack.fresh_url();
+    let (proxy, proxied_url) = url.proxied();
+    let sandbox = Sandbox::new();
+    let start = |url: &str, ttl| {
+        let arguments = ["elect", "--ttl", ttl, "a", "--", "sh", "-c", LEAD];
+        Running::start(leaselock(url, sandbox.files()).args(arguments))
+    };
+    let _leader = start(url.as_str(), "1h");
+    term(&sandbox, 0);
+
+    // With this TTL, a ticket would be renewed about once a second.
+    let _standby = start(&proxied_url, "3s");
+    let is_sign = |entry: &Entry| entry.method == "PUT" && entry.path.ends_with("/a.lock");
+    wait_until("the sign of a waiter", || proxy.log().iter().any(is_sign));
+    let began = Instant::now();
+    proxy.clear_log();
+    wait_until("twenty more requests", || proxy.log().len() >= 20);
+
+    let log = proxy.log();
+    let is_poll = |entry: &Entry| entry.method == "GET" && entry.path.ends_with("/a.lock");
+    assert!(log.iter().all(is_poll), "{log:?}");
+    // It has waited for 1.5 s or more, and each pause adds at least 3/64 to that.
+    assert!(began.elapsed() >= Duration::from_millis(1500), "{:?}", began.elapsed());
 }
