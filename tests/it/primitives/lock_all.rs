@@ -334,19 +334,16 @@ async fn outage_of_one_lock_is_borne_until_the_timeout_and_no_longer() {
 #[tokio::test]
 async fn fair_call_does_not_overtake_the_waiter_of_a_lock_that_it_only_tries() {
     let world = World::new();
-    let store = world.open().await;
-    let held = store.lock("b").acquire().await.expect("acquires");
+    let own = Bucket::new(world.objects.as_store());
+    let holder = world.clock.process(own.as_store()).open().await.expect("opens");
+    let held = holder.lock("b").acquire().await.expect("acquires");
     let lock = world.open().await.lock("b").fair();
     let earlier = tokio::spawn(async move { lock.acquire().await });
     world.pass(5 * SECOND).await;
     // Without a listing the release admits nobody, so the lock is free although somebody waits.
-    world.objects.on_request(|request| match request.verb {
-        Verb::List => Fate::DENIED,
-        _ => Fate::Plain,
-    });
+    own.deny_lists();
     held.release().await.expect("releases");
-    world.objects.on_request(|_| Fate::Plain);
-    assert_eq!(state(&store, "b").await, LockState::Free);
+    assert_eq!(state(&world.open().await, "b").await, LockState::Free);
 
     let all = world.open().await.lock_all(["a", "b", "c"]).options(LockOptions::new().fair());
     let later = tokio::spawn(async move { all.acquire().await });

@@ -104,7 +104,7 @@ async fn duplicate_of_once_has_the_result_soon_after_the_work() {
                 ended = world.clock.now();
                 Ok::<_, Infallible>(tenths)
             };
-            first.once(&key).run(work).await.expect("runs");
+            assert!(matches!(first.once(&key).run(work).await, Ok(Outcome::Ran(_))));
             ended
         };
         let repeating = async {
@@ -191,9 +191,11 @@ fn names(numbers: impl IntoIterator<Item = u64>) -> Vec<String> {
 #[tokio::test]
 async fn lock_all_takes_a_hundred_free_names_in_a_few_round_trips() {
     let world = World::new();
-    let (store, own) = world.counted_process(1).await;
-    // The first lock of a process may have to check the store.
-    let _first = world.run(store.lock("x").acquire()).await.expect("acquires");
+    // This store's responses have no dates, so the first token of a new name would cost extra requests.
+    let other = world.process(1).await.lock_all(names(0..100));
+    let used = world.run(other.acquire()).await.expect("acquires");
+    world.run(used.release()).await.expect("releases");
+    let (store, own) = world.counted_process(2).await;
     own.reset();
 
     let began = world.clock.now();
