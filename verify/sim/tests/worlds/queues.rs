@@ -51,7 +51,7 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
     // The shortest and the longest hold in milliseconds, and the percentage of possible turns that must happen.
     let equal = [(0, 0, 30), (5, 5, 60), (20, 20, 75), (100, 100, 70), (500, 500, 50)];
     for (shortest, longest, least) in
-        equal.into_iter().chain([(0, 20, 70), (0, 200, 60), (0, 1000, 50)])
+        equal.into_iter().chain([(0, 20, 70), (0, 200, 80), (0, 1000, 80)])
     {
         for hosts in [2, 8, 16] {
             let hold = |number| ms(shortest + (longest - shortest) * number / (hosts - 1));
@@ -62,8 +62,9 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
                 contend(world, &holds, |world| world.state().turns.len() > 50).await
             });
             let is_fast = figures.turn * least <= possible * 100;
-            // If the holds differ, waiters cannot aim their polls at the time of their turn.
-            let most = if shortest == longest { 17.0 } else { 25.0 };
+            // If the holds differ, waiters cannot aim their polls at the time of their turn. The next
+            // one then polls about twenty times in each hold, so that the lock is hardly ever idle.
+            let most = if shortest == longest { 17.0 } else { 50.0 };
             println!("{hosts} hosts, holds of {shortest} to {longest} ms: {figures:?}");
             promise(is_fast && figures.requests_each <= most, format!("{holds:?}: {figures:?}"))?;
         }
