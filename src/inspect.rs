@@ -261,7 +261,7 @@ impl LockInfo {
             limit,
             waiters: Vec::new(),
             payload: record.payload.clone(),
-            done: record.done.clone().map(Completed::from),
+            done: record.done.as_deref().cloned().map(Completed::from),
             history: record
                 .history
                 .iter()

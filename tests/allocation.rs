@@ -1,27 +1,35 @@
 //! Checks that reading a guard's state allocates nothing. Programs do that in their innermost loops.
+//! Also checks the memory of a held lease, of which a process may have hundreds of thousands.
 #![allow(unsafe_code, reason = "an allocator that counts")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
 
-use leaselock::LockGuard;
+use leaselock::{LockGuard, Store, TaskRuntime};
+use object_store::ObjectStoreExt;
+use object_store::memory::InMemory;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 struct CountingAllocator;
 
-// SAFETY: every call is forwarded unchanged to the system's allocator. Besides, a thread-local cell is
-// increased. Access to that cell does not allocate, and fails only while the thread ends.
+// SAFETY: every call is forwarded unchanged to the system's allocator. Besides, thread-local cells are
+// changed. Access to them does not allocate, and fails only while the thread ends.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
+        let _ = LIVE_BYTES.try_with(|bytes| bytes.set(bytes.get() + layout.size() as isize));
         // SAFETY: the caller guarantees what the system's allocator requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        let _ = LIVE_BYTES.try_with(|bytes| bytes.set(bytes.get() - layout.size() as isize));
         // SAFETY: the system's allocator allocated this memory, with this layout.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -53,4 +61,26 @@ async fn reading_a_guards_state_allocates_nothing() {
         let count = allocations(|| (0..1000).for_each(|_| read_state(guard)));
         assert_eq!(count, 0, "{}", guard.name());
     }
+}
+
+#[tokio::test]
+async fn held_lease_takes_at_most_3300_bytes() {
+    const LEASES: usize = 1250;
+    let objects = Arc::new(InMemory::new());
+    // All tasks then run on this thread, whose allocations we count.
+    let builder = Store::from_object_store(objects.clone()).runtime(TaskRuntime::Current);
+    let store = builder.check_preconditions(false).open().await.expect("opens");
+    let before = LIVE_BYTES.get();
+
+    let mut guards = Vec::with_capacity(LEASES);
+    for number in 0..LEASES {
+        let lock = store.lock(format!("payments/{number}")).ttl(Duration::from_secs(3600));
+        guards.push(lock.acquire().await.expect("acquires"));
+        // The record would be in a bucket, and not in this process.
+        objects.delete(&format!("payments/{number}.lock").into()).await.expect("deletes");
+    }
+
+    let each = (LIVE_BYTES.get() - before) / LEASES as isize;
+    println!("{each} bytes for each lease");
+    assert!((1000..=3300).contains(&each), "{each} bytes");
 }

@@ -106,7 +106,7 @@ fn expected_result<'a>(
     record: &'a Record,
     expected: Option<FencingToken>,
 ) -> Result<&'a OnceResult> {
-    let Some(done) = &record.done else {
+    let Some(done) = record.done.as_deref() else {
         return Err(match record.holders.first() {
             Some(run) => no_result(key, &format!("{} is running it", *run.owner))
                 .with_hint("nothing was changed; a break stops a run that hangs"),

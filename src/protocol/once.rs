@@ -56,7 +56,7 @@ pub fn finish(
 
     let Completion { result, fingerprint, retention } = completion.clone();
     let mut record = current.clone();
-    record.done = Some(OnceResult::new(runner, result, fingerprint, retention, now));
+    record.done = Some(Box::new(OnceResult::new(runner, result, fingerprint, retention, now)));
     // This kind of record has at most one holder, which is the runner.
     record.move_holders_to_history(|_| Some(EndReason::Finished), now);
     Some(record)

@@ -365,8 +365,13 @@ mod tests {
         let done = |retention| {
             let result = StoredResult::Missing("too large".to_owned());
             let mut record = Record::free(Kind::Once, 1, token(7));
-            record.done =
-                Some(OnceResult::new(&held().holders[0], result, None, retention, wall(1000)));
+            record.done = Some(Box::new(OnceResult::new(
+                &held().holders[0],
+                result,
+                None,
+                retention,
+                wall(1000),
+            )));
             record
         };
         assert_eq!(when_old(&done(None), &ALL), Verdict::Keep(KeptReason::ResultForever));

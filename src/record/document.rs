@@ -57,7 +57,8 @@ pub struct Record {
     pub payload: Option<Payload>,
     /// The result of work that runs once. A record that has one has no holder.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub done: Option<OnceResult>,
+    // Boxed, because the process keeps a record for each lease that it holds.
+    pub done: Option<Box<OnceResult>>,
     /// The members that have opened a latch, in their order and each once. Empty while it is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub arrived: Vec<Arrival>,
@@ -119,7 +120,7 @@ impl Record {
     pub(crate) fn has_unknown_fields(&self) -> bool {
         !self.unknown.is_empty()
             || self.holders.iter().any(HolderEntry::has_unknown_fields)
-            || self.done.as_ref().is_some_and(OnceResult::has_unknown_fields)
+            || self.done.as_deref().is_some_and(OnceResult::has_unknown_fields)
     }
 
     // Holders
@@ -466,7 +467,8 @@ impl Record {
 
         let done = match kind {
             Kind::Once => fields
-                .optional("done", |fields, key| OnceResult::decode(fields.object(key)?, token))?,
+                .optional("done", |fields, key| OnceResult::decode(fields.object(key)?, token))?
+                .map(Box::new),
             _ => None,
         };
         // One write replaces the runner by its result, and one replaces an expired result by the

@@ -296,6 +296,8 @@ impl Acquirers {
     /// later, and must not inherit a backoff or trust what we knew of sessions.
     pub(super) fn reset_if_empty(&mut self) {
         if self.is_empty() {
+            // Its capacity would be a third of the memory of a held lease.
+            self.pending = Vec::new();
             self.retry.reset();
             self.sessions = SessionCache::default();
             self.polls = None;

@@ -438,7 +438,7 @@ impl Decider<'_> {
     /// The work that was to run once has a result, so the caller gets that in place of a lease.
     fn report_result(&self) -> Next {
         match self.batch.current(self.view.snapshot).and_then(|record| record.done.clone()) {
-            Some(result) => self.finish_if_fresh(Ok(Reply::Done(result.into()))),
+            Some(result) => self.finish_if_fresh(Ok(Reply::Done(result))),
             // Merely defensive: the protocol has just found the result in this same record.
             None => self.read(),
         }
