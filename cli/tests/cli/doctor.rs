@@ -212,6 +212,8 @@ fn text_names_what_does_not_work_and_mentions_versioning() {
     let text = stdout(&output);
     for expected in [
         "the bucket has versioning",
+        "slower queues",
+        "docs/OPERATIONS.md#old-versions",
         "\n✓ plain locks: yes\n✗ queues (",
         "what to do: allow listing",
         "\nVerdict: ONLY PARTLY USABLE.",

@@ -104,8 +104,10 @@ impl RecordStore {
         let name = UpdateVersion::from(version.clone()).version;
         let is_generation = name.is_some_and(|name| name.parse::<u64>().is_ok());
         if version.shows_versioning() && !is_generation {
-            let consequence = "each write leaves a copy, 8,640 a day for a lock that is always held, \
-                               unless a lifecycle rule expires noncurrent versions";
+            let consequence = "higher bills and slower queues. Each write leaves a copy, 8,640 a day for \
+                               a lock that is always held, and each waiter leaves a delete marker that \
+                               listings may have to pass. Let a lifecycle rule expire both: see \
+                               docs/OPERATIONS.md#old-versions";
             let seen = "the bucket has versioning";
             steps.add_warning("keep only the current version", seen, consequence, Duration::ZERO);
         }
