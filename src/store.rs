@@ -385,6 +385,17 @@ impl StoreBuilder {
         self
     }
 
+    /// Sets how many requests the store may have in flight, from 16 to 4,096. This is the
+    /// [option](Self::option) `max_requests`, and [`open`](Self::open) fails if it is out of range.
+    ///
+    /// Each request needs a file descriptor, so the default is an eighth of those that the process may
+    /// have, and at most 256. That leaves room for the three stores of a quorum. Raise it if one process
+    /// takes hundreds of locks a second. A [store of your own](Store::from_object_store) has no bound
+    /// by default, and `memory:///` refuses one.
+    pub fn max_requests(self, limit: usize) -> Self {
+        self.option("max_requests", limit.to_string())
+    }
+
     /// Sets several [options](Self::option).
     pub fn options<K: Into<String>, V: Into<String>>(
         mut self,
@@ -417,6 +428,14 @@ impl StoreBuilder {
     /// unknown. Each handle checks it: turn that off once `diagnose` has passed.
     pub fn check_preconditions(mut self, on: bool) -> Self {
         self.options.check = on;
+        self
+    }
+
+    /// Sends no copies of slow requests, for a test that holds up one request and follows its fate.
+    #[cfg(feature = "__internals")]
+    #[doc(hidden)]
+    pub fn without_hedging(mut self) -> Self {
+        self.options.hedges = false;
         self
     }
 

@@ -134,7 +134,9 @@ def server():
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             key = re.search("Credential=([^/]*)", self.headers.get("Authorization", ""))
-            seen.append((key and key[1], self.headers.get("x-amz-security-token")))
+            # On a busy host, a request may get a copy.
+            if "leaselock-hedge" not in self.headers:
+                seen.append((key and key[1], self.headers.get("x-amz-security-token")))
             self.send_response(403)
             self.send_header("Content-Length", "0")
             self.end_headers()
@@ -263,7 +265,8 @@ def requested(monkeypatch):
 
     class Proxy(BaseHTTPRequestHandler):
         def do_GET(self):
-            urls.append(self.path)
+            if "leaselock-hedge" not in self.headers:
+                urls.append(self.path)
             self.send_error(403)
 
         def log_message(self, *_):

@@ -27,6 +27,9 @@ class Handler(BaseHTTPRequestHandler):
             # Each fetch gets a key of its own. The tests count the keys that were used, because a
             # fetch that times out on a stalled host is repeated.
             status, body = 200, json.dumps({**KEYS, "AccessKeyId": uuid.uuid4().hex}).encode()
+        elif "leaselock-hedge" in self.headers:
+            # On a busy host, a request may get a copy. After this answer, the library waits for the original.
+            status, body = 400, b""
         else:
             self.server.ports.append(self.client_address[1])
             self.server.key_ids.append(re.search("Credential=([^/]*)", self.headers["Authorization"])[1])

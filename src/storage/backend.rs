@@ -108,7 +108,10 @@ pub(super) struct OpenedStore {
     pub(super) identity: Option<StoreIdentity>,
     /// Stores that share a client share its bound on requests too. Otherwise a program that opens
     /// a store for each task would have no bound at all.
-    pub(super) queue: Arc<RequestQueue>,
+    ///
+    /// `None` for memory, which needs no file descriptors, and usually for the caller's own store,
+    /// whose connections are the caller's to bound.
+    pub(super) queue: Option<Arc<RequestQueue>>,
 }
 
 impl OpenedStore {
@@ -122,7 +125,7 @@ impl OpenedStore {
             listing: None,
             prefix,
             identity: None,
-            queue: Arc::default(),
+            queue: None,
         }
     }
 }

@@ -173,7 +173,7 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
     // (hazard H1). Nobody else writes this object, so whatever we find is ours.
     let sent = transport.now();
     let written = transport.put(&key, body, PutMode::Create, uncached("text/plain"), timeout).await;
-    let read = transport.get(&key, None, MAX_PROBE_BYTES, timeout).await;
+    let read = transport.get_hedged(&key, None, MAX_PROBE_BYTES, timeout).await;
     let received = transport.now();
     transport.delete_best_effort(&key, timeout).await;
 

@@ -20,7 +20,8 @@
 //! - [`StoreClock`] tells the time by the store's clock.
 //! - [`ReplicaWatch`] warns if the bucket is a replica of another.
 //!
-//! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
+//! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them, and
+//! [`hedged_write`] races a slow one against a copy.
 //! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
 //! [`tickets`] lists the queue of a lock. [`records`] lists the records.
 //! [`deletion`] has the requests of pruning, and [`check`] the checks of the store.
@@ -39,6 +40,7 @@ mod conditional_write;
 #[cfg(feature = "__http")]
 pub mod credentials;
 pub(crate) mod deletion;
+mod hedged_write;
 mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
@@ -87,6 +89,7 @@ use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
 pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::hedge::Class;
 pub(crate) use crate::storage::transport::hints::{is_throttled, is_transient};
 pub(crate) use crate::storage::transport::queue::Priority;
 pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
@@ -159,13 +162,13 @@ impl RecordStore {
         existed: bool,
         timeout: Duration,
     ) -> Result<Read> {
-        let if_none_match = cached.and_then(Version::e_tag).map(str::to_owned);
+        let if_none_match = cached.and_then(Version::e_tag);
         let max_bytes = key::kind_of(key).max_bytes();
 
         // Contenders measure a holder's silence from `received`, so we take it after the response.
         // The record may have been renewed while our request was in flight. Measured from the
         // sending, that lease would seem older than it is, and would be taken over too early.
-        let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;
+        let result = self.transport.get_hedged(key, if_none_match, max_bytes, timeout).await;
         let received = self.clock.now().boot;
 
         match result {
@@ -283,12 +286,7 @@ impl RecordStore {
         };
         let write =
             ConditionalWrite { key, expected, body, attributes: uncached("application/json") };
-
-        match write.send(&self.transport, &self.capabilities, policy).await {
-            Ok(version) => WriteOutcome::Applied(version),
-            // Boxed, so that the rare path does not enlarge the future of every write.
-            Err(error) => Box::pin(self.read_back(&write, record.nonce, error, policy)).await,
-        }
+        self.send_hedged(&write, record.nonce, policy).await
     }
 
     /// Finds the outcome of a record's write whose first attempt ended in `error`.
@@ -308,16 +306,8 @@ impl RecordStore {
         let read = |timeout| self.read(write.key, None, existed, timeout).map_ok(Box::new);
 
         let mut retries = Retries::new(&self.transport, policy);
-        let outcome = retries.resolve(&self.capabilities, write, error, read, |read| {
-            let is_ours = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
-            // We read without a cached version, so only an absent object has none. A corrupt one
-            // has a version but no record, and counts as somebody else's write.
-            match &read.version {
-                None => Found::Nothing,
-                Some(version) if is_ours => Found::OurWrite(version),
-                Some(version) => Found::OtherWrite(version),
-            }
-        });
+        let outcome = retries
+            .resolve(&self.capabilities, write, error, read, |read| Found::in_read(read, nonce));
         outcome.await
     }
 
@@ -385,7 +375,9 @@ impl RecordStore {
     /// The ticket may still exist.
     pub(crate) async fn delete_ticket(&self, key: &Path, timeout: Duration) -> Result<()> {
         debug_assert!(key::ticket_at(key).is_some(), "a record needs a conditional delete");
-        self.transport.delete(key, timeout).await
+        // No ticket's name is used twice, so a copy does no harm however late it arrives.
+        let delete = || self.transport.delete(key, timeout);
+        self.transport.hedged_by_copy(Class::Write, delete, Result::is_ok).await
     }
 
     /// The tickets in the queue of the lock at `lock`. See [`tickets::list`].
@@ -395,7 +387,7 @@ impl RecordStore {
         from: Option<WallTime>,
         timeout: Duration,
     ) -> Result<Vec<(Ticket, Option<WallTime>)>> {
-        tickets::list(&self.transport, lock, from, timeout).await
+        self.transport.hedged_listing(|| tickets::list(&self.transport, lock, from, timeout)).await
     }
 
     // The sessions and tickets of other processes.
@@ -652,7 +644,7 @@ impl RecordStore {
 
     /// How long a read usually takes. Zero before the first.
     pub(crate) fn round_trip(&self) -> Duration {
-        self.transport.average_read_time()
+        self.transport.usual_read_time()
     }
 
     /// Whether the store has answered any read of ours, which shows that its address is right.
@@ -662,7 +654,7 @@ impl RecordStore {
 
     /// How long a write usually takes. Zero before the first.
     pub(crate) fn write_time(&self) -> Duration {
-        self.transport.average_write_time()
+        self.transport.usual_write_time()
     }
 
     /// A new series of growing, random delays between the attempts of a request that failed. The

@@ -11,6 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 use url::Url;
 
+use crate::platform;
 use crate::record::key;
 use crate::runtime::clock::Clock;
 use crate::runtime::rng::Randomness;
@@ -54,7 +55,12 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     remove_secrets(&mut url);
     require_withheld_options(&mut options)?;
 
-    let mut opened = match scheme_of(text, &url)? {
+    let scheme = scheme_of(text, &url)?;
+    if scheme != ObjectStoreScheme::Memory {
+        options.take_max_requests(platform::max_open_files())?;
+    }
+
+    let mut opened = match scheme {
         ObjectStoreScheme::Local => open_directory(&url, &mut options)?,
         ObjectStoreScheme::Memory => open_memory(&url, &options)?,
         #[cfg(feature = "aws-base")]
@@ -86,16 +92,21 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
 /// Opens a store on the caller's own [`ObjectStore`], and returns it with a name to print.
 ///
 /// # Errors
-/// The prefix is invalid, or there are store options, which could have no effect.
+/// The prefix is invalid, or there are store options that could have no effect.
 pub(crate) fn object_store(
     objects: Arc<dyn ObjectStore>,
-    options: OpenOptions,
+    mut options: OpenOptions,
 ) -> Result<(RecordStore, String)> {
     let printable = objects.to_string();
-    reject_remaining_options(&options, "a store that you built yourself has no options")?;
+    // We cannot know whether its requests need file descriptors.
+    options.take_max_requests(None)?;
+    let complaint = "a store that you built yourself has no options other than max_requests";
+    reject_remaining_options(&options, complaint)?;
     let prefix = full_prefix(&Path::default(), &options)?;
     let backend = options.own_backend.clone();
-    let opened = OpenedStore { backend, ..OpenedStore::custom(objects, prefix) };
+    let is_bounded = options.max_requests.is_some() || matches!(backend, Backend::Cloud { .. });
+    let queue = is_bounded.then(|| options.new_queue());
+    let opened = OpenedStore { backend, queue, ..OpenedStore::custom(objects, prefix) };
     Ok((assemble(opened, options), printable))
 }
 
@@ -165,7 +176,7 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
             .map(|it| it.with_credentials(options.credentials.as_ref().map(Callback::identity))),
     };
     let transport = Transport::new(opened, options.clock, options.rng, Timers::Fire);
-    RecordStore::new(transport, capabilities, identity)
+    RecordStore::new(transport.with_hedging(options.hedges), capabilities, identity)
 }
 
 /// The error for a `text` that cannot be parsed. Mostly it is a plain path, so we suggest its URL.
@@ -306,7 +317,7 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
         prefix: prefix_in(url, url.path())?,
         // Each opening makes a new store, so no other one can be the same.
         identity: None,
-        queue: Arc::default(),
+        queue: None,
     })
 }
 
@@ -329,7 +340,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
             return Err(invalid_url(url.as_str(), "the option create must be true or false"));
         }
     };
-    reject_remaining_options(options, "file:// has no options other than create")?;
+    reject_remaining_options(options, "file:// has no options other than create and max_requests")?;
 
     let root = url.to_file_path().map_err(|()| {
         invalid_url(url.as_str(), "the path of a file:// URL must be absolute and on this host")
@@ -349,7 +360,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         // The whole path of the URL is the root of the store, so none is left for a prefix.
         prefix: Path::default(),
         identity: Some(StoreIdentity::new(real_path, ())),
-        queue: Arc::default(),
+        queue: Some(options.new_queue()),
     })
 }
 

@@ -9,6 +9,13 @@ use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::ConditionalDelete;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;
+use crate::storage::transport::queue::{MIN_SLOTS, RequestQueue, max_in_flight};
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// The store option that bounds the requests in flight.
+const MAX_REQUESTS: &str = "max_requests";
+/// Its largest value, which is far beyond what the clouds serve below one prefix.
+const MAX_SLOTS: usize = 4096;
 
 /// What a [`StoreBuilder`](crate::StoreBuilder) has collected.
 #[derive(Debug)]
@@ -17,6 +24,10 @@ pub(crate) struct OpenOptions {
     pub(crate) rng: Arc<dyn Randomness>,
     /// Settings of the backend by name, such as `aws_region`.
     pub(crate) store_options: BTreeMap<String, String>,
+    /// The store option of this name, once [`take_max_requests`](Self::take_max_requests) has checked it.
+    pub(crate) max_requests: Option<usize>,
+    /// Whether slow requests get copies. Only tests turn that off.
+    pub(crate) hedges: bool,
     /// A path to append to the prefix in the URL.
     pub(crate) prefix: Option<String>,
     /// Whether to verify that the store honours conditional writes. If not, the user vouches for
@@ -43,6 +54,8 @@ impl Default for OpenOptions {
             clock: Arc::new(SystemClock),
             rng: Arc::new(SystemRandomness),
             store_options: BTreeMap::new(),
+            max_requests: None,
+            hedges: true,
             prefix: None,
             check: true,
             simulates_bucket: false,
@@ -55,9 +68,62 @@ impl Default for OpenOptions {
     }
 }
 
-#[cfg(feature = "__internals")]
 impl OpenOptions {
+    /// Moves `max_requests` out of the store options, since no backend knows it. `descriptors` is how
+    /// many files the process may open, if each request needs one.
+    ///
+    /// # Errors
+    /// It is no number, or out of range.
+    pub(super) fn take_max_requests(&mut self, descriptors: Option<u64>) -> Result<()> {
+        let Some(text) = self.store_options.remove(MAX_REQUESTS) else { return Ok(()) };
+        let limit = text.trim().parse().ok().filter(|it| (MIN_SLOTS..=MAX_SLOTS).contains(it));
+        let Some(limit) = limit else {
+            let message = format!(
+                "the store option {MAX_REQUESTS} must be a whole number from {MIN_SLOTS} to {MAX_SLOTS}"
+            );
+            return Err(Error::new(ErrorKind::InvalidUrl, message));
+        };
+        if let Some(descriptors) = descriptors
+            && limit as u64 >= descriptors
+        {
+            let message = format!(
+                "the store option {MAX_REQUESTS} is {limit}, but each request needs a file \
+                 descriptor, and this process may only have {descriptors}"
+            );
+            let hint = "lower the option, or raise the limit with `ulimit -n`";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
+        self.max_requests = Some(limit);
+        Ok(())
+    }
+
+    /// How many requests the store may have in flight.
+    pub(super) fn max_in_flight(&self) -> usize {
+        self.max_requests.unwrap_or_else(max_in_flight)
+    }
+
+    pub(super) fn new_queue(&self) -> Arc<RequestQueue> {
+        Arc::new(RequestQueue::new(self.max_in_flight()))
+    }
+
+    #[cfg(feature = "__internals")]
     pub(crate) fn simulate_cloud(&mut self, has_digest_etags: bool) {
         self.own_backend = Backend::Cloud { has_digest_etags };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn max_requests_must_fit_into_the_descriptors() {
+        let take = |descriptors| {
+            let store_options = [(MAX_REQUESTS.to_owned(), "300".to_owned())].into();
+            let mut options = OpenOptions { store_options, ..OpenOptions::default() };
+            options.take_max_requests(Some(descriptors)).map(|()| options.max_in_flight())
+        };
+        assert_eq!(take(1024).unwrap(), 300);
+        assert!(take(256).unwrap_err().to_string().contains("may only have 256"));
     }
 }

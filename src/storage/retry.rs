@@ -21,13 +21,14 @@ use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::BootTime;
 use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
-use crate::storage::outcome::{RetryPolicy, WriteOutcome};
+use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::hints::is_throttled;
 use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::Nonce;
 
 /// What a read-back has found in the store.
 pub(super) enum Found<'a> {
@@ -36,6 +37,30 @@ pub(super) enum Found<'a> {
     OurWrite(&'a Version),
     /// Any other write, which may be the one that ours is meant to replace.
     OtherWrite(&'a Version),
+}
+
+impl<'a> Found<'a> {
+    /// What an unconditional `read` of a record shows, to the writer of `nonce`.
+    pub(super) fn in_read(read: &'a Read, nonce: Nonce) -> Self {
+        let is_ours = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
+        // Only an absent object has no version. A corrupt one has a version but no record, and
+        // counts as somebody else's write.
+        match &read.version {
+            None => Self::Nothing,
+            Some(version) if is_ours => Self::OurWrite(version),
+            Some(version) => Self::OtherWrite(version),
+        }
+    }
+
+    /// Whether the store still holds what `write` expects: the expected version, or nothing if it is
+    /// a creation.
+    pub(super) fn is_expected_by(&self, write: &ConditionalWrite<'_>) -> bool {
+        match self {
+            Self::Nothing => write.expected.is_none(),
+            Self::OurWrite(_) => false,
+            Self::OtherWrite(version) => write.expected.is_some_and(|it| version.is(it)),
+        }
+    }
 }
 
 /// The attempts of one read or write, which share one backoff and one policy.
@@ -108,26 +133,16 @@ impl<'a> Retries<'a> {
                     Err(read_error) => return unknown(read_error.caused_by(error.into_error(key))),
                 };
 
-                // Does the store still hold what the write expects: the expected version, or
-                // nothing if it is a creation?
-                let precondition_holds = match recognise(&current) {
-                    Found::OurWrite(version) => {
-                        count_ambiguous_write("won");
-                        // Some stores leave the number out of reads, so its absence says nothing.
-                        if version.shows_versioning() {
-                            capabilities.on_recent_write(self.transport, version);
-                        }
-                        return WriteOutcome::Applied(version.clone());
-                    }
-                    Found::OtherWrite(version) => {
-                        write.expected.is_some_and(|expected| version.is(expected))
-                    }
-                    Found::Nothing => write.expected.is_none(),
-                };
-                // If it does not, no attempt can be applied any more, and to send it again is
-                // useless. While it does, we cannot report a conflict or a failure: the write could
-                // be applied right after the caller has heard of it (hazard H6).
-                if !precondition_holds {
+                let found = recognise(&current);
+                if let Found::OurWrite(version) = found {
+                    count_ambiguous_write("won");
+                    capabilities.on_write_read_back(self.transport, version);
+                    return WriteOutcome::Applied(version.clone());
+                }
+                // Once the precondition fails, no attempt can be applied any more, and to send it
+                // again is useless. While it holds, we cannot report a conflict or a failure: the
+                // write could be applied right after the caller has heard of it (hazard H6).
+                if !found.is_expected_by(write) {
                     // An ordinary lost race is not worth counting as ambiguous.
                     if matches!(error, RequestError::Indeterminate(_)) {
                         count_ambiguous_write("lost");

@@ -85,6 +85,7 @@ pub(super) fn get_or_open(
 struct ClientKey {
     url: Url,
     store_options: BTreeMap<String, String>,
+    max_requests: Option<usize>,
     prefix: Option<String>,
     check: bool,
     own_credentials: Option<usize>,
@@ -129,6 +130,7 @@ impl ClientKey {
         Self {
             url: url.clone(),
             store_options: options.store_options.clone(),
+            max_requests: options.max_requests,
             prefix: options.prefix.clone(),
             check: options.check,
             own_credentials: options.credentials.as_ref().map(Callback::identity),

@@ -153,7 +153,8 @@ pub(in crate::storage) async fn has_fresh_pass(transport: &Transport, timeout: D
 
 /// The pass of our origin, and the time by which to judge its age.
 async fn read_pass(transport: &Transport, timeout: Duration) -> Option<(CachedCheck, WallTime)> {
-    let object = transport.get(&key(transport), None, MAX_BYTES, timeout).await.ok()?;
+    // The first acquisition of a process waits for this read.
+    let object = transport.get_hedged(&key(transport), None, MAX_BYTES, timeout).await.ok()?;
 
     let our_origin = origin(transport, &object);
     let line = lines(text_of(&object)).find(|line| line.origin == our_origin)?;

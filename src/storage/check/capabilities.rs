@@ -331,6 +331,14 @@ impl Capabilities {
         }
     }
 
+    /// As [`on_recent_write`](Self::on_recent_write), for a write that a read has found.
+    pub(in crate::storage) fn on_write_read_back(&self, transport: &Transport, version: &Version) {
+        // Some stores leave the number out of reads, so its absence says nothing.
+        if version.shows_versioning() {
+            self.on_recent_write(transport, version);
+        }
+    }
+
     /// Runs a check whatever we know already, and remembers its result.
     pub(in crate::storage) async fn diagnose(&self, transport: &Transport, depth: Depth) -> Steps {
         let (diagnosis, _) = self.run(transport, depth).await;

@@ -78,7 +78,8 @@ macro_rules! build_store {
         source.and_then(|source| {
             let cached = CachedCredentials::new(source, $connector, help, $options.clock.clone());
             let cached = Arc::new(cached);
-            let store_connector = StoreConnector::new($options.clock.clone());
+            let store_connector =
+                StoreConnector::new($options.clock.clone(), $options.max_in_flight());
             let store = $builder
                 .with_http_connector(store_connector.clone())
                 .with_credentials(cached.clone())

@@ -24,7 +24,7 @@ use object_store::{ClientOptions, PutPayload};
 
 use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
-use crate::storage::transport::queue::max_in_flight;
+use crate::storage::transport::hedge::Leg;
 use crate::types::error::with_causes;
 
 /// After this long without a response, we suspect the connection. It is just below the shortest
@@ -81,12 +81,16 @@ impl Connections {
     ///
     /// # Errors
     /// The options make no HTTP client, or the certificates cannot be loaded.
-    pub(super) fn new(options: ClientOptions, clock: Arc<dyn Clock>) -> object_store::Result<Self> {
+    pub(super) fn new(
+        options: ClientOptions,
+        max_in_flight: usize,
+        clock: Arc<dyn Clock>,
+    ) -> object_store::Result<Self> {
         // The client would keep any number of idle connections, each with its file descriptor. We
         // never need more than we have requests in flight.
         let options = match options.get_config_value(&ClientConfigKey::PoolMaxIdlePerHost) {
             Some(_) => options,
-            None => options.with_pool_max_idle_per_host(max_in_flight()),
+            None => options.with_pool_max_idle_per_host(max_in_flight),
         };
 
         // Unless plain HTTP is allowed, every request needs the certificates, so we load them at
@@ -142,8 +146,12 @@ impl Connections {
         let pool = self.usable_pool();
         let sent = self.clock.now().boot;
 
-        let mut watch =
-            TimeoutWatch { clock: &*self.clock, pool: &pool, in_flight_since: Some(sent) };
+        let mut watch = TimeoutWatch {
+            clock: &*self.clock,
+            pool: &pool,
+            in_flight_since: Some(sent),
+            leg: Leg::current(),
+        };
         let result = receive(&pool.client, request).await;
         watch.disarm();
 
@@ -202,6 +210,8 @@ struct TimeoutWatch<'a> {
     pool: &'a Pool,
     /// `None` once the request has a result.
     in_flight_since: Option<BootTime>,
+    /// `None` unless the request is hedged.
+    leg: Option<Leg>,
 }
 
 impl TimeoutWatch<'_> {
@@ -214,6 +224,11 @@ impl TimeoutWatch<'_> {
 
 impl Drop for TimeoutWatch<'_> {
     fn drop(&mut self) {
+        // The slower of two hedged requests has not timed out, and takes its own connection with it.
+        // On a dead path neither is answered, and the original runs into its timeout as usual.
+        if self.leg.as_ref().is_some_and(Leg::is_needless) {
+            return;
+        }
         // A request with a result is judged by `implicates_pool`. One that is dropped early was
         // cancelled, which says nothing about its connection.
         if let Some(sent) = self.in_flight_since

@@ -34,6 +34,7 @@ use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Connections, STORED_ENCODING, was_closed, was_unpacked};
 use crate::storage::time_bounds::DateMonitor;
 use crate::storage::transport::error::NOT_FROM_THE_STORE;
+use crate::storage::transport::hedge::Leg;
 use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
 use crate::storage::transport::response::{
     Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
@@ -50,17 +51,20 @@ const MAX_READ_SENDS: u32 = 5;
 /// How often any other request is sent at most. One repetition covers the usual case of a single
 /// closed connection. After that, the layers above read back what has become of a write.
 const MAX_WRITE_SENDS: u32 = 2;
+/// Marks the requests that are sent beside a slow one, so that the log of a proxy can tell them apart.
+const HEDGE_HEADER: &str = "leaselock-hedge";
 
 /// Makes the client for requests to the store.
 #[derive(Clone, Debug)]
 pub(super) struct StoreConnector {
     clock: Arc<dyn Clock>,
+    max_in_flight: usize,
     last_client: Arc<Mutex<Option<HttpClient>>>,
 }
 
 impl StoreConnector {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, last_client: Arc::default() }
+    pub(super) fn new(clock: Arc<dyn Clock>, max_in_flight: usize) -> Self {
+        Self { clock, max_in_flight, last_client: Arc::default() }
     }
 
     /// The client that this connector or a clone has made last. A builder makes that of its store
@@ -75,7 +79,11 @@ impl StoreConnector {
 impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = HttpClient::new(ObservingClient {
-            connections: Connections::new(options.clone(), Arc::clone(&self.clock))?,
+            connections: Connections::new(
+                options.clone(),
+                self.max_in_flight,
+                Arc::clone(&self.clock),
+            )?,
             configured_proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
             clock: Arc::clone(&self.clock),
             dates: DateMonitor::default(),
@@ -112,6 +120,10 @@ struct ObservingClient {
 #[async_trait]
 impl HttpService for ObservingClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // The request is signed already, but the clouds only insist on that for their own headers.
+        if Leg::current().is_some_and(|leg| leg.is_copy()) {
+            request.headers_mut().insert(HEDGE_HEADER, HeaderValue::from_static("1"));
+        }
         let mut response = self.send(&request).await?;
 
         // We need the bytes that are stored, with their version. We do not ask for gzip from the

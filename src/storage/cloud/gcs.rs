@@ -66,7 +66,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
         // The identity tells whether two opened stores are the same. Only AWS has profiles.
         identity: Some(address.identity(&settings, None)),
         prefix: address.prefix,
-        queue: Arc::default(),
+        queue: Some(options.new_queue()),
     })
 }
 

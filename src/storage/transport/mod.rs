@@ -1,11 +1,12 @@
 //! Sends single requests to the object store: `GET`, `PUT`, `DELETE` and listings.
 //!
-//! [`Transport`] knows nothing about records. It adds four things to the client of `object_store`:
+//! [`Transport`] knows nothing about records. It adds five things to the client of `object_store`:
 //!
 //! - **Timeouts.** The caller says how long it can wait in all. One attempt may get less than that,
 //!   so that a lost packet leaves time for another. [`rtt`] adapts this to the store's latency.
 //! - **A bound on the requests in flight.** Further ones wait in a [`queue`], before their timeouts
 //!   begin.
+//! - **Copies of slow requests.** Callers that ask for it get a [`hedge`] long before the timeout.
 //! - **A meaning for each error.** [`RequestError`] says above all whether the request may have
 //!   been applied. [`answers`] knows which of the store's error codes are permanent, and [`hints`]
 //!   adds what a person can do about an error.
@@ -19,6 +20,7 @@
 mod answers;
 pub(super) mod error;
 mod error_text;
+pub(super) mod hedge;
 pub(super) mod hints;
 mod pacer;
 mod pages;
@@ -33,7 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use http::Extensions;
 use object_store::path::{Path, PathPart};
 use object_store::{
@@ -49,6 +51,7 @@ use crate::storage::backend::{Backend, BucketListing, Delivery, OpenedStore};
 use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
 use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::{BoxError, MissingETag, MissingLastModified, RequestError};
+use crate::storage::transport::hedge::{Budget, Certainty, Class, Leg};
 use crate::storage::transport::pacer::Pacer;
 use crate::storage::transport::queue::{Access, RequestQueue, Slot};
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
@@ -86,6 +89,13 @@ pub(super) struct Transport {
     /// disk.
     read_rtt: Mutex<RttEstimator>,
     write_rtt: Mutex<RttEstimator>,
+    /// Of the listings of queues, which only decides when one is hedged.
+    listing_rtt: Mutex<RttEstimator>,
+    /// Whether slow requests get copies. In memory and in a directory, a copy would only wait behind
+    /// its original.
+    hedges: bool,
+    /// One for each [`Class`], so that listings which are always slow leave the reads their copies.
+    hedge_budgets: [Budget; 3],
     pacer: Pacer,
     /// The `Server` headers of acknowledged writes, each once.
     servers: Mutex<Vec<String>>,
@@ -93,8 +103,7 @@ pub(super) struct Transport {
     has_new_server: AtomicBool,
     /// Whether any read has returned an object with all the headers that we need.
     has_read_object: AtomicBool,
-    /// `None` for memory, which needs no file descriptors, and for the caller's own store, whose
-    /// connections are the caller's to bound. Listings share it, because they outlive a borrow.
+    /// `None` if the requests have no bound. Listings share it, because they outlive a borrow.
     queue: Option<Arc<RequestQueue>>,
 }
 
@@ -167,10 +176,7 @@ impl Transport {
         timers: Timers,
     ) -> Self {
         let OpenedStore { objects, deleter, backend, listing, prefix, queue, .. } = opened;
-        let queue = match backend {
-            Backend::Cloud { .. } | Backend::Directory(_) => Some(queue),
-            Backend::Memory | Backend::Custom => None,
-        };
+        let is_remote = matches!(backend, Backend::Cloud { .. } | Backend::Custom);
         Self {
             queue,
             objects,
@@ -184,11 +190,19 @@ impl Transport {
             timers,
             read_rtt: Mutex::default(),
             write_rtt: Mutex::default(),
+            listing_rtt: Mutex::default(),
+            hedges: is_remote && timers == Timers::Fire,
+            hedge_budgets: Default::default(),
             pacer: Pacer::default(),
             servers: Mutex::default(),
             has_new_server: AtomicBool::new(false),
             has_read_object: AtomicBool::new(false),
         }
+    }
+
+    /// Sends no copies of slow requests, unless `allowed`.
+    pub(super) fn with_hedging(self, allowed: bool) -> Self {
+        Self { hedges: self.hedges && allowed, ..self }
     }
 
     #[cfg(feature = "__internals")]
@@ -431,6 +445,24 @@ impl Transport {
         Ok(FetchedObject { meta, attributes, body, response, now })
     }
 
+    /// As [`get`](Self::get), with a copy if the read is slow.
+    pub(super) async fn get_hedged(
+        &self,
+        key: &Path,
+        if_none_match: Option<&str>,
+        max_bytes: usize,
+        timeout: Duration,
+    ) -> Result<FetchedObject, RequestError> {
+        let get = || self.get(key, if_none_match.map(str::to_owned), max_bytes, timeout);
+        let is_clear = |result: &Result<FetchedObject, RequestError>| match result {
+            Ok(object) => !object.is_suspect(),
+            Err(RequestError::NotModified { .. }) => true,
+            Err(RequestError::NotFound { is_suspect, .. }) => !is_suspect,
+            Err(_) => false,
+        };
+        self.hedged_by_copy(Class::Read, get, is_clear).await
+    }
+
     /// The error for an object that has come without a header that we need. If earlier ones had it,
     /// that is a passing fault. Otherwise the store never sends it, and the caller should not wait.
     fn missing_header(&self, cause: BoxError) -> RequestError {
@@ -608,6 +640,76 @@ impl Transport {
         pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed()
     }
 
+    /// Runs `list`, which lists a queue, with a copy if it is slower than such listings usually are.
+    pub(super) async fn hedged_listing<T, F: Future<Output = Result<T>>>(
+        &self,
+        list: impl Fn() -> F,
+    ) -> Result<T> {
+        let list = &list;
+        let timed = move || async move {
+            let began = self.now();
+            let result = list().await;
+            // A listing that always runs into its timeout is usually that slow, but a quick error says
+            // nothing about the time of an answer.
+            let took = self.now().since(began);
+            if result.is_ok() || took > self.hedge_delay(Class::Listing) {
+                self.listing_rtt.lock().on_response(took);
+            }
+            result
+        };
+        self.hedged_by_copy(Class::Listing, timed, Result::is_ok).await
+    }
+
+    /// Runs `request`, and runs it a second time if it is slow. An error must promise nothing.
+    pub(super) async fn hedged_by_copy<T, F: Future<Output = T>>(
+        &self,
+        class: Class,
+        request: impl Fn() -> F,
+        is_clear: impl Fn(&T) -> bool,
+    ) -> T {
+        let copy = || Some(request().map(Some));
+        self.hedged(class, &request, copy, |result| Certainty::clear_if(is_clear(result))).await
+    }
+
+    /// Runs `original`. If that is slow, it [races](hedge::race) the request that `copy` returns.
+    pub(super) async fn hedged<T, F: Future<Output = T>, C: Future<Output = Option<T>>>(
+        &self,
+        class: Class,
+        original: impl Fn() -> F,
+        copy: impl FnOnce() -> Option<C>,
+        certainty: impl Fn(&T) -> Certainty,
+    ) -> T {
+        // The read-back of a copy gets no copy of its own.
+        if !self.hedges || Leg::current().is_some_and(|leg| leg.is_copy()) {
+            return original().await;
+        }
+        let budget = &self.hedge_budgets[class as usize];
+        budget.on_request();
+
+        let copy_if_allowed = move || {
+            let access = if class == Class::Write { Access::Write } else { Access::Read };
+            if self.queue.as_ref().is_some_and(|queue| !queue.has_free_slot(access)) {
+                return None;
+            }
+            let copy = copy()?;
+            if budget.try_spend() { Some(copy) } else { None }
+        };
+        // Boxed, so that it does not enlarge the future of a request to memory.
+        let delay = self.hedge_delay(class);
+        Box::pin(hedge::race(&*self.clock, class, delay, original(), copy_if_allowed, certainty))
+            .await
+    }
+
+    fn hedge_delay(&self, class: Class) -> Duration {
+        let rtt = match class {
+            Class::Read => &self.read_rtt,
+            Class::Write => &self.write_rtt,
+            Class::Listing => &self.listing_rtt,
+        };
+        let usual = rtt.lock().usual();
+        hedge::delay(usual, self.usual_read_time())
+    }
+
     /// Waits until another request may be in flight. That time does not count towards `timeout`.
     async fn wait_for_slot(
         &self,
@@ -709,18 +811,18 @@ impl Transport {
     }
 
     /// How long a read usually takes. Zero before the first.
-    pub(super) fn average_read_time(&self) -> Duration {
-        self.read_rtt.lock().average()
+    pub(super) fn usual_read_time(&self) -> Duration {
+        self.read_rtt.lock().usual().unwrap_or_default()
     }
 
     /// Whether any read has got a clear answer, as opposed to a timeout or a passing error.
     pub(super) fn has_answered(&self) -> bool {
-        self.read_rtt.lock().has_measured()
+        self.read_rtt.lock().has_answered()
     }
 
     /// How long a write usually takes. Zero before the first.
-    pub(super) fn average_write_time(&self) -> Duration {
-        self.write_rtt.lock().average()
+    pub(super) fn usual_write_time(&self) -> Duration {
+        self.write_rtt.lock().usual().unwrap_or_default()
     }
 
     /// The delays between the attempts of a request that failed.
@@ -728,7 +830,7 @@ impl Transport {
     /// The first may last up to a round trip, because high-latency stores limit the writes of an
     /// object to a few in a second, and would only throttle a quicker retry.
     pub(super) fn backoff(&self) -> Backoff {
-        Backoff::new(RETRYING.at_least(self.average_read_time()), Arc::clone(&self.rng))
+        Backoff::new(RETRYING.at_least(self.usual_read_time()), Arc::clone(&self.rng))
     }
 
     /// Sleeps between two requests. A store that was opened for use without a runtime has no
@@ -796,6 +898,18 @@ mod tests {
         let transport = Transport::in_memory(Backend::Memory);
         assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 2), MIN_TIMEOUT * 2);
         assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 3), MIN_TIMEOUT);
+    }
+
+    #[test]
+    fn memory_and_directories_do_not_hedge() {
+        assert!(Transport::in_memory(Backend::Custom).hedges);
+        assert!(!Transport::in_memory(Backend::Memory).hedges);
+        #[cfg(unix)]
+        {
+            let root = tempfile::tempdir().unwrap();
+            let directory = crate::platform::DirectoryStore::open(root.path()).unwrap();
+            assert!(!Transport::in_memory(Backend::Directory(directory)).hedges);
+        }
     }
 
     #[test]

@@ -30,14 +30,18 @@ use crate::platform;
 use crate::runtime::clock::{self, Clock, TimedOut};
 use crate::runtime::mutex::Mutex;
 
-/// How many requests one store may have in flight, and how many idle connections it keeps.
+/// The fewest slots that a store can have. That leaves renewals four of their own.
+pub(in crate::storage) const MIN_SLOTS: usize = 16;
+
+/// How many requests one store may have in flight, and how many idle connections it keeps, unless the
+/// option `max_requests` says otherwise.
 ///
 /// That is an eighth of the process's file descriptors, so that most of them stay free even beside
-/// the three stores of a quorum. It is at least 16, which leaves renewals four slots of their own.
-/// Beyond 256, more connections would mainly get us throttled. These numbers are judgment calls.
+/// the three stores of a quorum. Beyond 256, more connections would mainly get us throttled. These
+/// numbers are judgment calls.
 pub(in crate::storage) fn max_in_flight() -> usize {
     let descriptors = platform::max_open_files().unwrap_or(u64::MAX);
-    (descriptors / 8).clamp(16, 256) as usize
+    (descriptors / 8).clamp(MIN_SLOTS as u64, 256) as usize
 }
 
 /// On whose behalf requests are sent.
@@ -96,14 +100,8 @@ pub(super) struct Slot<'a> {
     permits: [Option<SemaphorePermit<'a>>; 3],
 }
 
-impl Default for RequestQueue {
-    fn default() -> Self {
-        Self::new(max_in_flight())
-    }
-}
-
 impl RequestQueue {
-    pub(super) fn new(slots: usize) -> Self {
+    pub(in crate::storage) fn new(slots: usize) -> Self {
         let shares = [slots / 2, slots / 4 * 3, slots].map(Semaphore::new);
         Self { shares, finished: Mutex::default() }
     }
@@ -120,15 +118,8 @@ impl RequestQueue {
         clock: &dyn Clock,
         timeout: Duration,
     ) -> Result<Slot<'_>, TimedOut> {
-        let shares = match (Priority::current(), access) {
-            (Priority::Ordinary, Access::Read) => &self.shares[..],
-            (Priority::Ordinary, Access::Write) => &self.shares[1..],
-            (Priority::Holder, _) => &self.shares[2..],
-            (Priority::Check, _) => &[],
-        };
-
         let mut slot = Slot::default();
-        for (permit, share) in slot.permits.iter_mut().zip(shares) {
+        for (permit, share) in slot.permits.iter_mut().zip(self.shares_for(access)) {
             // This overtakes nobody, because a semaphore hands freed permits to its waiters first.
             // The wait is boxed, so that it does not enlarge the future of every request.
             *permit = match share.try_acquire() {
@@ -137,6 +128,21 @@ impl RequestQueue {
             };
         }
         Ok(slot)
+    }
+
+    /// Whether such a request of the current task would get a slot at once.
+    pub(super) fn has_free_slot(&self, access: Access) -> bool {
+        self.shares_for(access).iter().all(|share| share.available_permits() > 0)
+    }
+
+    /// The shares of which such a request of the current task needs a permit.
+    fn shares_for(&self, access: Access) -> &[Semaphore] {
+        match (Priority::current(), access) {
+            (Priority::Ordinary, Access::Read) => &self.shares[..],
+            (Priority::Ordinary, Access::Write) => &self.shares[1..],
+            (Priority::Holder, _) => &self.shares[2..],
+            (Priority::Check, _) => &[],
+        }
     }
 
     async fn wait_for_permit<'a>(

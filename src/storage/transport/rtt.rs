@@ -3,6 +3,9 @@
 //! No fixed timeout would do. A short one fails every request over a slow link, and a long one
 //! spends the rest of a lease waiting for a packet that was lost. So the timeout rises at once when
 //! the store is slow or silent, and falls gradually when it is quick again.
+//!
+//! The *usual* time is a median, because one request that stalls for seconds would dominate an
+//! average for dozens of requests. Meanwhile we would hedge too late, and poll too rarely.
 
 use std::time::Duration;
 
@@ -14,14 +17,20 @@ pub(crate) const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many times longer than the last response the next one may take. Latencies vary, so with
 /// less, ordinary responses of a slow store would time out.
 const MARGIN: u32 = 3;
+/// Of how many responses the usual time is the median. It follows a lasting change after half of them.
+const WINDOW: usize = 9;
 
-/// The latency of one kind of request, reads or writes.
+/// The latency of one kind of request, such as reads.
 #[derive(Debug, Default)]
 pub(super) struct RttEstimator {
     /// The timeout, before it is raised to [`MIN_TIMEOUT`].
     timeout: Duration,
-    /// A moving average in which each response counts an eighth. `None` before the first.
-    average: Option<Duration>,
+    has_answered: bool,
+    /// The latencies of the latest responses, as a ring.
+    recent: [Duration; WINDOW],
+    responses: usize,
+    /// The median of `recent`.
+    usual: Option<Duration>,
 }
 
 impl RttEstimator {
@@ -31,14 +40,14 @@ impl RttEstimator {
         self.timeout.max(MIN_TIMEOUT)
     }
 
-    /// How long a response usually takes. Zero before the first.
-    pub(super) fn average(&self) -> Duration {
-        self.average.unwrap_or_default()
+    /// How long a response usually takes. `None` before the first.
+    pub(super) fn usual(&self) -> Option<Duration> {
+        self.usual
     }
 
-    /// Whether any response has been measured.
-    pub(super) fn has_measured(&self) -> bool {
-        self.average.is_some()
+    /// Whether there has been any response.
+    pub(super) fn has_answered(&self) -> bool {
+        self.has_answered
     }
 
     /// Takes in that the store has answered after `latency`. A slow response raises the timeout at
@@ -49,12 +58,18 @@ impl RttEstimator {
         let decayed = self.timeout - self.timeout / 8;
         self.timeout = decayed.max(latency.saturating_mul(MARGIN));
 
-        // The first response counts in full. Starting from zero, the store would seem much faster
-        // than it is for many requests.
-        self.average = Some(match self.average {
-            Some(average) => average - average / 8 + latency / 8,
-            None => latency,
-        });
+        self.has_answered = true;
+        // An answer in no time at all has come from a cache or a fake, and not over a network.
+        if latency.is_zero() {
+            return;
+        }
+        self.recent[self.responses % WINDOW] = latency;
+        self.responses = self.responses.wrapping_add(1).max(1);
+        let mut sorted = self.recent;
+        let measured = &mut sorted[..self.responses.min(WINDOW)];
+        measured.sort_unstable();
+        // Of two middle values we take the smaller, so that the second response corrects a slow first.
+        self.usual = Some(measured[(measured.len() - 1) / 2]);
     }
 
     /// Takes in that no response came within `waited`, so that the next request waits twice as
@@ -79,6 +94,26 @@ mod tests {
         assert!(rtt.timeout() > SLOW);
         rtt.on_response(SLOW);
         assert_eq!(rtt.timeout(), SLOW * MARGIN);
+    }
+
+    #[test]
+    fn usual_time_ignores_stalls_and_follows_a_lasting_change() {
+        let quick = Duration::from_millis(25);
+        let mut rtt = RttEstimator::default();
+        assert_eq!(rtt.usual(), None);
+        rtt.on_response(Duration::ZERO);
+        assert_eq!(rtt.usual(), None);
+        rtt.on_response(SLOW);
+        for _ in 0..WINDOW {
+            rtt.on_response(quick);
+            assert_eq!(rtt.usual(), Some(quick));
+        }
+        for _ in 0..WINDOW / 2 {
+            rtt.on_response(SLOW);
+            assert_eq!(rtt.usual(), Some(quick));
+        }
+        rtt.on_response(SLOW);
+        assert_eq!(rtt.usual(), Some(SLOW));
     }
 
     #[test]

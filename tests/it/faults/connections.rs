@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use leaselock::Store;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::on_every_http_store;
-use leaselock_test_support::proxy::Fault;
+use leaselock_test_support::proxy::{Fault, HEDGE_HEADER};
 use leaselock_test_support::relay::Relay;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::PATIENT_TTL;
@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 on_every_http_store!(test_store => &test_store;
     lease_survives_the_silent_death_of_all_connections,
     read_whose_body_was_cut_is_repeated,
+    h71_store_accepts_the_copies_of_stalled_requests,
 );
 
 async fn lease_survives_the_silent_death_of_all_connections(test_store: &TestStore) {
@@ -48,6 +49,22 @@ async fn read_whose_body_was_cut_is_repeated(test_store: &TestStore) {
     let locks: Vec<_> =
         store.listing("").only_locks().records().try_collect().await.expect("lists and reads");
     assert_eq!(locks.len(), 1);
+}
+
+async fn h71_store_accepts_the_copies_of_stalled_requests(test_store: &TestStore) {
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    proxy.serve_copies();
+    let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
+    // Only the copies get through.
+    proxy.plan(|request| match request.header(HEDGE_HEADER) {
+        None if request.path.ends_with("x.lock") => Fault::DelayBefore(Duration::from_secs(600)),
+        _ => Fault::Pass,
+    });
+
+    let guard = store.lock("x").acquire().await.expect("acquires");
+    guard.release().await.expect("releases");
+
+    assert!(proxy.copies() >= 3, "of the read, the creation and the release");
 }
 
 /// Serves each connection, which it numbers from 0.
@@ -99,6 +116,33 @@ async fn dead_connection_of_http2_is_replaced() {
 async fn connection_that_dies_within_a_body_is_replaced() {
     let store = over_http2(empty_bucket(1).await).await;
     store.lock("x").inspect().await.expect("a new connection works");
+}
+
+#[tokio::test]
+async fn h71_request_that_its_copy_has_overtaken_does_not_replace_the_connections() {
+    let (connections, copies) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let counters = (Arc::clone(&connections), Arc::clone(&copies));
+    let address = server(move |number, client| {
+        let (connections, copies) = counters.clone();
+        async move {
+            connections.fetch_add(1, SeqCst);
+            let mut connection = h2::server::handshake(client).await.expect("speaks HTTP/2");
+            let _unanswered = if number == 0 { connection.accept().await } else { None };
+            while let Some(Ok((request, mut reply))) = connection.accept().await {
+                copies.fetch_add(request.headers().contains_key(HEDGE_HEADER).into(), SeqCst);
+                let absent = http::Response::builder().status(404).body(()).expect("is valid");
+                let _ = reply.send_response(absent, true);
+            }
+        }
+    });
+    let lock = over_http2(address.await).await.lock("x");
+
+    for _ in 0..3 {
+        lock.inspect().await.expect("reads");
+    }
+
+    assert!(copies.load(SeqCst) > 0, "the first request has got a copy");
+    assert_eq!(connections.load(SeqCst), 1);
 }
 
 #[tokio::test]

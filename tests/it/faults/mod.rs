@@ -8,6 +8,7 @@ mod distances;
 mod environment_faults;
 mod freezes;
 mod hazards;
+mod hedging;
 mod identity;
 mod late_creation;
 mod late_renewals;

@@ -528,7 +528,9 @@ async fn h7_process_frozen_between_two_attempts_does_not_send_the_second() {
 #[tokio::test]
 async fn release_delayed_past_the_lease_writes_nothing() {
     let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let store = world.builder().without_hedging().open().await.expect("opens");
+    let guard = store.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("acquires");
+    world.objects.reset();
     world.clock.advance(Duration::from_secs(24));
     world.objects.hold_puts();
     // The driver task executes the command even if its caller stops waiting.

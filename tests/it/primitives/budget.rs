@@ -287,7 +287,9 @@ async fn new_process_needs_four_requests_in_three_round_trips(test_store: &TestS
 async fn check_connection_reuse(backend: Backend) {
     let test_store = TestStore::on(backend);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
-    let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
+    // On a busy host, the copies of slow requests would need connections too.
+    let builder = Store::builder(&url).check_preconditions(false).without_hedging();
+    let store = builder.open().await.expect("opens");
     for _ in 0..100 {
         let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
         guard.release().await.expect("releases");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use leaselock::{Store, TaskRuntime};
+use leaselock::{ErrorKind, Store, TaskRuntime};
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
@@ -18,6 +18,18 @@ fn max_writes() -> usize {
     let limit = None;
     let descriptors = limit.unwrap_or(u64::MAX);
     (descriptors / 8).clamp(16, 256) as usize / 4 * 3
+}
+
+#[tokio::test]
+async fn max_requests_is_checked_when_the_store_is_opened() {
+    let bucket =
+        |value| format!("s3://b?aws_region=r&aws_skip_signature=true&max_requests={value}");
+    leaselock::open(&bucket("200")).await.expect("opens");
+    for value in ["15", "4097", "-1", "many", "1.5", ""] {
+        let error = leaselock::open(&bucket(value)).await.expect_err("is refused");
+        assert_eq!(error.kind(), ErrorKind::InvalidUrl);
+        assert!(error.to_string().contains("max_requests must be a whole number from 16 to 4096"));
+    }
 }
 
 #[tokio::test]

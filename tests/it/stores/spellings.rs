@@ -26,7 +26,9 @@ const AMAZON: &[&str] = &[
 
 /// A store whose requests end at the proxy, and need no credentials.
 fn builder(proxy: &RecordingProxy, url: &str) -> StoreBuilder {
-    Store::builder(url).options(proxy.options()).option("skip_signature", "true")
+    // The late copy of one request could be taken for the next.
+    let builder = Store::builder(url).without_hedging();
+    builder.options(proxy.options()).option("skip_signature", "true")
 }
 
 /// The decoded URL from which a store reads the record of the lock `x`.

@@ -7,6 +7,11 @@
 //!
 //! A separate task forwards each request, so the request reaches the store even if the client disconnects.
 //! [`FaultProxy::in_flight`] counts the requests that have not finished.
+//!
+//! The library *hedges* a slow request with a copy, which on a busy host can happen to any request. So that
+//! plans and counts stay exact, the proxy refuses such copies, and counts them only in
+//! [`FaultProxy::copies`]. The library then goes by the original alone. [`FaultProxy::serve_copies`] treats them
+//! like other requests.
 
 mod imitation;
 
@@ -182,6 +187,8 @@ const MAX_HEADERS: usize = 128;
 /// The proxy itself answers this path, for clients in other processes. Its JSON has the number of responses
 /// until now by method and status, for example `{"PUT 503":2}`.
 const COUNTS_PATH: &str = "/fault-proxy/requests";
+/// The header with which the library marks the copy of a slow request.
+pub const HEDGE_HEADER: &str = "leaselock-hedge";
 /// The time for which an idle connection to the store can be reused. It is shorter than the limit of every
 /// server, so that no request meets a connection that the server is closing.
 const IDLE_LIMIT: Duration = Duration::from_secs(1);
@@ -207,6 +214,8 @@ struct Shared {
     connections: AtomicU64,
     in_flight: AtomicU64,
     refusing: AtomicBool,
+    serves_copies: AtomicBool,
+    copies: AtomicU64,
     cut: watch::Sender<u64>,
     /// Each response that is held back has a receiver.
     release: watch::Sender<()>,
@@ -253,6 +262,8 @@ impl FaultProxy {
             connections: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
             refusing: AtomicBool::new(false),
+            serves_copies: AtomicBool::new(false),
+            copies: AtomicU64::new(0),
             cut: watch::Sender::new(0),
             release: watch::Sender::new(()),
             idle: Mutex::default(),
@@ -357,6 +368,16 @@ impl FaultProxy {
     /// From now on, the store seems to deny what `policy` does not permit.
     pub fn enforce(&self, policy: &Policy) {
         *lock(&self.shared.policy) = Some(policy.clone());
+    }
+
+    /// From now on, the copies of slow requests are planned, counted and forwarded like any other.
+    pub fn serve_copies(&self) {
+        self.shared.serves_copies.store(true, Ordering::SeqCst);
+    }
+
+    /// The number of requests since the start that the library has sent beside a slow one.
+    pub fn copies(&self) -> u64 {
+        self.shared.copies.load(Ordering::SeqCst)
     }
 
     /// From now on, forwards every request.
@@ -592,6 +613,17 @@ async fn serve_connection(
         if request.target == COUNTS_PATH {
             let _ = client.get_mut().write_all(&shared.counts_response().bytes("GET")).await;
             return;
+        }
+        if header(&request.headers, HEDGE_HEADER).is_some() {
+            shared.copies.fetch_add(1, Ordering::SeqCst);
+            if !shared.serves_copies.load(Ordering::SeqCst) {
+                // This status tells the library that the copy certainly has no effect.
+                let response = synthetic_response(400, None, "").bytes(&request.method);
+                if client.get_mut().write_all(&response).await.is_err() {
+                    return;
+                }
+                continue;
+            }
         }
         let last = request.closes_connection();
         let in_flight_guard = InFlight::new(&shared);

@@ -73,6 +73,7 @@ impl Network {
     /// A network without faults in front of the store at `url`, and the URL through its proxy.
     pub(crate) fn new(url: &str, store: Arc<StoreRun>, seed: u64) -> (Self, String) {
         let (proxy, through) = FaultProxy::in_front_of(url);
+        proxy.serve_copies();
         let state = Arc::new(Mutex::new(State::default()));
         proxy.plan({
             let (state, store) = (Arc::clone(&state), Arc::clone(&store));

@@ -59,7 +59,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a refused write counts as another process's write, without a read",
         &[
             edit(
-                "src/storage/mod.rs",
+                "src/storage/retry.rs",
                 "|record| record.nonce == nonce",
                 "|record| false && record.nonce == nonce",
             ),
@@ -141,10 +141,10 @@ pub(crate) const ALL: &[Mutant] = &[
         "a contender's timer starts when it sends the read",
         &[edit(
             "src/storage/mod.rs",
-            "let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;
+            "let result = self.transport.get_hedged(key, if_none_match, max_bytes, timeout).await;
         let received = self.clock.now().boot;",
             "let received = self.clock.now().boot;
-        let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;",
+        let result = self.transport.get_hedged(key, if_none_match, max_bytes, timeout).await;",
         )],
     ),
     library(

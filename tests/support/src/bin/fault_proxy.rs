@@ -156,6 +156,7 @@ fn main() -> ExitCode {
         }
     };
     let proxy = FaultProxy::start(options.upstream);
+    proxy.serve_copies();
     proxy.answer_after(options.latency);
     proxy.configure(|profile| *profile = options.profile);
     if let Some(policy) = &options.policy {

@@ -1,0 +1,173 @@
+//! Decides what is sent beside a write of a record that is unusually slow.
+//!
+//! A copy has the same bytes, nonce and condition as its original, so the store applies at most one
+//! of them. To the store and to other processes it is a duplicate, such as any proxy may send (hazard
+//! H1). What is new is that the slower one is often still on its way when we report the outcome.
+//! That matters if the object is then deleted, because a creation would bring it back (hazard H71):
+//!
+//! | object | is deleted | so a slow write gets |
+//! | --- | --- | --- |
+//! | the record of a lock, a latch or a `once` | an hour after its last write at the earliest | a copy |
+//! | a session or a ticket | as soon as its owner is done | only a read, in case the answer is what is slow |
+//! | a scratch object | at once, and a check has to see each attempt | nothing |
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::record::{Kind, key};
+use crate::storage::RecordStore;
+use crate::storage::conditional_write::ConditionalWrite;
+use crate::storage::outcome::{RetryPolicy, WriteOutcome};
+use crate::storage::retry::Found;
+use crate::storage::transport::hedge::{Certainty, Class};
+use crate::types::holder::Nonce;
+
+/// The request that is sent beside a slow write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hedge {
+    Copy,
+    Read,
+}
+
+impl RecordStore {
+    /// Sends `write`, whose record has this `nonce`, and finds its outcome.
+    pub(super) async fn send_hedged(
+        &self,
+        write: &ConditionalWrite<'_>,
+        nonce: Nonce,
+        policy: RetryPolicy,
+    ) -> WriteOutcome {
+        let has_failed = &AtomicBool::new(false);
+        let original = move || async move {
+            match write.send(&self.transport, &self.capabilities, policy).await {
+                Ok(version) => WriteOutcome::Applied(version),
+                Err(error) => {
+                    has_failed.store(true, Ordering::Relaxed);
+                    // Boxed, so that the rare path does not enlarge the future of every write.
+                    Box::pin(self.read_back(write, nonce, error, policy)).await
+                }
+            }
+        };
+        let copy = move || {
+            // After an error, the read-back decides whether to write again. And if this process was
+            // frozen, it must not send a write long after the time for which that was meant (hazard
+            // H7).
+            if has_failed.load(Ordering::Relaxed) || self.transport.now() >= policy.until {
+                return None;
+            }
+            let hedge = self.hedge_for(write)?;
+            Some(async move {
+                match hedge {
+                    Hedge::Copy => self.send_copy(write, nonce, policy).await,
+                    Hedge::Read => {
+                        // A conflict would end the wait while the write is still on its way. Its
+                        // sender could then delete the session, and the write arrive after that.
+                        let outcome = self.look_up(write, nonce, policy.request).await;
+                        outcome.filter(|outcome| matches!(outcome, WriteOutcome::Applied(_)))
+                    }
+                }
+            })
+        };
+
+        let certainty = |outcome: &WriteOutcome| match outcome {
+            // A conflict comes from a read which has shown that the expected version is gone. Both
+            // requests have that condition, so neither can be applied any more.
+            WriteOutcome::Applied(_) | WriteOutcome::Conflict(_) => Certainty::Clear,
+            WriteOutcome::Unknown(_) => Certainty::Unclear,
+            WriteOutcome::Failed(_) => Certainty::NotApplied,
+        };
+        self.transport.hedged(Class::Write, original, copy, certainty).await
+    }
+
+    fn hedge_for(&self, write: &ConditionalWrite<'_>) -> Option<Hedge> {
+        // Such a write may be slow because we have held it back, and a copy would be throttled.
+        if self.transport.pacer().earliest_write(write.key).is_some() {
+            return None;
+        }
+        if key::kind_of(write.key) == Kind::Session {
+            return Some(Hedge::Read);
+        }
+        // Only its condition keeps a late copy from overwriting later versions (hazard H52).
+        let is_scratch = write.key.prefix_matches(&self.transport.scratch_folder());
+        if self.is_verified() && !is_scratch { Some(Hedge::Copy) } else { None }
+    }
+
+    /// Sends `write` a second time. Returns `None` if this attempt has certainly had no effect.
+    async fn send_copy(
+        &self,
+        write: &ConditionalWrite<'_>,
+        nonce: Nonce,
+        policy: RetryPolicy,
+    ) -> Option<WriteOutcome> {
+        let error = match write.send(&self.transport, &self.capabilities, policy).await {
+            Ok(version) => return Some(WriteOutcome::Applied(version)),
+            Err(error) if error.may_have_been_applied() => error,
+            Err(_) => return None,
+        };
+        // A 412 usually means that the original was applied, and a 409 that the store is just applying
+        // it (hazard H4). We do not retry, since the original has its own attempts.
+        let outcome = self.look_up(write, nonce, policy.request).await;
+        Some(outcome.unwrap_or_else(|| WriteOutcome::Unknown(error.into_error(write.key))))
+    }
+
+    /// Reads the record once, and returns the outcome of `write` if that settles it.
+    async fn look_up(
+        &self,
+        write: &ConditionalWrite<'_>,
+        nonce: Nonce,
+        timeout: Duration,
+    ) -> Option<WriteOutcome> {
+        let read = self.read(write.key, None, write.expected.is_some(), timeout).await.ok()?;
+        match Found::in_read(&read, nonce) {
+            Found::OurWrite(version) => {
+                self.capabilities.on_write_read_back(&self.transport, version);
+                Some(WriteOutcome::Applied(version.clone()))
+            }
+            found if found.is_expected_by(write) => None,
+            _ => Some(WriteOutcome::Conflict(Box::new(read))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use object_store::memory::InMemory;
+    use object_store::path::Path;
+
+    use super::*;
+    use crate::storage::open::{self, OpenOptions};
+
+    fn store(is_verified: bool) -> RecordStore {
+        let options = OpenOptions { check: !is_verified, ..OpenOptions::default() };
+        open::object_store(Arc::new(InMemory::new()), options).unwrap().0
+    }
+
+    fn hedge(store: &RecordStore, key: &str) -> Option<Hedge> {
+        let (body, attributes) = Default::default();
+        let key = &Path::from(key);
+        store.hedge_for(&ConditionalWrite { key, expected: None, body, attributes })
+    }
+
+    #[test]
+    fn only_records_that_stay_get_a_copy() {
+        let store = store(true);
+        assert_eq!(hedge(&store, "x.lock"), Some(Hedge::Copy));
+        assert_eq!(hedge(&store, "x.once"), Some(Hedge::Copy));
+        assert_eq!(hedge(&store, ".leaselock/sessions/1.session"), Some(Hedge::Read));
+        assert_eq!(hedge(&store, ".leaselock/check-1/x.lock"), None);
+    }
+
+    #[test]
+    fn store_that_may_ignore_conditions_gets_no_copy() {
+        assert_eq!(hedge(&store(false), "x.lock"), None);
+    }
+
+    #[test]
+    fn throttled_object_gets_no_copy() {
+        let store = store(true);
+        store.transport.pacer().on_throttled(&Path::from("x.lock"), store.transport.now());
+        assert_eq!(hedge(&store, "x.lock"), None);
+    }
+}

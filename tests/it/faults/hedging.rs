@@ -1,0 +1,431 @@
+//! Single requests that stall, and the copies that are sent beside them (hazard H71).
+//!
+//! Time is virtual. Reads take 25 ms, listings 50 ms, and writes and deletions 60 ms.
+
+#![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::{StreamExt, TryStreamExt, stream};
+use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
+use leaselock::{ErrorKind, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
+use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::proxy::draw;
+use object_store::{ObjectStore, ObjectStoreExt};
+use tokio::time::{Instant, sleep};
+
+const MS: Duration = Duration::from_millis(1);
+const STALL: Duration = Duration::from_secs(3);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Tokio's paused clock, which jumps to the next timer whenever all tasks wait.
+#[derive(Clone, Debug)]
+struct VirtualClock {
+    start: Instant,
+}
+
+impl Clock for VirtualClock {
+    fn now(&self) -> ClockReading {
+        let elapsed = self.start.elapsed();
+        let wall = WallTime::from_micros(1_795_000_000_000_000).plus(elapsed);
+        ClockReading { boot: BootTime::new(HOUR + elapsed), wall }
+    }
+
+    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep_until(self.start + until.since_origin().saturating_sub(HOUR)))
+    }
+}
+
+fn one_way(request: &Request) -> Duration {
+    match request.verb {
+        Verb::Get => 12 * MS + MS / 2,
+        Verb::List => 25 * MS,
+        Verb::Put | Verb::Delete => 30 * MS,
+    }
+}
+
+struct World {
+    clock: VirtualClock,
+    server: Bucket,
+    processes: AtomicU64,
+}
+
+impl World {
+    fn new() -> Self {
+        let (clock, server) = (VirtualClock { start: Instant::now() }, Bucket::in_memory());
+        server.stamp_by(&clock);
+        Self { clock, server, processes: AtomicU64::new(0) }
+    }
+
+    /// A cloud tells its time in every response, so the probes for it are free here.
+    fn connect(&self) -> Bucket {
+        let connection = self.server.connect().ignoring(".leaselock/time");
+        connection.delay_each_way(&self.clock, one_way);
+        connection
+    }
+
+    fn builder(&self, connection: &Bucket) -> StoreBuilder {
+        let builder = Store::from_object_store(connection.as_store()).check_preconditions(false);
+        builder
+            .runtime(TaskRuntime::Current)
+            .clock(Arc::new(self.clock.clone()))
+            .seed(self.processes.fetch_add(1, SeqCst))
+    }
+
+    /// A process that has learned how long its requests usually take.
+    async fn process(&self) -> (Store, Bucket) {
+        let connection = self.connect();
+        let store = self.builder(&connection).open().await.expect("opens");
+        let guard = store.lock("warm-up").acquire().await.expect("acquires");
+        guard.release().await.expect("releases");
+        connection.reset();
+        (store, connection)
+    }
+
+    async fn tickets(&self) -> usize {
+        let listing = self.server.list(Some(&".leaselock/queue".into()));
+        listing.try_collect::<Vec<_>>().await.expect("lists").len()
+    }
+}
+
+/// Gives the next requests with this `verb` these `fates`.
+fn script<const N: usize>(connection: &Bucket, verb: Verb, fates: [Fate; N]) {
+    let fates = Mutex::new(fates.into_iter());
+    connection.on_request(move |request| {
+        let fate = if request.verb == verb { fates.lock().expect("locks").next() } else { None };
+        fate.unwrap_or(Fate::Plain)
+    });
+}
+
+/// Lets one request in a hundred arrive 1 to 5 s late, or go unanswered.
+fn stall_at_random(connection: &Bucket, seed: u64) {
+    let seen = AtomicU64::new(0);
+    connection.on_request(move |_| {
+        let drawn = draw(seed, seen.fetch_add(1, SeqCst));
+        match drawn % 200 {
+            0 => Fate::Late(Duration::from_millis(1000 + (drawn >> 32) % 4000)),
+            1 => Fate::Unanswered,
+            _ => Fate::Plain,
+        }
+    });
+}
+
+async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
+    let began = Instant::now();
+    (work.await, began.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_copy_overtakes_a_stalled_request_which_then_changes_nothing() {
+    for (verb, fate) in [
+        (Verb::Get, Fate::Late(STALL)),
+        (Verb::Put, Fate::Late(STALL)),
+        // The copy then gets a 412, which must not pass for a lost race.
+        (Verb::Put, Fate::Unanswered),
+    ] {
+        let world = World::new();
+        let (store, connection) = world.process().await;
+        script(&connection, verb, [fate]);
+
+        let (guard, took) = timed(store.lock("x").try_acquire()).await;
+
+        assert!(took < 350 * MS, "{verb:?} {fate:?}: {took:?}");
+        assert_eq!(connection.counts().writes(), if verb == Verb::Put { 2 } else { 1 });
+        let released = guard.expect("acquires").release().await;
+        assert_eq!(released.expect("releases"), ReleaseOutcome::Released);
+        sleep(2 * STALL).await;
+        let info = store.lock("x").inspect().await.expect("reads");
+        assert_eq!((info.holders.len(), info.history.len()), (0, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_refusal_of_the_copy_is_no_answer_while_the_original_may_be_applied() {
+    for refusal in [FailKind::BeforeConflict409, FailKind::BeforeNotSupported] {
+        let world = World::new();
+        let (store, connection) = world.process().await;
+        script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Fails(refusal)]);
+
+        let (guard, took) = timed(store.lock("x").try_acquire()).await;
+
+        assert!(guard.expect("acquires").is_held());
+        assert!(took > STALL && took < STALL + 100 * MS, "{refusal:?}: {took:?}");
+        assert_eq!(connection.counts().writes(), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_write_has_only_failed_if_its_copy_has_too() {
+    let refused = Fate::Fails(FailKind::BeforeNotSupported);
+    for (copy, is_applied) in [(Fate::Late(STALL), true), (refused, false)] {
+        let world = World::new();
+        let (store, connection) = world.process().await;
+        script(&connection, Verb::Put, [refused, copy]);
+        // The original is refused after the copy has been sent.
+        let extra = Mutex::new(Some(500 * MS));
+        connection.delay_each_way(&world.clock, move |request| match request.verb {
+            Verb::Put => one_way(request) + extra.lock().expect("locks").take().unwrap_or_default(),
+            _ => one_way(request),
+        });
+
+        let result = store.lock("x").try_acquire().await;
+
+        assert_eq!(connection.counts().writes(), 2);
+        let expected = if is_applied { None } else { Some(ErrorKind::UnfitStore) };
+        assert_eq!(result.err().map(|error| error.kind()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_copy_that_has_lost_a_race_reports_the_winner() {
+    let world = World::new();
+    let ((slow, connection), (rival, _)) = (world.process().await, world.process().await);
+    script(&connection, Verb::Put, [Fate::Late(STALL)]);
+
+    let (slow, rival) = (slow.lock("x"), rival.lock("x"));
+    let ((lost, took), won) = tokio::join!(timed(slow.try_acquire()), rival.try_acquire());
+
+    assert_eq!(lost.expect_err("is busy").kind(), ErrorKind::Busy);
+    assert!(took < 500 * MS, "{took:?}");
+    sleep(2 * STALL).await;
+    won.expect("acquires").confirm().await.expect("the late write has not replaced it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
+    let world = World::new();
+    let (store, connection) = world.process().await;
+    script(&connection, Verb::Put, [Fate::Late(2 * HOUR)]);
+    let mut last_token = None;
+    for _ in 0..3 {
+        let (guard, took) = timed(store.lock("x").acquire()).await;
+        let guard = guard.expect("acquires");
+        assert!(took < STALL, "the copy has created the record");
+        last_token = Some(guard.token());
+        guard.release().await.expect("releases");
+    }
+    sleep(HOUR + STALL).await;
+    world.server.delete(&"x.lock".into()).await.expect("deletes");
+    sleep(HOUR).await;
+    world.server.get(&"x.lock".into()).await.expect("the original has brought the record back");
+
+    let guard = world.process().await.0.lock("x").acquire().await.expect("acquires");
+
+    assert!(Some(guard.token()) > last_token);
+}
+
+#[tokio::test(start_paused = true)]
+async fn h71_tickets_and_sessions_are_not_written_twice() {
+    let world = World::new();
+    let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+    let bodies = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&bodies);
+    connection.on_request(move |request| {
+        if request.verb != Verb::Put || !request.key.as_ref().ends_with(".session") {
+            return Fate::Plain;
+        }
+        seen.lock().expect("locks").push(request.body.clone());
+        Fate::Late(STALL)
+    });
+
+    let guard = holder.lock("x").fair().acquire().await.expect("acquires");
+    let lock = waiter.lock("x").fair();
+    let release = async {
+        sleep(Duration::from_secs(20)).await;
+        guard.release().await.expect("releases");
+    };
+    let (turn, ()) = tokio::join!(lock.acquire(), release);
+    turn.expect("acquires").release().await.expect("releases");
+    waiter.session().open().await.expect("opens").close().await.expect("closes");
+    sleep(2 * STALL).await;
+
+    assert_eq!(world.tickets().await, 0);
+    let bodies = bodies.lock().expect("locks");
+    assert!(bodies.len() >= 4, "a ticket's creation and renewal, a session's creation and end");
+    assert_eq!(bodies.iter().collect::<HashSet<_>>().len(), bodies.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_finds_a_session_whose_answer_has_stalled() {
+    let world = World::new();
+    let (store, connection) = world.process().await;
+    script(&connection, Verb::Put, [Fate::Unanswered]);
+
+    let (session, took) = timed(store.session().open()).await;
+
+    assert_eq!(connection.counts().writes(), 1);
+    assert!(session.is_ok() && took < 250 * MS, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion() {
+    for verb in [Verb::List, Verb::Delete] {
+        let world = World::new();
+        let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+        let guard = holder.lock("x").fair().acquire().await.expect("acquires");
+        let (second, third) = (waiter.lock("x").fair(), holder.lock("x").fair());
+        let release = async {
+            sleep(STALL).await;
+            guard.release().await.expect("releases");
+        };
+        let (turn, ()) = tokio::join!(second.acquire(), release);
+        let release = async {
+            sleep(STALL).await;
+            connection.reset();
+            script(&connection, verb, [Fate::Lost]);
+            timed(turn.expect("acquires").release()).await.1
+        };
+
+        let (_next, took) = tokio::join!(third.acquire(), release);
+
+        let counts = connection.counts();
+        assert_eq!(if verb == Verb::List { counts.lists } else { counts.deletes }, 2, "{counts:?}");
+        assert!(took < 600 * MS, "{verb:?}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_that_is_always_slow_gets_only_one_copy() {
+    let world = World::new();
+    let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+    let (last_sent, copies) = (Mutex::new(None::<Instant>), Arc::new(AtomicU64::new(0)));
+    let counter = Arc::clone(&copies);
+    connection.on_request(move |request| {
+        if request.verb != Verb::List {
+            return Fate::Plain;
+        }
+        let previous = last_sent.lock().expect("locks").replace(Instant::now());
+        counter.fetch_add(previous.is_some_and(|it| it.elapsed() < 800 * MS).into(), SeqCst);
+        Fate::Late(800 * MS)
+    });
+
+    for _ in 0..6 {
+        let guard = holder.lock("x").fair().acquire().await.expect("acquires");
+        let lock = waiter.lock("x").fair();
+        let release = async {
+            sleep(STALL).await;
+            guard.release().await.expect("releases");
+        };
+        let (turn, ()) = tokio::join!(lock.acquire(), release);
+        turn.expect("acquires").release().await.expect("releases");
+        sleep(10 * STALL).await;
+    }
+
+    assert!(connection.counts().lists > 6);
+    assert_eq!(copies.load(SeqCst), 1, "only the first has nothing to be compared with");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stall_that_gets_no_copy_does_not_delay_the_next_copy() {
+    let world = World::new();
+    let (store, connection) = world.process().await;
+    script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Late(STALL)]);
+
+    let (written, took) = timed(store.objects().put_new("data", "1")).await;
+    written.expect("writes");
+    assert!(took > STALL);
+    assert_eq!(connection.counts().writes(), 1, "the user's own objects are not hedged");
+
+    let (guard, took) = timed(store.lock("x").acquire()).await;
+    assert!(guard.is_ok() && took < 300 * MS, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_most_a_tenth_of_the_requests_get_a_copy() {
+    let world = World::new();
+    let (store, connection) = world.process().await;
+    let seen = AtomicU64::new(0);
+    connection.on_request(move |_| match seen.fetch_add(1, SeqCst) % 3 {
+        0 => Fate::Late(STALL),
+        _ => Fate::Plain,
+    });
+
+    for number in 0..300 {
+        store.lock(number.to_string()).inspect().await.expect("reads");
+    }
+
+    let copies = connection.counts().reads() - 300;
+    assert!((25..=35).contains(&copies), "{copies}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_copy_is_sent_while_the_slots_are_full() {
+    // Half of the slots are for reads.
+    for (reads, copies) in [(7, 1), (8, 0)] {
+        let world = World::new();
+        let connection = world.connect();
+        let store = world.builder(&connection).max_requests(16).open().await.expect("opens");
+        connection.on_request(|_| Fate::Late(STALL));
+
+        let locks: Vec<_> = (0..reads).map(|number| store.lock(number.to_string())).collect();
+        try_join_all(locks.iter().map(|lock| lock.inspect())).await.expect("reads");
+
+        assert_eq!(connection.counts().reads(), reads + copies);
+    }
+}
+
+#[tokio::test]
+async fn h7_process_that_was_frozen_sends_no_copy() {
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
+    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let guard = store.lock("x").acquire().await.expect("acquires");
+    objects.reset();
+    objects.hold_puts();
+
+    let freeze = async {
+        objects.wait_for_held(1).await;
+        clock.advance(HOUR);
+        run_ready_tasks().await;
+    };
+    let (renewed, ()) = tokio::join!(guard.renew(), freeze);
+
+    assert!(renewed.is_err());
+    assert_eq!(objects.counts().writes(), 1);
+}
+
+/// Pays under a new key, and returns how long that took.
+async fn pay(store: &Store, key: usize) -> Duration {
+    let once = store.once(key.to_string());
+    let (paid, took) = timed(once.run(async |_| Ok::<_, ()>(1))).await;
+    assert!(matches!(paid, Ok(leaselock::once::Outcome::Ran(1))), "{paid:?}");
+    took
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalls_hardly_slow_payments_down() {
+    const PAYMENTS: usize = 1000;
+    for (is_each_process_new, limit) in [(false, 360 * MS), (true, 600 * MS)] {
+        let world = World::new();
+        let (warm, connection) = world.process().await;
+        stall_at_random(&connection, 1);
+
+        let payments = stream::iter(0..PAYMENTS).map(async |key| match is_each_process_new {
+            true => pay(&world.builder(&connection).open().await.expect("opens"), key).await,
+            false => pay(&warm, key).await,
+        });
+        let mut times: Vec<_> = payments.buffer_unordered(20).collect().await;
+
+        times.sort();
+        let percentile = times[PAYMENTS * 99 / 100];
+        assert!(percentile > 200 * MS, "over 1 % have met a stall: {percentile:?}");
+        assert!(percentile <= limit, "{percentile:?}");
+        assert!(connection.counts().total() <= PAYMENTS as u64 * 31 / 10);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn twice_the_requests_in_flight_allow_twice_the_payments() {
+    let mut times = Vec::new();
+    for limit in [16, 32] {
+        let world = World::new();
+        let store =
+            world.builder(&world.connect()).max_requests(limit).open().await.expect("opens");
+        times.push(timed(join_all((0..150).map(|key| pay(&store, key)))).await.1);
+    }
+    assert!(times[0].div_duration_f64(times[1]) > 1.8, "{times:?}");
+}
