@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
@@ -35,7 +36,7 @@ NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leasel
 
 def main():
     scenarios = [refusals, secrets_in_errors, leftovers, failure, ctrl_c]
-    scenarios += [minio, azurite, seaweedfs, distant_gcs, counted_refusals, profiles]
+    scenarios += [minio, azurite, seaweedfs, distant_gcs, counted_refusals, stalls, profiles]
     by_name = {scenario.__name__: scenario for scenario in scenarios}
     for name in sys.argv[2:] or by_name:
         print(f"-- {name}", flush=True)
@@ -121,6 +122,28 @@ def counted_refusals():
     with new_bucket(emulator("GCS"), ["--latency", "20", "--limits", "strict", "--object-writes", "3"]) as bucket:
         report = measure("write-limit", bucket)
     assert_limit(report, 3, refused_writes_count="Yes.")
+
+
+def stalls():
+    """First single requests stall, and then all at once, because the proxy itself is stopped."""
+    with new_bucket(emulator("MINIO"), ["--stall-per-mille", "20"]) as bucket:
+        report = measure("stalls", bucket)
+        assert bucket.requests() < 2_500
+    # A stall of this host adds to those of the proxy.
+    assert 1 <= float(re.search(r"stall\?\*\* ([\d.]+) %", report)[1]) <= 10, report
+    assert "independent?** Yes." in report
+
+    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket, ThreadPoolExecutor() as threads:
+        (proxy,) = psutil.Process().children()
+        measurement = threads.submit(measure, "stalls", bucket)
+        while bucket.requests() < 500 and not measurement.done():
+            time.sleep(0.1)
+        proxy.suspend()
+        try:
+            time.sleep(4)
+        finally:
+            proxy.resume()
+        assert "independent?** No." in measurement.result()
 
 
 def profiles():

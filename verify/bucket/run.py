@@ -31,7 +31,7 @@ REPORT = ROOT / "target/bucket-report.md"
 SCHEMES = ["s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss", "https"]
 
 # An estimate with a margin. `./test bucket-rehearsal` counts the requests of real runs, and compares them with it.
-REQUESTS = 12_000
+REQUESTS = 15_000
 # For writes and listings, which are the dearest requests. The announcement names the source.
 DOLLARS_PER_REQUEST = 0.005 / 1000
 
@@ -165,6 +165,7 @@ class Run:
             "Check of the store": self.check_store,
             "Differences from the profile": lambda: self.measure("profile"),
             "Latencies": lambda: self.measure("latencies"),
+            "Stalls": lambda: self.measure("stalls"),
             "Writes to one object": lambda: self.measure("write-limit"),
             "Conformance tests": lambda: self.run_conformance(tests),
             "Crowds": self.run_crowds,

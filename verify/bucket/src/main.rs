@@ -15,10 +15,11 @@ use crate::prefix::{Result, TestPrefix};
 mod latencies;
 mod prefix;
 mod profile;
+mod stalls;
 mod write_limit;
 
 const USAGE: &str =
-    "usage: LEASELOCK_TEST_BUCKET=URL leaselock-bucket profile|latencies|write-limit|clean";
+    "usage: LEASELOCK_TEST_BUCKET=URL leaselock-bucket profile|latencies|stalls|write-limit|clean";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -40,6 +41,7 @@ async fn run() -> Result<String> {
     match std::env::args().nth(1).as_deref() {
         Some("profile") => profile::compare(&prefix, cloud).await,
         Some("latencies") => latencies::measure(&prefix).await,
+        Some("stalls") => stalls::measure(&prefix).await,
         Some("write-limit") => write_limit::measure(&prefix, cloud).await,
         Some("clean") => Ok(format!("deleted {} objects", prefix.delete_all().await?)),
         _ => Err(USAGE.into()),

@@ -1,0 +1,192 @@
+//! How often a request stalls, and whether a copy of it is answered sooner.
+//!
+//! Our benchmarks assume that one request in a hundred takes a second or more longer than usual,
+//! independently of all others. Only then does the library gain by hedging a slow request with a
+//! copy. If a stall holds up everything for its object, the copy merely waits with the original.
+//!
+//! Each worker reads and updates an object of its own, as a waiter and a holder do. It awaits both a
+//! slow request and its copy, so that we learn which came back first.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use futures::future::{join, try_join_all};
+use leaselock_test_support::emulators::random_hex;
+use object_store::path::Path;
+use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
+
+use crate::prefix::{Result, TestPrefix, in_time};
+
+const WORKERS: usize = 32;
+/// Each worker sends this many updates, with three reads before each. That makes 2,048 requests.
+const ROUNDS: usize = 16;
+const READS_PER_ROUND: usize = 3;
+/// The pause between two rounds. Google allows an object one write a second.
+const REST: Duration = Duration::from_millis(1_100);
+/// A request has stalled if it takes this much longer than the median.
+const STALL: Duration = Duration::from_secs(1);
+/// A request gets a copy when it has taken this much longer than the median. The copy has helped if it
+/// is answered at least this much before the original.
+const MARGIN: Duration = Duration::from_millis(250);
+/// Bounds the cost on a store whose times vary widely.
+const MAX_COPIES: usize = 200;
+/// With fewer copies of stalled requests, we do not say whether stalls are independent.
+const MIN_EVIDENCE: usize = 5;
+
+/// Returns a table of the stalls, and the two answers.
+///
+/// # Errors
+/// An object cannot be created, or most requests of one kind have failed.
+pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
+    let copies_left = Cell::new(MAX_COPIES);
+    let (reads, writes) = (Samples::new("read"), Samples::new("conditional update"));
+
+    let work = async |number: usize| -> Result<()> {
+        // The workers take turns, as independent processes would.
+        tokio::time::sleep(REST.mul_f64(number as f64 / WORKERS as f64)).await;
+        let key = &prefix.key("stalls").join(number.to_string());
+        let mut version = prefix.write(key, PutMode::Create).await?;
+        for _ in 0..ROUNDS {
+            tokio::time::sleep(REST).await;
+            for _ in 0..READS_PER_ROUND {
+                let read = reads.time(|| read_version(prefix, key), &copies_left).await;
+                version = read.unwrap_or(version);
+            }
+            // The copy has the same bytes and the same condition, like one of the library's.
+            let body = format!("{:1024}", random_hex());
+            let update = || {
+                let options = PutMode::Update(version.clone()).into();
+                prefix.objects.put_opts(key, body.clone().into(), options)
+            };
+            writes.time(update, &copies_left).await;
+        }
+        Ok(())
+    };
+    try_join_all((0..WORKERS).map(work)).await?;
+
+    Ok(report(&[reads.summary()?, writes.summary()?]))
+}
+
+async fn read_version(prefix: &TestPrefix, key: &Path) -> object_store::Result<UpdateVersion> {
+    let object = prefix.objects.get(key).await?;
+    let (e_tag, version) = (object.meta.e_tag.clone(), object.meta.version.clone());
+    object.bytes().await?;
+    Ok(UpdateVersion { e_tag, version })
+}
+
+/// What has become of one request.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    /// Until its answer, its error or its timeout.
+    took: Duration,
+    is_answered: bool,
+    /// Whether its copy was answered clearly sooner. `None` if it had no copy.
+    was_overtaken: Option<bool>,
+}
+
+/// The requests of one kind.
+struct Samples {
+    name: &'static str,
+    all: RefCell<Vec<Sample>>,
+}
+
+impl Samples {
+    fn new(name: &'static str) -> Self {
+        Self { name, all: RefCell::default() }
+    }
+
+    /// Sends a request, and a copy if it is slow. Returns the result of the original.
+    async fn time<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+        copies_left: &Cell<usize>,
+    ) -> Option<T> {
+        let sent = Instant::now();
+        let attempt = async || (in_time(request()).await, sent.elapsed());
+
+        let mut original = pin!(attempt());
+        let patience = self.median().unwrap_or(STALL) + MARGIN;
+        let ((result, took), copy) = match tokio::time::timeout(patience, &mut original).await {
+            Ok(finished) => (finished, None),
+            Err(_) if copies_left.get() == 0 => (original.await, None),
+            Err(_) => {
+                copies_left.set(copies_left.get() - 1);
+                let (original, copy) = join(original, attempt()).await;
+                (original, Some(copy))
+            }
+        };
+
+        let was_overtaken = copy.map(|(copy, ended)| is_answer(&copy) && ended + MARGIN < took);
+        self.all.borrow_mut().push(Sample { took, is_answered: is_answer(&result), was_overtaken });
+        result.ok()
+    }
+
+    fn median(&self) -> Option<Duration> {
+        let all = self.all.borrow();
+        let mut times: Vec<_> = all.iter().filter(|it| it.is_answered).map(|it| it.took).collect();
+        times.sort_unstable();
+        times.get(times.len() / 2).copied()
+    }
+
+    fn summary(&self) -> Result<Summary> {
+        let all = self.all.borrow();
+        let failed = all.iter().filter(|it| !it.is_answered).count();
+        let Some(median) = self.median().filter(|_| failed < all.len() / 2) else {
+            return Err(
+                format!("{failed} of {} requests to {} failed", all.len(), self.name).into()
+            );
+        };
+
+        let stalls = || all.iter().filter(|it| it.took >= median + STALL);
+        Ok(Summary {
+            name: self.name,
+            sent: all.len(),
+            median,
+            stalled: stalls().count(),
+            copied: stalls().filter(|it| it.was_overtaken.is_some()).count(),
+            overtaken: stalls().filter(|it| it.was_overtaken == Some(true)).count(),
+        })
+    }
+}
+
+/// A 412 counts, because one of two equal writes has to get it.
+fn is_answer<T>(result: &object_store::Result<T>) -> bool {
+    matches!(result, Ok(_) | Err(Error::Precondition { .. }))
+}
+
+struct Summary {
+    name: &'static str,
+    sent: usize,
+    median: Duration,
+    stalled: usize,
+    /// How many of the stalled requests had a copy, and how many of those copies came back sooner.
+    copied: usize,
+    overtaken: usize,
+}
+
+fn report(kinds: &[Summary]) -> String {
+    let mut text = "| request | sent | median | stalled | their copy was sooner |\n".to_owned();
+    text += "| --- | ---: | ---: | ---: | ---: |\n";
+    for Summary { name, sent, median, stalled, copied, overtaken } in kinds {
+        let median = median.as_secs_f64() * 1000.0;
+        text += &format!(
+            "| {name} | {sent} | {median:.1} ms | {stalled} | {overtaken} of {copied} |\n"
+        );
+    }
+
+    let total = |count: fn(&Summary) -> usize| kinds.iter().map(count).sum::<usize>();
+    let percent = total(|it| it.stalled) as f64 * 100.0 / total(|it| it.sent) as f64;
+    let (copied, overtaken) = (total(|it| it.copied), total(|it| it.overtaken));
+    let independence = if copied < MIN_EVIDENCE {
+        "Unknown, because too few requests have stalled."
+    } else if overtaken * 2 > copied {
+        "Yes. Most copies came back sooner than their originals, so hedging helps here."
+    } else {
+        "No. Most copies waited with their originals, so hedging gains little here."
+    };
+    text + &format!(
+        "\n**How many requests stall?** {percent:.1} % took a second or more longer than the median. \
+         Our benchmarks assume 1 %.\n\n**Are stalls independent?** {independence}"
+    )
+}
