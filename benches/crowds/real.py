@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Repeats scenes of `benches/run.sh crowds` with real processes of the Python package, in real time.
+"""Repeats scenes of `benches/run.sh crowds` and `speed` with real processes of the Python package, in real time.
 
 The processes talk to an emulator of S3 through the program `fault-proxy`, which delays every request and limits
 the writes of each object. `python3` must be able to import the package, for example through PYTHONPATH.
@@ -7,6 +7,10 @@ the writes of each object. `python3` must be able to import the package, for exa
     localstack/up.sh ministack && eval "$(localstack/env.sh)"
     cargo build --profile verify -p leaselock-test-support --bin fault-proxy
     benches/crowds/real.py --size 128 --store strict
+    benches/crowds/real.py --size 8 --stalls --dates exact --scene once --scene turns
+
+In the scenes `readers`, `latch` and `lock`, each process makes one call. In `turns` each takes one lock 16 times, and
+in `once` each makes 250 payments with new keys. To compare two builds, run the script with the package of each.
 
 Expect longer times than in the simulation: the proxy delays a read as long as a write, and all processes and the
 emulator share this host's processors. The proxy counts requests by their method, so a listing counts as a GET.
@@ -28,6 +32,7 @@ import multiprocessing
 import os
 import queue
 import re
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -40,14 +45,17 @@ import leaselock
 ROOT = Path(__file__).resolve().parents[2]
 STORES = ["s3", "gcs", "strict"]
 # How long a holder works in each scene, in seconds.
-HOLDS = {"readers": 5, "latch": 0, "lock": 0}
+HOLDS = {"readers": 5, "latch": 0, "lock": 0, "turns": 0, "once": 0}
+DEFAULT_SCENES = ["readers", "latch", "lock"]
+# How many calls each process makes, where it is more than one.
+CALLS = {"turns": 16, "once": 250}
 # A forked process shares the memory of the imported package, which matters for a hundred of them.
 PROCESSES = multiprocessing.get_context("fork")
 
 
 @dataclasses.dataclass
 class Report:
-    """What became of one process. Times are those of `time.monotonic`, which all processes of a host share."""
+    """What became of one call. Times are those of `time.monotonic`, which all processes of a host share."""
 
     started: float
     # When it acquired or passed the latch, and when its work was done.
@@ -59,10 +67,12 @@ class Report:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--scene", action="append", choices=HOLDS, help="may be repeated (default: all)")
+    parser.add_argument("--scene", action="append", choices=HOLDS, help="may be repeated (default: the first three)")
     parser.add_argument("--size", type=int, default=128, help="the number of processes (default: 128)")
     parser.add_argument("--store", choices=STORES, default="s3", help="the limit of an object (default: s3)")
     parser.add_argument("--dates", choices=["exact"], help="keep the emulator's dates, instead of the cloud's")
+    parser.add_argument("--stalls", action="store_true", help="let one request in a hundred take 1 to 5 s longer")
+    parser.add_argument("--seed", default="1", help="chooses the requests that stall (default: 1)")
     parser.add_argument("--limit", type=float, default=400, help="give a scene up after these seconds (default: 400)")
     parser.add_argument(
         "--emulator",
@@ -90,9 +100,11 @@ def main():
     cloud = ["--profile", "gcs" if options.store == "gcs" else "s3", "--limits", options.store]
     if options.dates:
         cloud += ["--dates", options.dates]
+    if options.stalls:
+        cloud += ["--stall-per-mille", "10", "--seed", options.seed]
     with run_proxy(options.proxy, endpoint[1], ["--latency", "60", *cloud]) as proxy:
         bucket, query = options.emulator.replace(endpoint[1], proxy).split("?", 1)
-        for scene in options.scene or HOLDS:
+        for scene in options.scene or DEFAULT_SCENES:
             url = f"{bucket}/crowds-{uuid.uuid4().hex}?{query}"
             check_store(url)
             before = count_requests(proxy)
@@ -109,14 +121,14 @@ def run_on_bucket(url, options):
     """Runs the scenes one after the other below the prefix of `url`, and returns the exit code."""
     has_passed = True
     check_store(url)
-    for scene in options.scene or HOLDS:
+    for scene in options.scene or DEFAULT_SCENES:
         # Two holders that do no work would hardly ever be seen to overlap.
         reports = run_crowd(scene, url, options.size, max(HOLDS[scene], 0.2), options.limit)
         print_summary(scene, "bucket", options, reports, requests=None)
         if violation := find_violation(scene, reports):
             print(f"  UNSAFE: {violation}")
             has_passed = False
-        if sum(report.entered is not None for report in reports) < options.size:
+        if sum(report.entered is not None for report in reports) < options.size * CALLS.get(scene, 1):
             has_passed = False
     return 0 if has_passed else 1
 
@@ -160,7 +172,7 @@ def check_store(url):
 
 
 def run_crowd(scene, url, size, hold, limit):
-    """Returns the reports of the processes that have finished within the limit."""
+    """Returns the reports of all calls of the processes that have finished within the limit."""
     start = PROCESSES.Barrier(size)
     finished = PROCESSES.Queue()
     crowd = [
@@ -172,9 +184,9 @@ def run_crowd(scene, url, size, hold, limit):
 
     deadline = time.monotonic() + limit
     reports = []
-    while len(reports) < size and time.monotonic() < deadline:
+    while len(reports) < size * CALLS.get(scene, 1) and time.monotonic() < deadline:
         try:
-            reports.append(finished.get(timeout=1))
+            reports.extend(finished.get(timeout=1))
         except queue.Empty:
             # The others are daemons, so they end with us.
             if any(process.exitcode for process in crowd):
@@ -192,15 +204,30 @@ def run_process(scene, url, number, size, hold, start, finished):
         store = leaselock.open(url)
         start.wait()
 
-        report = Report(started=time.monotonic())
-        if scene == "latch":
-            pass_latch(store.latch(scene, size), f"p{number}", report)
-        else:
-            lock = store.read_lock(scene) if scene == "readers" else store.lock(scene)
-            take_turn(lock, hold, report)
-        report.returned = time.monotonic()
+        reports = []
+        for call in range(CALLS.get(scene, 1)):
+            report = Report(started=time.monotonic())
+            if scene == "latch":
+                pass_latch(store.latch(scene, size), f"p{number}", report)
+            elif scene == "once":
+                pay(store.once(f"payment-{number}-{call}"), report)
+            else:
+                lock = store.read_lock(scene) if scene == "readers" else store.lock(scene)
+                take_turn(lock, hold, report)
+            report.returned = time.monotonic()
+            reports.append(report)
         store.shutdown()
-    finished.put(report)
+    finished.put(reports)
+
+
+def pay(once, report):
+    def work():
+        report.entered = time.monotonic()
+
+    try:
+        once.run(work)
+    except leaselock.LeaselockError as error:
+        report.failures.append(type(error).__name__)
 
 
 def pass_latch(latch, member, report):
@@ -233,7 +260,7 @@ def most_holders(reports):
 
 
 def find_violation(scene, reports):
-    if scene == "lock" and most_holders(reports) > 1:
+    if scene in ("lock", "turns") and most_holders(reports) > 1:
         return f"{most_holders(reports)} held at once"
     if scene == "latch" and reports:
         if min(report.entered for report in reports) < max(report.started for report in reports):
@@ -243,19 +270,24 @@ def find_violation(scene, reports):
 
 def print_summary(scene, store, options, reports, requests):
     print(f"{scene}, {options.size} processes, {store}:")
-    if len(reports) < options.size:
-        print(f"  not done after {options.limit:g} s: {len(reports)} have finished")
+    calls = options.size * CALLS.get(scene, 1)
+    if len(reports) < calls:
+        print(f"  not done after {options.limit:g} s: {len(reports)} of {calls} calls have finished")
+    elif scene in CALLS:
+        seconds = max(report.returned for report in reports) - min(report.started for report in reports)
+        percentiles = statistics.quantiles([report.returned - report.started for report in reports], n=100)
+        print(f"  {calls} calls in {seconds:.1f} s; median {percentiles[49]:.2f} s, 99th percentile {percentiles[98]:.2f} s")
     else:
         last_start = max(report.started for report in reports)
         spread = last_start - min(report.started for report in reports)
         seconds = max(report.returned for report in reports) - last_start
         print(f"  {seconds:.1f} s from the last start; the starts were spread over {spread:.1f} s")
-    if scene != "latch":
+    if scene not in ("latch", "once"):
         print(f"  at most {most_holders(reports)} held at once")
 
     if requests is not None:
-        each = (f"{count / options.size:.1f} {kind}" for kind, count in sorted(requests.items()))
-        print(f"  requests of each process: {', '.join(each)}")
+        each = (f"{count / calls:.2f} {kind}" for kind, count in sorted(requests.items()))
+        print(f"  requests of each call: {', '.join(each)}")
     failures = collections.Counter(failure for report in reports for failure in report.failures)
     print(f"  failures: {', '.join(f'{count} {reason}' for reason, count in failures.items()) or 'none'}")
     print(f"  load of this host: {os.getloadavg()[0]:.1f}", flush=True)

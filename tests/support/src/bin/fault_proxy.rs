@@ -27,8 +27,9 @@ Forwards HTTP/1.1 to the store at --upstream, and delays, throttles or fails req
   --application NAME    on s3, a holder may use the names below NAME/; can be repeated
   --status-per-mille N  of 1000 requests, answer N with status 500 or 503
   --drop-per-mille N    of 1000 requests, close or reset the connection of N
+  --stall-per-mille N   of 1000 requests, let N take 1 to 5 s longer
   --seed S              chooses these requests (default 1); the same seed chooses the same ones
-The store has carried out half of the failed requests.
+The store has carried out half of the failed requests, and half of the stalled ones before the stall.
 GET /fault-proxy/requests returns the number of responses by method and status, as JSON.
 The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. To run it
 in the background of a shell, keep its standard input open: sleep 600 | fault-proxy ... &";
@@ -43,10 +44,11 @@ struct Options {
     seed: u64,
     status: u64,
     drop: u64,
+    stall: u64,
 }
 
 fn options() -> Result<Option<Options>, String> {
-    let (mut upstream, mut seed, mut status, mut drop) = (None, 1, 0, 0);
+    let (mut upstream, mut seed, mut status, mut drop, mut stall) = (None, 1, 0, 0, 0);
     let (mut latency, mut limits, mut object_writes) = (Duration::ZERO, None, None);
     let (mut cloud, mut has_exact_dates) = (None, false);
     let (mut role, mut prefix, mut applications) = (None, None, Vec::new());
@@ -96,12 +98,13 @@ fn options() -> Result<Option<Options>, String> {
             "--seed" => seed = number()?,
             "--status-per-mille" => status = number()?,
             "--drop-per-mille" => drop = number()?,
+            "--stall-per-mille" => stall = number()?,
             _ => return Err(format!("unknown option {name}")),
         }
     }
     let upstream = upstream.ok_or("--upstream is missing")?;
-    if status + drop > 1000 {
-        return Err("--status-per-mille and --drop-per-mille are more than 1000 together".into());
+    if status + drop + stall > 1000 {
+        return Err("the options that end in -per-mille are more than 1000 together".into());
     }
     let applications: Vec<_> = applications.iter().map(String::as_str).collect();
     let policy = match (role, cloud, prefix) {
@@ -120,15 +123,16 @@ fn options() -> Result<Option<Options>, String> {
         let nanos = 1_000_000_000_u64.checked_div(per_second).ok_or("--object-writes is 0")?;
         profile.limits.write_interval = Duration::from_nanos(nanos);
     }
-    Ok(Some(Options { upstream, latency, profile, policy, seed, status, drop }))
+    Ok(Some(Options { upstream, latency, profile, policy, seed, status, drop, stall }))
 }
 
 fn random_faults(options: &Options) -> impl Fn(&RequestView) -> Fault + Send + Sync + 'static {
-    let &Options { seed, status, drop, .. } = options;
+    let &Options { seed, status, drop, stall, .. } = options;
     let seen = AtomicU64::new(0);
     move |_| {
         let drawn = draw(seed, seen.fetch_add(1, Ordering::SeqCst));
         let (chance, which) = (drawn % 1000, (drawn >> 32) % 4);
+        let delay = Duration::from_millis(1000 + (drawn >> 34) % 4000);
         match which {
             0 if chance < status => Fault::Status(500),
             1 if chance < status => Fault::Status(503),
@@ -138,6 +142,8 @@ fn random_faults(options: &Options) -> impl Fn(&RequestView) -> Fault + Send + S
             1 if chance < status + drop => Fault::ResetBefore,
             2 if chance < status + drop => Fault::CommitThenClose,
             3 if chance < status + drop => Fault::CommitThenReset,
+            0 | 1 if chance < status + drop + stall => Fault::DelayBefore(delay),
+            2 | 3 if chance < status + drop + stall => Fault::CommitThenDelay(delay),
             _ => Fault::Pass,
         }
     }
