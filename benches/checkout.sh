@@ -35,3 +35,8 @@ if grep -rq 'ReleaseOutcome::AlreadyLost' src; then
   sed -i.orig 's/ReleaseOutcome::Released => {}/& ReleaseOutcome::AlreadyLost(_) => observer.on_failed_call("Lost"),/' \
     benches/crowds/simulation/process.rs
 fi
+
+# The command `elect` of older commits waits for a plain lock.
+if ! grep -rq 'store\.election(' cli/src; then
+  sed -i.orig 's/\.election("x")\.to_lock()/.lock("x")/' benches/crowds/simulation/traffic.rs
+fi

@@ -15,11 +15,12 @@
 #   benches/run.sh --dates exact      the distant stores keep the emulator's dates, instead of their cloud's; a trial
 #   benches/run.sh --report           the report again, from docs/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
+#   benches/run.sh speed --help       the same for steady traffic and slow requests
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
 # Needs: Rust (rustup), Python 3 with venv, npm. As root on Debian, it installs the rest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[[ ${1-} != crowds ]] || exec benches/crowds/run.sh "${@:2}"
+[[ ${1-} != crowds && ${1-} != speed ]] || exec benches/crowds/run.sh "$@"
 
 die() {
   echo "benches: $*" >&2

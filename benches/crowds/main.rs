@@ -5,15 +5,21 @@
 //! the speed of this host. Each trial has a child process of its own, which gets the trial and
 //! prints its outcome as JSON. For a *baseline*, that child is this program as built with the
 //! library of another commit. `benches/run.sh crowds --help` lists the options and the scenes.
+//!
+//! With `speed` as its first argument, the program measures [steady traffic](speed) in the same way.
 
 mod chart;
 mod options;
 mod runner;
 mod scenes;
 mod simulation;
+mod speed;
 mod table;
 
 use std::process::ExitCode;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::options::{Options, USAGE};
 use crate::runner::Runner;
@@ -26,7 +32,9 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match *arguments {
-        ["--trial", trial] => run_trial(trial),
+        ["--trial", trial] => run_as_child(trial, |trial| Ok(simulation::run(trial))),
+        ["--experiment", experiment] => run_as_child(experiment, simulation::traffic::measure),
+        ["speed", ref arguments @ ..] => speed::compare(arguments),
         _ if arguments.contains(&"--help") => {
             println!("{USAGE}");
             table::print_descriptions(&SCENES.iter().collect::<Vec<_>>());
@@ -41,7 +49,11 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run_trial(trial: &str) -> Result<()> {
+/// Passes the JSON of `input` to `run`, and prints the outcome as JSON.
+fn run_as_child<I: DeserializeOwned, O: Serialize>(
+    input: &str,
+    run: fn(I) -> Result<O>,
+) -> Result<()> {
     // Tokio catches the panic of a task, and the trial would look as if that process had finished.
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -49,7 +61,7 @@ fn run_trial(trial: &str) -> Result<()> {
         std::process::exit(1);
     }));
 
-    let outcome = simulation::run(serde_json::from_str(trial)?);
+    let outcome = run(serde_json::from_str(input)?)?;
     println!("{}", serde_json::to_string(&outcome)?);
     Ok(())
 }
@@ -103,8 +115,18 @@ fn compare(options: &Options) -> Result<()> {
 
 fn trial_of(scene: &Scene, case: Case, spread: f64, options: &Options) -> Trial {
     let Case { store, size, .. } = case;
-    let (workload, has_exact_dates) = (scene.workload, options.has_exact_dates);
-    let trial = Trial { workload, store, has_exact_dates, size, spread, seed: 1, time_limit: 0.0 };
+    let Options { has_exact_dates, has_stalls, .. } = *options;
+    let workload = scene.workload;
+    let trial = Trial {
+        workload,
+        store,
+        has_exact_dates,
+        has_stalls,
+        size,
+        spread,
+        seed: 1,
+        time_limit: 0.0,
+    };
     let default_limit = (3.0 * floor(&trial).unwrap_or_default()).max(300.0).ceil();
     Trial { time_limit: options.time_limit.unwrap_or(default_limit), ..trial }
 }

@@ -19,6 +19,7 @@ commas. Without options, it measures every case that has a target or is charted.
   --scenes LIST        only these scenes
   --stores LIST        these stores instead of each scene's own: s3, gcs, strict
   --dates exact        only round the store's dates down, unlike its cloud
+  --stalls on          let one request in a hundred take 1 to 5 s longer
   --sizes LIST         these numbers of processes instead of each scene's own
   --max-size NUMBER    leave out larger crowds, which take most of the time
   --spreads LIST       seconds over which the starts are spread (default: 0,1)
@@ -36,6 +37,7 @@ pub(crate) struct Options {
     pub(crate) scenes: Vec<&'static Scene>,
     stores: Option<Vec<StoreModel>>,
     pub(crate) has_exact_dates: bool,
+    pub(crate) has_stalls: bool,
     sizes: Option<Vec<usize>>,
     max_size: usize,
     pub(crate) spreads: Vec<f64>,
@@ -51,6 +53,7 @@ impl Options {
             scenes: SCENES.iter().collect(),
             stores: None,
             has_exact_dates: false,
+            has_stalls: false,
             sizes: None,
             max_size: usize::MAX,
             spreads: vec![0.0, 1.0],
@@ -68,6 +71,8 @@ impl Options {
                 "--stores" => options.stores = Some(list(value, store)?),
                 "--dates" if value == "exact" => options.has_exact_dates = true,
                 "--dates" => return Err(format!("--dates takes 'exact', not '{value}'").into()),
+                "--stalls" if value == "on" => options.has_stalls = true,
+                "--stalls" => return Err(format!("--stalls takes 'on', not '{value}'").into()),
                 "--sizes" => options.sizes = Some(list(value, |text| at_least(1, text))?),
                 "--max-size" => options.max_size = at_least(1, value)?,
                 "--spreads" => options.spreads = list(value, |text| at_least(0.0, text))?,
@@ -101,7 +106,7 @@ impl Options {
     }
 }
 
-fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Vec<T>> {
+pub(crate) fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Vec<T>> {
     text.split(',').map(parse).collect()
 }
 
@@ -115,7 +120,10 @@ fn store(name: &str) -> Result<StoreModel> {
     store.ok_or_else(|| format!("unknown store '{name}'; see --help").into())
 }
 
-fn at_least<T: FromStr + PartialOrd + std::fmt::Display>(least: T, text: &str) -> Result<T> {
+pub(crate) fn at_least<T: FromStr + PartialOrd + std::fmt::Display>(
+    least: T,
+    text: &str,
+) -> Result<T> {
     match text.parse() {
         Ok(number) if number >= least => Ok(number),
         _ => Err(format!("'{text}' is not a number of at least {least}").into()),

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `benches/run.sh crowds`: builds the program in this folder, and runs it. With --baseline COMMIT, it
-# also builds it with the library of that commit. The program takes all other options; see --help.
+# `benches/run.sh crowds` and `benches/run.sh speed`, whose word is the first argument: builds the program in this
+# folder, and runs it. With --baseline COMMIT, it also builds it with the library of that commit. The program takes
+# all other options; see --help.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -19,18 +20,25 @@ build_baseline() { # commit
   # pid. All simulated processes have the same, so we let the library use their labels instead.
   local polling=$sources/src/machine/polling.rs
   [[ ! -f $polling ]] || sed -E -i.orig 's/\(&(owner|own)\.host, /(\&\1.label, /' "$polling"
+  # Libraries without an option for it bound only the requests to clouds and directories. The simulated store
+  # stands for a cloud.
+  if ! grep -rq 'pub fn max_requests(' "$sources/src"; then
+    find "$sources/src/storage" -name '*.rs' -exec sed -i.orig \
+      's/Backend::Memory | Backend::Custom => None,/Backend::Memory => None, Backend::Custom => Some(queue),/' {} +
+  fi
   build "$sources" "$baseline_program"
 }
 
 build() { # sources program
   # Every change of the library compiles this program again, so we spare it the full optimisation.
   cargo build -q --profile verify --config profile.verify.package.leaselock-benches.opt-level=1 \
-    --bin crowds --manifest-path "$1/benches/Cargo.toml" --target-dir "$1/target/benches/cargo"
-  install "$1/target/benches/cargo/verify/crowds" "$2"
+    --bin crowds --manifest-path "$1/benches/Cargo.toml" --target-dir target/benches/cargo
+  install target/benches/cargo/verify/crowds "$2"
 }
 
 mkdir -p "$output"
-options=(--chart "$output/crowds.svg")
+if [[ ${1-} == speed ]]; then options=(speed); else options=(--chart "$output/crowds.svg"); fi
+shift
 while [[ $# -gt 0 ]]; do
   if [[ $1 == --baseline && $# -gt 1 ]]; then
     commit=$(git rev-parse --verify "$2^{commit}")
@@ -47,4 +55,6 @@ done
 program=$(mktemp "$output/current.XXXXXX")
 trap 'rm -f "$program"' EXIT
 build . "$program"
+# A baseline derives its bound on requests from this limit.
+ulimit -Sn 1024
 "$program" "${options[@]}"

@@ -6,7 +6,10 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use serde::de::DeserializeOwned;
+
 use crate::Result;
+use crate::simulation::traffic::{Experiment, Measurement};
 use crate::simulation::{Outcome, Primitive, Trial};
 
 /// This program, built with some version of the library.
@@ -39,15 +42,28 @@ impl Runner {
         Ok(worst)
     }
 
+    pub(crate) fn measure(&mut self, experiment: Experiment) -> Result<Measurement> {
+        self.run_child("--experiment", &serde_json::to_string(&experiment)?)
+    }
+
     fn run(&mut self, trial: Trial) -> Result<Outcome> {
         let trial = serde_json::to_string(&trial)?;
-        if let Some(outcome) = self.cache.as_ref().and_then(|cache| cache.outcomes.get(&trial)) {
+        let outcome: Outcome = self.run_child("--trial", &trial)?;
+        if let Some(violation) = &outcome.violation {
+            eprintln!("crowds: {violation}; to repeat it, run {}", self.command("--trial", &trial));
+        }
+        Ok(outcome)
+    }
+
+    /// Returns what the program prints for this option and its `input`, which is JSON too.
+    fn run_child<T: DeserializeOwned>(&mut self, option: &str, input: &str) -> Result<T> {
+        if let Some(outcome) = self.cache.as_ref().and_then(|cache| cache.outcomes.get(input)) {
             return Ok(serde_json::from_str(outcome)?);
         }
 
-        let command = format!("{} --trial '{trial}'", self.program.display());
+        let command = self.command(option, input);
         let output = Command::new(&self.program)
-            .args(["--trial", &trial])
+            .args([option, input])
             .stderr(Stdio::inherit())
             .output()
             .map_err(|error| format!("{command}: {error}"))?;
@@ -56,14 +72,15 @@ impl Runner {
         }
 
         let text = String::from_utf8(output.stdout)?;
-        let outcome: Outcome = serde_json::from_str(&text)?;
-        if let Some(violation) = &outcome.violation {
-            eprintln!("crowds: {violation}; to repeat it, run {command}");
-        }
+        let outcome = serde_json::from_str(&text)?;
         if let Some(cache) = &mut self.cache {
-            cache.insert(trial, text.trim())?;
+            cache.insert(input.to_owned(), text.trim())?;
         }
         Ok(outcome)
+    }
+
+    fn command(&self, option: &str, input: &str) -> String {
+        format!("{} {option} '{input}'", self.program.display())
     }
 }
 

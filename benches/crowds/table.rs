@@ -34,8 +34,8 @@ pub(crate) fn print_head(seeds: u64, has_baseline: bool) {
         println!("A cell with two figures shows this build / the baseline.");
     }
     println!("{LEGEND}\n");
-    print_cells(COLUMNS.map(|(title, _)| title.to_owned()));
-    print_cells(COLUMNS.map(|(_, width)| "-".repeat(width)));
+    print_cells(&COLUMNS, COLUMNS.map(|(title, _)| title.to_owned()));
+    print_cells(&COLUMNS, COLUMNS.map(|(_, width)| "-".repeat(width)));
 }
 
 pub(crate) fn print_row(row: &Row) {
@@ -44,23 +44,26 @@ pub(crate) fn print_row(row: &Row) {
         None => show(&row.current),
     };
     let targets: Vec<_> = row.targets.iter().map(|target| target.describe()).collect();
-    print_cells([
-        row.scene.name.to_owned(),
-        row.trial.store.name().to_owned(),
-        row.trial.size.to_string(),
-        row.trial.spread.to_string(),
-        floor(&row.trial).map(|floor| format!("{floor:.1}")).unwrap_or_default(),
-        targets.join(", "),
-        verdict(row).to_owned(),
-        if floor(&row.trial).is_some() { both(time) } else { String::new() },
-        row.create_delete.as_ref().map(time).unwrap_or_default(),
-        both(|outcome| format!("{:.1}", outcome.writes)),
-        both(|outcome| format!("{:.1}", outcome.reads)),
-        both(|outcome| format!("{:.1}", outcome.deletions)),
-        both(|outcome| outcome.most_holders.to_string()),
-        both(|outcome| format!("{:.2}", outcome.overtaken_by)),
-        both(describe_failures),
-    ]);
+    print_cells(
+        &COLUMNS,
+        [
+            row.scene.name.to_owned(),
+            row.trial.store.name().to_owned(),
+            row.trial.size.to_string(),
+            row.trial.spread.to_string(),
+            floor(&row.trial).map(|floor| format!("{floor:.1}")).unwrap_or_default(),
+            targets.join(", "),
+            verdict(row).to_owned(),
+            if floor(&row.trial).is_some() { both(time) } else { String::new() },
+            row.create_delete.as_ref().map(time).unwrap_or_default(),
+            both(|outcome| format!("{:.1}", outcome.writes)),
+            both(|outcome| format!("{:.1}", outcome.reads)),
+            both(|outcome| format!("{:.1}", outcome.deletions)),
+            both(|outcome| outcome.most_holders.to_string()),
+            both(|outcome| format!("{:.2}", outcome.overtaken_by)),
+            both(describe_failures),
+        ],
+    );
 }
 
 pub(crate) fn print_descriptions(scenes: &[&Scene]) {
@@ -69,9 +72,10 @@ pub(crate) fn print_descriptions(scenes: &[&Scene]) {
     }
 }
 
-fn print_cells(cells: [String; COLUMNS.len()]) {
-    let pad = |(cell, (_, width)): (&String, (&str, usize))| format!("{cell:width$}");
-    let cells: Vec<_> = cells.iter().zip(COLUMNS).map(pad).collect();
+/// Prints a row of a table whose `columns` have these titles and widths.
+pub(crate) fn print_cells<const N: usize>(columns: &[(&str, usize); N], cells: [String; N]) {
+    let pad = |(cell, &(_, width)): (&String, &(&str, usize))| format!("{cell:width$}");
+    let cells: Vec<_> = cells.iter().zip(columns).map(pad).collect();
     println!("| {} |", cells.join(" | "));
 }
 

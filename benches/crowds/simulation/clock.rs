@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
+use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 /// The wall clock at the start, in seconds since 1970.
@@ -13,6 +14,22 @@ const EPOCH: i64 = 1_798_000_000;
 const UPTIME: Duration = Duration::from_secs(3600);
 /// The library sleeps "for ever" until a time that would overflow an `Instant`.
 const LONGEST_SLEEP: Duration = Duration::from_secs(365 * 86_400);
+
+/// Runs `work` in virtual time, and abandons the tasks that it leaves behind.
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("needs no threads and no files");
+    let tasks = LocalSet::new();
+    let result = tasks.block_on(&runtime, work);
+
+    // Guards that are dropped outside the runtime would read the real clock, and start releases.
+    std::mem::forget(tasks);
+    std::mem::forget(runtime);
+    result
+}
 
 /// The seconds since the start of the simulation.
 pub(super) fn now() -> f64 {

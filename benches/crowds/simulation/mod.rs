@@ -1,12 +1,16 @@
-//! Runs one trial in virtual time: a crowd of new processes, and one bucket.
+//! Runs one trial in virtual time: a crowd of new processes, and one bucket. [`traffic`] has the
+//! scenes in which they do not all start together.
 //!
 //! Only this folder uses the library, and only through its public API, so that it also builds with
 //! the library of an older commit. `run.sh` keeps a baseline's results until this folder changes.
 
 mod clock;
 mod cloud;
+mod create_delete;
+mod heap;
 mod observer;
 mod process;
+pub(crate) mod traffic;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +18,7 @@ use std::rc::Rc;
 
 use leaselock_benches::bucket::{Bucket, Counts, Line};
 use serde::{Deserialize, Serialize};
-use tokio::task::{JoinHandle, LocalSet};
+use tokio::task::JoinHandle;
 
 use self::clock::{now, sleep};
 pub(crate) use self::cloud::{LIST, READ, StoreModel, WRITE};
@@ -33,6 +37,8 @@ pub(crate) struct Trial {
     pub(crate) store: StoreModel,
     /// The store's dates are only rounded down, whatever its cloud does to them.
     pub(crate) has_exact_dates: bool,
+    /// One request in a hundred takes 1 to 5 s longer.
+    pub(crate) has_stalls: bool,
     /// The number of processes.
     pub(crate) size: usize,
     /// Each process starts at a random moment within this time.
@@ -117,20 +123,13 @@ pub(crate) struct Outcome {
 /// Runs the trial. A program can do so only once, because virtual time has one global origin.
 pub(crate) fn run(trial: Trial) -> Outcome {
     fastrand::seed(trial.seed);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("needs no threads and no files");
-
     let world = World {
         trial,
         bucket: trial.store.new_bucket(trial.has_exact_dates),
         connections: RefCell::default(),
         observer: Rc::default(),
     };
-    let tasks = LocalSet::new();
-    let outcome = tasks.block_on(&runtime, async {
+    let outcome = clock::block_on(async {
         match trial.workload.primitive {
             Primitive::Shards => world.measure_balancing().await,
             Primitive::Election => world.measure_standbys().await,
@@ -144,8 +143,6 @@ pub(crate) fn run(trial: Trial) -> Outcome {
 
     // Guards that are dropped outside the runtime would read the real clock, and start releases.
     std::mem::forget(world);
-    std::mem::forget(tasks);
-    std::mem::forget(runtime);
     outcome
 }
 
@@ -242,7 +239,7 @@ impl World {
             last_return: Rc::default(),
         };
         for _ in 0..size {
-            let connection = cloud::connect(&self.bucket);
+            let connection = cloud::connect(&self.bucket, self.trial.has_stalls);
             let number = self.connections.borrow().len();
             self.connections.borrow_mut().push(connection.clone());
             crowd.connections.push(connection.clone());
@@ -254,7 +251,7 @@ impl World {
             let last_return = crowd.last_return.clone();
             crowd.tasks.push(tokio::task::spawn_local(async move {
                 sleep(delay).await;
-                let store = process.open_store().await;
+                let store = cloud::open_store(&process.connection, cloud::MAX_IN_FLIGHT).await;
                 process.run(&store).await;
                 last_return.set(now());
                 store.shutdown().await;

@@ -9,19 +9,15 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use futures::future::join_all;
 use leaselock::shards::Shard;
-use leaselock::{Error, Lock, LockGuard, ReleaseOutcome, Result, Store, TaskRuntime};
+use leaselock::{Error, Lock, LockGuard, ReleaseOutcome, Result, Store};
 use leaselock_benches::bucket::Bucket;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
-use super::clock::{HostClock, now, sleep};
-use super::cloud::WRITE;
+use super::clock::{now, sleep};
 use super::observer::{Holder, Observer};
-use super::{Primitive, SHARDS, Trial};
+use super::{Primitive, SHARDS, Trial, create_delete};
 
 /// The name of the one lock, latch or group that all processes use.
 const NAME: &str = "x";
@@ -36,19 +32,6 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) async fn open_store(&self) -> Store {
-        Store::from_object_store(self.connection.as_store())
-            // On a bucket, a process reads the cached result of the check. A custom store has no
-            // such cache, so every process would run the whole check.
-            .check_preconditions(false)
-            .runtime(TaskRuntime::Current)
-            .clock(Arc::new(HostClock::random()))
-            .seed(fastrand::u64(..))
-            .open()
-            .await
-            .expect("the options are valid")
-    }
-
     /// Lets each task of this process take its turns. A call that fails costs its turn.
     pub(super) async fn run(&self, store: &Store) {
         let task = async || {
@@ -144,24 +127,11 @@ impl Process {
         std::future::pending().await
     }
 
-    /// Creates an object to acquire, and deletes it to release. This lock has no queue, no tokens
-    /// and no expiry, so a holder that dies keeps it for ever.
     async fn use_create_delete_lock(&self) {
         let asked_at = now();
-        let path = Path::from(NAME);
-
-        let mut backoff = Backoff { bound: 0.1, max_bound: 5.0 };
-        let create = || self.connection.put_opts(&path, "held".into(), PutMode::Create.into());
-        while create().await.is_err() {
-            backoff.pause().await;
-        }
-
+        create_delete::acquire(&self.connection, NAME).await;
         self.work(Holder { process: self.number, guard: None }, asked_at).await;
-
-        let mut backoff = Backoff { bound: WRITE, max_bound: 2.0 };
-        while self.connection.delete(&path).await.is_err() {
-            backoff.pause().await;
-        }
+        create_delete::release(&self.connection, NAME).await;
     }
 
     fn report_release(&self, outcome: ReleaseOutcome) {
@@ -178,19 +148,6 @@ impl Process {
 
     fn label(&self) -> String {
         format!("p{}", self.number)
-    }
-}
-
-/// Exponential backoff with full jitter, in seconds.
-struct Backoff {
-    bound: f64,
-    max_bound: f64,
-}
-
-impl Backoff {
-    async fn pause(&mut self) {
-        sleep(self.bound * fastrand::f64()).await;
-        self.bound = (self.bound * 2.0).min(self.max_bound);
     }
 }
 
