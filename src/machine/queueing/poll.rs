@@ -364,7 +364,10 @@ mod tests {
 
     #[test]
     fn ticket_bounds_the_pause_by_its_renewals() {
-        let with_ttl = |ttl, ticket| longest_pause_with(&Ticket { ttl, ..ticket });
+        let with_ttl = |ttl, mut ticket: Ticket| {
+            ticket.ttl = ttl;
+            longest_pause_with(&ticket)
+        };
         assert_eq!(with_ttl(ms(6000), writer(1)), ms(2000));
         assert_eq!(with_ttl(MINUTE * 60, reader(1)), ms(20_000));
     }
