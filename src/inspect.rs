@@ -307,7 +307,7 @@ impl LockInfo {
         let waiting = listing.waiting().iter().filter(|listed| !listed.ticket.has_priority());
         self.waiters = waiting.map(|listed| WaiterInfo::from_ticket(&listed.ticket)).collect();
 
-        let expired = listing.all().filter(|listed| listed.looks_expired());
+        let expired = listing.all().filter(|listed| listed.looks_dead(record));
         let expired: BTreeSet<_> = expired.map(|listed| listed.ticket.id).collect();
         let has_expired =
             |entry: &HolderEntry| entry.ticket_id().is_some_and(|id| expired.contains(&id));
@@ -417,7 +417,11 @@ impl From<record::OnceResult> for Completed {
 
 impl HolderInfo {
     /// Describes `entry`, which is one of the holders of `record`.
-    fn from_entry(record: &Record, entry: &HolderEntry, remaining: Option<Duration>) -> Self {
+    pub(crate) fn from_entry(
+        record: &Record,
+        entry: &HolderEntry,
+        remaining: Option<Duration>,
+    ) -> Self {
         let explanation = entry.explanation.as_deref();
         let ended = explanation.map_or(EndReason::Released, |it| it.ended.clone());
         Self {

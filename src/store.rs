@@ -39,6 +39,7 @@ use crate::storage::check::diagnosis::Diagnosis;
 use crate::storage::credentials::{Callback, CallbackError, Credentials, Occasion};
 use crate::storage::open::{self, OpenOptions};
 use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
 
 /// Opens the store at `url`.
 ///
@@ -234,6 +235,15 @@ impl Store {
     /// sends no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.is_being_checked()
+    }
+
+    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
+    /// no request.
+    ///
+    /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
+    /// next waiters need not wait for the tickets to expire.
+    pub fn tickets(&self) -> Vec<HolderId> {
+        self.client.tickets()
     }
 
     /// Whether the store has answered a read of this handle or its clones. It sends no request.

@@ -46,6 +46,7 @@ class BreakOutcome(TypedDict):
     token: int
     holder: Optional[dict[str, Any]]
     pending_ms: Optional[int]
+    waiters: int
     repaired: bool
 
 class PruneReport(TypedDict):

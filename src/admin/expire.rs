@@ -6,24 +6,20 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::driver::LockTarget;
+use crate::driver::update::RecordAccess;
+use crate::driver::{LockTarget, list, tickets};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Update};
-use crate::protocol::lock::remove;
 use crate::record::{EndReason, HolderEntry, key};
 use crate::storage::is_transient;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
-/// How often the removal is tried while the store is unavailable. With the backoff between the
-/// attempts, that takes about ten seconds. Giving up is harmless, because the lease also expires by
-/// itself.
-const MAX_ATTEMPTS: usize = 12;
-
 /// Removes the entry that `holders` identifies from the record of `target`, and deletes its
-/// session.
+/// session. Without such an entry, it removes the tickets that `holders` names from the queue.
 pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
     let record = target.record()?;
+    let has_queue = target.kind.has_queue();
     let holders = holders.to_vec();
     let store = Arc::clone(&target.client.store);
 
@@ -33,34 +29,58 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
     let dead_session = Arc::new(OnceLock::new());
     let remove_entry = {
         let dead_session = Arc::clone(&dead_session);
+        let holders = holders.clone();
         move |snapshot: &Snapshot, now| {
             let Some(current) = snapshot.record() else { return Ok(None) };
             let Some(dead) = current.holders.iter().find(|entry| is_listed(entry, &holders)) else {
                 return Ok(None);
             };
-            if let Some(session) = dead.session_address() {
-                let _ = dead_session.set(session);
-            }
-            Ok(Some(remove(current, dead.id, EndReason::Expired, now)))
+            let _ = dead_session.set(dead.session_address());
+
+            // Other tasks of the process may share its ticket. Once that is deleted, their crash
+            // would look like a release.
+            let ticket = dead.ticket_id();
+            let is_dead = |entry: &HolderEntry| {
+                entry.id == dead.id || (ticket.is_some() && entry.ticket_id() == ticket)
+            };
+            let mut next = current.clone();
+            next.move_holders_to_history(|entry| is_dead(entry).then_some(EndReason::Expired), now);
+            Ok(Some(next))
         }
     };
 
     let work = async move {
-        let mut backoff = store.backoff();
-        let mut attempts = 1;
+        // Giving up is harmless, because the lease also expires by itself.
+        let mut failures = 0;
         while let Err(error) = record.update(Update::DEFAULT, remove_entry.clone()).await {
-            if !is_transient(&error) || attempts >= MAX_ATTEMPTS {
+            failures += 1;
+            if !is_transient(&error) || !record.back_off(failures).await {
                 return Err(error);
             }
-            attempts += 1;
-            store.clock.sleep_until(store.clock.now().boot.plus(backoff.next())).await;
         }
 
-        // A session without a record counts as ended. Deleting it therefore also frees whatever
-        // else the dead process held under it.
-        if let Some(session) = dead_session.get() {
-            let key = key::session_key(&store.prefix, record.key(), session);
-            store.delete(&key, DEFAULT_REQUEST_TIMEOUT).await;
+        match dead_session.get() {
+            Some(Some(ticket)) if ticket.ticket.is_some() => {
+                tickets::remove_vouched(&store, &record, record.key(), ticket).await?;
+            }
+            // A session without a record counts as ended. Deleting it therefore also frees whatever
+            // else the dead process held under it.
+            Some(Some(session)) => {
+                let key = key::session_key(&store.prefix, record.key(), session);
+                store.delete(&key, DEFAULT_REQUEST_TIMEOUT).await;
+            }
+            // The process may still have been waiting. If we may not list, neither could it.
+            None if has_queue => {
+                let listing =
+                    list::tickets(&store, record.key(), None, None, DEFAULT_REQUEST_TIMEOUT);
+                for listed in listing.await.unwrap_or_default() {
+                    if holders.contains(&listed.ticket.id) {
+                        let ticket = listed.ticket.address();
+                        tickets::remove_vouched(&store, &record, record.key(), &ticket).await?;
+                    }
+                }
+            }
+            Some(None) | None => {}
         }
         Ok(())
     };

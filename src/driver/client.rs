@@ -205,6 +205,14 @@ impl Client {
         self.services.guards.leases_named(name)
     }
 
+    /// The ids of the tickets that this process renews.
+    pub(crate) fn tickets(&self) -> Vec<HolderId> {
+        let held = self.record_uses().into_iter().filter(|record| record.is_held);
+        let mut ids: Vec<_> = held.filter_map(|it| Some(key::ticket_at(&it.key)?.id)).collect();
+        ids.sort_unstable();
+        ids
+    }
+
     /// What this process is doing with each of its records.
     pub(crate) fn record_uses(&self) -> Vec<RecordUse> {
         self.driver.record_uses()

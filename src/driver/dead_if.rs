@@ -2,7 +2,8 @@
 //!
 //! A crashed holder normally blocks the lock until its lease expires. A program may know better,
 //! for example because its scheduler reports that the job has ended. It says so through the
-//! callback of `dead_if`, which we call from time to time while an acquisition waits.
+//! callback of `dead_if`, which we call from time to time while an acquisition waits. A dead waiter
+//! blocks a lock in the same way, so we also ask about those that are ahead of us.
 //!
 //! **Invariant.** An answer ends only the holder that it is about. It never ends a lease that has
 //! passed to another process since the question.
@@ -13,16 +14,19 @@ use std::time::Duration;
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
+use crate::driver::{list, tickets};
 use crate::inspect::HolderInfo;
-use crate::lease::options::DeadIf;
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DeadIf};
 use crate::machine::{Snapshot, Update, Wait};
+use crate::protocol::admission::queue::{ListedTicket, Listing};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
-use crate::record::PendingBreak;
-use crate::record::SessionAddress;
+use crate::record::{Mode, PendingBreak, SessionAddress};
 use crate::runtime::clock::timeout;
+use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
 use crate::types::holder::Owner;
+use crate::types::token::FencingToken;
 
 /// The delay between two rounds of questions doubles within these bounds. A callback may use an API
 /// with a rate limit: GitHub, for example, allows a workflow 1,000 requests an hour.
@@ -60,7 +64,7 @@ impl DeadIf {
         // error, since this caller cannot get the lock by waiting. The second acquisition runs even
         // if nobody was dead. It may find the lock busy too, and that is then the outcome.
         if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy(..)) {
-            self.release_dead_holders(&record, waiter).await?;
+            self.remove_dead(&record, waiter).await?;
             return start()?.reply().await;
         }
         Ok(outcome)
@@ -80,23 +84,83 @@ impl DeadIf {
             delay = (delay * 2).clamp(MIN_DELAY, MAX_DELAY);
 
             // The acquisition can still succeed by waiting, so a failure here does not end it.
-            if let Err(error) = self.release_dead_holders(record, waiter).await {
+            if let Err(error) = self.remove_dead(record, waiter).await {
                 let lock: &str = record.name();
                 tracing::warn!(lock, %error, "cannot end the lease of a dead holder");
             }
         }
     }
 
+    /// One round of questions: about the holders, and then about the waiters if those are what keeps
+    /// us out.
+    async fn remove_dead(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
+        // While the holders leave no room, a dead waiter is not in our way yet.
+        let has_room = record
+            .last_seen()
+            .is_some_and(|current| current.kind.has_queue() && current.has_room(Mode::Shared, 1));
+        let has_freed_any = self.release_dead_holders(record, waiter).await?;
+        if has_room || has_freed_any {
+            self.remove_dead_waiters(record).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks about the first waiter, and removes it if it is dead, until one is alive or is ours.
+    async fn remove_dead_waiters(&self, record: &RecordHandle) -> Result<()> {
+        let store = record.store();
+        let snapshot = record.snapshot();
+        let Some(current) = snapshot.record().filter(|it| it.kind.has_queue()) else {
+            return Ok(());
+        };
+        // If we cannot list the queue, the acquisition cannot either, and reports that itself.
+        let listed = list::tickets(
+            store,
+            record.key(),
+            current.queue_from,
+            snapshot.store_time(),
+            DEFAULT_REQUEST_TIMEOUT,
+        );
+        let mut listing = Listing::new(listed.await.unwrap_or_default(), current.token);
+        listing.compare_with(current);
+
+        for ListedTicket { ticket, .. } in listing.waiting() {
+            // Such a ticket names no owner, and soon goes by itself.
+            if ticket.has_priority() {
+                continue;
+            }
+            let is_ours =
+                record.drive(Spawn::Background, |locked| locked.machine().uses_session(ticket.id));
+            let entry = ticket.to_entry(FencingToken::ZERO, ticket.since);
+            if is_ours != Some(false) || !may_be_declared_dead(&entry) {
+                break;
+            }
+            let waiter = HolderInfo::from_entry(current, &entry, None);
+            if timeout(&*store.clock, ANSWER_TIMEOUT, self.is_dead(waiter)).await != Ok(true) {
+                break;
+            }
+
+            // It may have been admitted since our snapshot, and is then asked about as a holder.
+            let latest = record.read(Update::DEFAULT).await?;
+            if latest.record().is_some_and(|it| it.has_entry_under(ticket.id)) {
+                break;
+            }
+            tracing::warn!(lock = %record.name(), waiter = %ticket.owner(), "the waiter is dead");
+            tickets::remove_vouched(store, record, record.key(), &ticket.address()).await?;
+        }
+        Ok(())
+    }
+
     /// Asks about each holder, and force-releases the dead ones. We use the acquisition's latest
-    /// snapshot, so a question costs no request.
-    async fn release_dead_holders(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
+    /// snapshot, so a question costs no request. Returns whether any was dead.
+    async fn release_dead_holders(&self, record: &RecordHandle, waiter: &Owner) -> Result<bool> {
         let lock: &str = record.name();
         let clock = &*record.store().clock;
 
         let snapshot = record.snapshot();
         // The record is absent, corrupt or not read yet, so we know no holder to ask about.
-        let Some(current) = snapshot.record() else { return Ok(()) };
+        let Some(current) = snapshot.record() else { return Ok(false) };
 
+        let mut was_any_dead = false;
         for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
             // An owner whose name was cut short may be mistaken for another, whose death would prove
             // nothing (hazard H54). A minimum hold is meant to outlast its holder.
@@ -110,9 +174,10 @@ impl DeadIf {
             if timeout(clock, ANSWER_TIMEOUT, self.is_dead(holder.clone())).await == Ok(true) {
                 tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
                 force_release(record, holder, entry.session_address(), waiter).await?;
+                was_any_dead = true;
             }
         }
-        Ok(())
+        Ok(was_any_dead)
     }
 }
 
@@ -134,7 +199,7 @@ async fn force_release(
     // We do that first, so that no renewal of the session can succeed unwarned once the entry is
     // gone. It needs no check like `is_unchanged` below: an entry leaves its session before it can
     // pass to another process, so this break reaches only the process that was declared dead.
-    if let Some(session) = session {
+    if let Some(session) = &session {
         let breaks = breaks.clone();
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
             Some(open) if !open.holders.is_empty() => Ok(session::add_breaks(open, &breaks)),
@@ -142,7 +207,7 @@ async fn force_release(
             // needs no notice then, because its locks end with the session.
             _ => Ok(None),
         };
-        record.session(&session).update(Update::DEFAULT, add_breaks).await?;
+        record.session(session).update(Update::DEFAULT, add_breaks).await?;
     }
 
     let removal = record.rewrite(Update::DEFAULT, move |current, now| {
@@ -163,6 +228,14 @@ async fn force_release(
         let remove_at_once = |_: &_| true;
         Ok(Some(break_lease(current, &breaks, remove_at_once, now)))
     });
-    removal.await?;
+
+    // Its ticket goes too, unless other tasks of its process still hold the lock under that.
+    if let Some(written) = removal.await?
+        && let Some(session) = session
+        && session.ticket.is_some()
+        && !written.has_entry_under(session.id)
+    {
+        tickets::remove_vouched(record.store(), record, record.key(), &session).await?;
+    }
     Ok(())
 }

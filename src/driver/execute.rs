@@ -307,6 +307,10 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
         Query::InitialToken(store_time) => {
             Ok(QueryResult::InitialToken(initial_token(store, *store_time, timeout).await?))
         }
+        Query::ExtendTicket(ticket) => {
+            tickets::extend(record, ticket).await?;
+            Ok(QueryResult::TicketExtended(ticket.id))
+        }
         // Entries or tickets of other processes are in our way. If their sessions have expired, the
         // probes end them, so that the machine may safely remove the entries.
         Query::Sessions { sessions, store_clock } => {
@@ -341,6 +345,9 @@ async fn check_session(
             _ => SessionState::Ended,
         },
     };
+    if address.ticket.is_some() && matches!(state, SessionState::Closed) {
+        tickets::remove_closed(&record, probe.timeout);
+    }
     Ok((address, state))
 }
 

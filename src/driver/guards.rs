@@ -3,6 +3,7 @@
 //! Guards belong to the program, but a shutdown and the end of a session have to reach them without
 //! its help. The list has only weak references, so dropping a guard works as if it were not listed.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
@@ -80,6 +81,29 @@ impl GuardList {
             }
         }
         leases
+    }
+
+    /// Lets the records of the broken guards under `session` notice their breaks. They have no timers.
+    pub(super) fn wake_broken(&self, session: &Arc<LeaseState>) {
+        // One record may have a thousand of them, and looks at all whenever it is woken.
+        let mut woken = BTreeSet::new();
+        for guard in self.copy() {
+            let Some(state) = guard.state.upgrade() else { continue };
+            if !state.is_under(session) {
+                continue;
+            }
+            state.refresh();
+
+            // A session that has ended keeps no entry alive. That is so after the break of a shard
+            // worker, whose shards must stay taken until their work has stopped (hazard H47).
+            if state.is_broken()
+                && session.is_live()
+                && let Some(backend) = guard.backend.upgrade()
+                && woken.insert(Arc::clone(&state.name))
+            {
+                backend.handle_loss();
+            }
+        }
     }
 
     /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes. The

@@ -177,7 +177,7 @@ async fn deleted_tickets(
 ///
 /// # Errors
 /// The listing failed.
-pub(super) async fn tickets(
+pub(crate) async fn tickets(
     store: &RecordStore,
     key: &Path,
     from: Option<WallTime>,

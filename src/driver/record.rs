@@ -34,7 +34,7 @@ use crate::driver::services::Services;
 use crate::driver::slot_cache::{SlotCache, SlotId};
 use crate::driver::telemetry;
 use crate::driver::timer::{NewTask, Timed, Timer};
-use crate::driver::update::{RecordAccess, Updated};
+use crate::driver::update::{MAX_ATTEMPTS, RecordAccess, Updated};
 use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::lease::state::{LeaseState, LossReason};
@@ -43,6 +43,7 @@ use crate::machine::{
     Response, Snapshot, Update, Wait,
 };
 use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, key};
+use crate::runtime::backoff::RETRYING;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
@@ -493,6 +494,16 @@ impl RecordAccess for RecordHandle {
     async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
         self.replace(expected, record.clone(), Update::DEFAULT).await
     }
+
+    async fn back_off(&self, failures: u32) -> bool {
+        if failures >= MAX_ATTEMPTS {
+            return false;
+        }
+        let RecordStore { clock, rng, .. } = self.store();
+        let pause = RETRYING.pause(failures.saturating_sub(1), &**rng);
+        clock.sleep_until(clock.now().boot.plus(pause)).await;
+        true
+    }
 }
 
 impl Timed for RecordHandle {
@@ -856,8 +867,10 @@ impl LockedRecord<'_> {
             // Their guards never read their own records, so they learn of the break only from the
             // session's state (hazard H48).
             Event::BreaksSeen(breaks) => {
-                for state in self.attachments.guards() {
+                for state in self.attachments.guards().cloned().collect::<Vec<_>>() {
                     state.on_breaks_seen(breaks);
+                    let services = Arc::clone(self.record.services());
+                    self.defer(move || services.guards.wake_broken(&state));
                 }
             }
             Event::TookOver(rule) => telemetry::report_takeover(self.record.name(), *rule),

@@ -1,24 +1,32 @@
-//! Opens, closes and removes the tickets in the queue of a lock.
+//! Opens, extends, closes and removes the tickets in the queue of a lock.
 //!
 //! A ticket is a session whose record is in the queue's folder, so it has a machine and a guard
-//! like any other. It differs in two ways. Others can find it by a listing before its owner knows
-//! that it exists. And its owner ends it by a plain deletion, which needs no version.
+//! like any other. It differs in three ways. Others can find it by a listing before its owner knows
+//! that it exists. Its TTL is short until a holder needs a longer one. And its owner ends it by a
+//! plain deletion, which needs no version.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use object_store::path::Path;
 
 use crate::driver::record::RecordHandle;
 use crate::driver::sessions::{self, Freshness, SessionHandle, SessionProbe};
+use crate::driver::update::RecordAccess;
 use crate::lease::guard::{LeaseOp, LockGuard};
-use crate::lease::options::{LockOptions, request_allowance};
-use crate::machine::Wait;
-use crate::protocol::expiry::{holder_validity, until_first_renewal};
-use crate::record::{Ticket, key};
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions, request_allowance};
+use crate::machine::{MAX_CONFLICTS, Update, Wait, too_many_conflicts};
+use crate::protocol::expiry::{holder_validity, session, until_first_renewal};
+use crate::record::{SessionAddress, Ticket, key};
 use crate::runtime::tasks::Spawn;
+use crate::storage::{RecordStore, is_transient};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
+
+/// For how long a shutdown waits for the deletion of a ticket that has been closed by a write. Others
+/// remove it otherwise, but it may cost one of them a moment.
+const DELETION_PATIENCE_AT_SHUTDOWN: Duration = Duration::from_secs(2);
 
 /// Creates `ticket` in the queue of `lock`. It is renewed until it is [closed](close).
 ///
@@ -37,14 +45,14 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     }
 
     let began = store.clock.now();
-    let options = LockOptions { ttl: Some(ticket.ttl), ..LockOptions::default() };
+    let options = LockOptions { ttl: Some(ticket.waiting_ttl()), ..LockOptions::default() };
     let session = sessions::open_at(record, ticket.id, &options, Wait::Try).await?;
 
     // Others may have admitted the ticket before we knew that it exists. After a whole TTL they may
     // have ended it too, and our last attempt would have opened it again. They would go on believing
     // that it has ended, and remove its entry at any moment. And from half a TTL on, the ticket was
     // renewed before it had a guard, so that renewal would count for a broken entry (hazard H48).
-    let is_in_time = store.clock.now().since(began) < until_first_renewal(ticket.ttl);
+    let is_in_time = store.clock.now().since(began) < until_first_renewal(ticket.waiting_ttl());
     // The record keeps the session in both cases, so that `close` finds it.
     lock.drive(Spawn::Background, |locked| locked.attachments().keep_session(&session));
     if !is_in_time {
@@ -52,6 +60,36 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
     Ok(())
+}
+
+/// Renews our `ticket` with the whole TTL in its name.
+///
+/// We go by the short TTL until the store has acknowledged the long one. Others go by the version that
+/// they end, so an extension that is applied without our knowing only makes them wait longer.
+///
+/// # Errors
+/// No guard may rely on the longer TTL, although the ticket may have it.
+pub(super) async fn extend(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
+    // This is transient for the acquisition, which takes another ticket.
+    let lost = || {
+        let message = format!("the ticket for {:?} has ended before its hold began", lock.name());
+        Error::new(ErrorKind::Unavailable, message)
+    };
+    let session = own_session(lock, ticket).ok_or_else(lost)?;
+    let options = LockOptions { ttl: Some(ticket.ttl), ..LockOptions::default() };
+    let config = lock.services().lease_config(&options)?;
+
+    match session.guard.execute(LeaseOp::Extend(Arc::clone(&config))).await {
+        Ok(()) => session.state.on_extended(config),
+        Err(error) if error.kind() == ErrorKind::Lost => return Err(lost()),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// The session of our `ticket`. `None` if its creation has failed, or it has been closed.
+fn own_session(lock: &RecordHandle, ticket: &Ticket) -> Option<Arc<SessionHandle>> {
+    lock.drive(Spawn::Background, |locked| locked.attachments().session(ticket.id).cloned())?
 }
 
 /// The ticket under which `guard` holds `lock`. `None` if it is under none, or its lease is gone.
@@ -67,18 +105,20 @@ async fn try_deletion(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let unused =
         Ticket::new(ticket.since, id, ticket.ttl, ticket.mode, ticket.permits, &ticket.owner());
     let key = key::session_key(&store.prefix, lock.key(), &unused.address());
-    store.delete_ticket(&key, request_allowance(ticket.ttl)).await
+    match store.delete_ticket(&key, request_allowance(ticket.waiting_ttl())).await {
+        // A store that is only busy must not cost us our place. We can close a ticket without it.
+        Err(error) if is_transient(&error) => Ok(()),
+        result => result,
+    }
 }
 
 /// Stops renewing one of our tickets, and deletes it if `deletes` says so. Returns whether it has
-/// been deleted.
+/// ended, by that deletion or by a write in its place.
 pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -> bool {
     let store = lock.store();
     let record = lock.session(&ticket.address());
 
-    let session =
-        lock.drive(Spawn::Background, |locked| locked.attachments().session(ticket.id).cloned());
-    match session.flatten() {
+    match own_session(lock, ticket) {
         Some(session) => {
             // Some servers take the update of a missing object for a creation, so a renewal that
             // arrived after the deletion would bring the ticket back. This waits for one in flight,
@@ -94,15 +134,22 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
         return false;
     }
 
-    // If the ticket stayed, it would hold up the queue. After its TTL, others can tell that it is
-    // dead.
+    // If the ticket stayed open, it would hold up the queue. After its TTL, others can tell that it
+    // is dead.
     let deadline = store.clock.now().boot.plus(holder_validity(ticket.ttl));
+    let timeout = request_allowance(ticket.ttl);
     let mut backoff = store.backoff();
     loop {
-        let Err(error) = store.delete_ticket(record.key(), request_allowance(ticket.ttl)).await
-        else {
+        let Err(error) = store.delete_ticket(record.key(), timeout).await else { return true };
+
+        // Stores limit and permit deletions apart from writes, so a write may well succeed.
+        if close_by_write(&record, timeout).await.is_ok() {
+            if is_transient(&error) {
+                lock.services().spawn(keep_deleting(record, ticket.waiting_ttl()));
+            }
             return true;
-        };
+        }
+
         let retry_at = store.clock.now().boot.plus(backoff.next());
         if error.kind() != ErrorKind::Unavailable || retry_at >= deadline {
             tracing::warn!(%error, "a ticket was not deleted, and delays others until it expires");
@@ -110,6 +157,105 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
         }
         store.clock.sleep_until(retry_at).await;
     }
+}
+
+/// Ends our ticket in its `record`, unless it has ended or is gone.
+async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> {
+    let update = Update {
+        expect_present: true,
+        request_timeout: timeout,
+        total_timeout: timeout,
+        may_take_priority: false,
+        ..Update::DEFAULT
+    };
+    let closing = record.rewrite(update, |current, now| match current {
+        Some(open) if !open.holders.is_empty() => Ok(Some(session::close(open, now))),
+        _ => Ok(None),
+    });
+    closing.await?;
+    Ok(())
+}
+
+/// Repeats the deletion of our closed ticket at `record`. For its `ttl`, listings would show it as a
+/// waiter.
+async fn keep_deleting(record: RecordHandle, ttl: Duration) {
+    let store = record.store();
+    let began = store.clock.now();
+    let mut backoff = store.backoff();
+    loop {
+        let pause = backoff.next();
+        let is_closing = record.services().ensure_open().is_err();
+        let patience = if is_closing { DELETION_PATIENCE_AT_SHUTDOWN } else { ttl };
+        if store.clock.now().since(began) + pause >= patience {
+            return;
+        }
+        store.clock.sleep_until(store.clock.now().boot.plus(pause)).await;
+
+        let deletion = store.delete_ticket(record.key(), request_allowance(ttl)).await;
+        if !deletion.is_err_and(|error| is_transient(&error)) {
+            return;
+        }
+    }
+}
+
+/// Deletes the ticket at `record` in the background, which a read has just found closed. It only
+/// still exists if its owner could not delete it.
+pub(super) fn remove_closed(record: &RecordHandle, timeout: Duration) {
+    let Some(version) = record.snapshot().version().cloned() else { return };
+    let services = record.services();
+    let record = record.clone();
+    services.spawn(async move {
+        // After a failure it stays for the next process that finds it.
+        let _ = record.store().delete_ended_session(record.key(), &version, timeout).await;
+    });
+}
+
+/// Ends and deletes the `ticket` of a process that somebody knows to be dead, without waiting for its
+/// expiry. It would otherwise seem to wait again as soon as the history has forgotten its turn.
+///
+/// The record `lock`, which is at `lock_key`, must have shown no entry under the ticket since that
+/// death. The crash of such a holder would otherwise look like an orderly end.
+///
+/// # Errors
+/// The ticket may still exist. It expires by itself.
+pub(crate) async fn remove_vouched<R: RecordAccess>(
+    store: &RecordStore,
+    lock: &R,
+    lock_key: &Path,
+    ticket: &SessionAddress,
+) -> Result<()> {
+    let record = lock.session_record(ticket);
+    let key = key::session_key(&store.prefix, lock_key, ticket);
+
+    let mut failures = 0;
+    loop {
+        let Err(error) = end_and_delete(store, &record, &key).await else { return Ok(()) };
+        failures += 1;
+        if !is_transient(&error) || !record.back_off(failures).await {
+            return Err(error);
+        }
+    }
+}
+
+/// One attempt of [`remove_vouched`]. The write comes first, because the owner may be alive after
+/// all, and some stores would take its renewal of a deleted ticket for a creation.
+async fn end_and_delete<R: RecordAccess>(
+    store: &RecordStore,
+    record: &R,
+    key: &Path,
+) -> Result<()> {
+    for _ in 0..MAX_CONFLICTS {
+        let snapshot = record.load().await?;
+        let Some(version) = snapshot.version() else { return Ok(()) };
+        if let Some(open) = snapshot.record()
+            && !open.holders.is_empty()
+            && !record.save(&snapshot, &session::end(open, store.clock.now().wall)).await?
+        {
+            continue;
+        }
+        return store.delete_ended_session(key, version, DEFAULT_REQUEST_TIMEOUT).await;
+    }
+    Err(too_many_conflicts(key.as_ref()))
 }
 
 /// Ends those `tickets` of other processes that have expired, and deletes them. If any of that

@@ -16,6 +16,10 @@ use crate::types::error::Result;
 /// nothing. It is called again after each conflict, and runs while the record is locked.
 pub(super) type Decide = Box<dyn FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send>;
 
+/// How often an operator's request is tried while the store is unavailable. With the backoff between
+/// the attempts, that takes about ten seconds at most.
+pub(super) const MAX_ATTEMPTS: u32 = 12;
+
 /// The result of an update.
 pub(crate) struct Updated {
     /// The record afterwards.
@@ -57,4 +61,7 @@ pub(crate) trait RecordAccess: Sized {
     /// Writes `record` over the version of `expected`. Returns false if there is another version,
     /// and the caller then has to load the record and decide again.
     async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool>;
+
+    /// Pauses after this many transient `failures` in a row. Returns false if it is time to give up.
+    async fn back_off(&self, failures: u32) -> bool;
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
+use crate::lease::options::LeaseConfig;
 use crate::record::{Explanation, Payload};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
@@ -65,6 +66,8 @@ pub(crate) enum GuardCommand {
 pub enum LeaseOp {
     /// Renews the lease now. With a payload, the same write also replaces the record's payload.
     Renew(Option<Box<Payload>>),
+    /// Renews the lease now, and gives it the longer TTL of this config. Only tickets need that.
+    Extend(Arc<LeaseConfig>),
     /// Asks the store whether the entry is still in the record.
     Confirm,
     /// Turns the writer of a read-write lock into a reader.

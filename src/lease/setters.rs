@@ -160,6 +160,9 @@ macro_rules! further_setters {
         /// lease at once. **A wrong `true` makes two holders**: answer `false` after an error, and
         /// for an unknown holder.
         ///
+        /// If the holders leave room, it is also asked about the first waiter that is ahead, whose
+        /// `token` is 0. `true` removes that waiter from the queue.
+        ///
         /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does
         /// not wait asks once. The future must not block. It is dropped after 30 s, or at the end
         /// of the wait.

@@ -140,6 +140,11 @@ impl RecordAccess for DirectRecord<'_> {
     async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
         Ok(matches!(self.compare_and_swap(expected, record).await?, Swap::Applied))
     }
+
+    /// We have no clock that can sleep, so it is for the caller to try again.
+    async fn back_off(&self, _failures: u32) -> bool {
+        false
+    }
 }
 
 /// The caller's clock. It cannot sleep, because we have no runtime. The timeouts inside the library

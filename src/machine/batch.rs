@@ -30,6 +30,8 @@ pub(super) enum Mutation {
     ReserveTokens(u64),
     /// A renewal or a downgrade that a guard has asked for.
     LeaseOp(OpId),
+    /// Copies a break from the session's record, so that the entry expires.
+    RecordBreak,
     /// Removes the entry of a guard that has ended.
     Release,
     /// Removes an entry that nobody uses, or the sign of a waiter that has left.

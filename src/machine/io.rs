@@ -183,6 +183,8 @@ pub enum Query {
     StoreTime,
     /// Where do the tokens of a new record start? It carries the store's time, if that is known.
     InitialToken(Option<StoreTimeBounds>),
+    /// Renew this ticket of ours with the whole TTL in its name, since a guard is to rely on it.
+    ExtendTicket(Ticket),
     /// Are these sessions alive? If one has expired, the driver ends it in its record before it
     /// answers, so that no late renewal can revive it (hazard H25).
     Sessions {
@@ -205,7 +207,7 @@ pub enum Response {
     /// Whether the ticket with this id was created. After an error its object may exist all the
     /// same.
     TicketOpened(HolderId, Result<()>),
-    /// We no longer renew the ticket with this id, and it has been deleted if the flag says so.
+    /// We no longer renew the ticket with this id, and it has ended if the flag says so.
     TicketClosed(HolderId, bool),
     /// The tickets that a listing has shown, in any order.
     Tickets(Result<Vec<ListedTicket>>),
@@ -220,6 +222,8 @@ pub enum QueryResult {
     StoreTime(Option<StoreTimeBounds>),
     /// A token that is larger than all that an earlier record of this name has issued.
     InitialToken(FencingToken),
+    /// The store has acknowledged the extension of the ticket with this id.
+    TicketExtended(HolderId),
     /// The state of each session that was asked about.
     Sessions(Vec<(SessionAddress, SessionState)>),
 }

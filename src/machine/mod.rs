@@ -954,6 +954,7 @@ impl RecordMachine {
             }
             Ok(QueryResult::StoreTime(time)) => self.snapshot.on_store_time(time),
             Ok(QueryResult::InitialToken(token)) => self.snapshot.on_initial_token(token),
+            Ok(QueryResult::TicketExtended(id)) => self.tickets.on_extended(id),
             Ok(QueryResult::Sessions(states)) => {
                 for (session, state) in states {
                     self.on_session_checked(&session, state);
@@ -982,7 +983,10 @@ impl RecordMachine {
             }
             // An error that no retry will cure fails only the acquisition that has asked. The
             // others may not need this answer.
-            Query::StoreTime | Query::InitialToken(_) | Query::Sessions { .. } => {
+            Query::StoreTime
+            | Query::InitialToken(_)
+            | Query::ExtendTicket(_)
+            | Query::Sessions { .. } => {
                 self.on_acquirers_request_failed(error, SentFor::One(op), cx);
             }
         }

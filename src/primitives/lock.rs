@@ -327,7 +327,9 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder.
+    /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder, nor a waiter for a forced break.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store has kept failing for some seconds. If
+    ///   holders may have been stopped already, the message says so.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have
     ///   it by a hand-off, and the break is for [`now`](Break::now).
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt, and the break
@@ -346,8 +348,11 @@ impl Lock {
     /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
     /// process. Its entry in the lock, read-write lock or semaphore of this name goes to the
     /// history as `expired`. If the entry was under a session, the session is deleted, which also
-    /// ends every other lock under it. One call removes at most one entry, and it is no error if
-    /// there is none.
+    /// ends every other lock under it. One call removes one entry, with those that share its ticket,
+    /// and it is no error if there is none.
+    ///
+    /// For a process that was still waiting, pass what [`Store::tickets`](crate::Store::tickets)
+    /// returned in it. Its ticket is then removed from the queue.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

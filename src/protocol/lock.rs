@@ -184,6 +184,10 @@ pub fn activate_grant(
         // An entry under a session is not renewed again.
         let next_in = if entry.session.is_none() { params.renews_in } else { None };
         entry.renew(now, next_in);
+        // This renewal must not make a break wait for a holder that will never look at the record.
+        if entry.session.is_none() && next_in.is_none() {
+            entry.first_renewals = Some(entry.renewals);
+        }
         entry.owner.known = params.owner.clone();
         entry.identity = params.identity.clone();
     }
@@ -331,6 +335,9 @@ pub struct Renewal<'a> {
     pub reserve: u64,
     /// The time until the next automatic renewal, if one is planned. It is a hint for others.
     pub next_in: Option<Duration>,
+    /// A longer TTL, which the entry has from now on. It never shrinks, because the holder could not
+    /// tell by which of the two contenders go if the write is ambiguous.
+    pub extends_to: Option<Duration>,
     /// Whether the entry has a lease of its own from now on, even if it was under a ticket.
     pub leaves_session: bool,
 }
@@ -347,6 +354,9 @@ pub fn renew(
 ) -> Result<Record, EntryLost> {
     let mut record = current.clone();
     let entry = confirmed_entry(&mut record, own)?;
+    if let Some(ttl) = changes.extends_to {
+        entry.ttl = entry.ttl.max(ttl);
+    }
     entry.renew(now, changes.next_in);
     if changes.leaves_session {
         entry.move_to_session(None);

@@ -78,7 +78,7 @@ pub struct Record {
     pub queue_from: Option<WallTime>,
     /// The holders that an operator has told to stop. In a session's record, these are entries
     /// under that session, and they stay until its next renewal.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "PendingBreak::encode_all")]
     pub breaks: Vec<PendingBreak>,
     /// How the writer has reached this record from its prefix, such as `payments/42.lock`.
     ///
@@ -486,9 +486,7 @@ impl Record {
         let wanted_since = fields.optional("wanted_since", Fields::time)?;
         let unlisted_turns = fields.lenient("unlisted", |value| value.as_u64()?.try_into().ok());
         let queue_from = fields.optional("queue_from", Fields::time)?;
-        let breaks = fields.optional("breaks", |fields, key| {
-            fields.list(key, usize::MAX, "a list", PendingBreak::decode)
-        })?;
+        let breaks = fields.optional("breaks", PendingBreak::decode_all)?;
         let place = fields.optional("place", |fields, key| fields.text(key, usize::MAX))?;
         let history = fields.list("history", MAX_HISTORY, "at most 16 entries", |hold| {
             HistoryEntry::decode(hold).map(SharedHistoryEntry::from)

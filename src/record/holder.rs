@@ -70,6 +70,9 @@ pub struct HolderEntry {
     pub was_in_crowd: bool,
     /// The number of renewals. Contenders see from a change of it that the holder is alive.
     pub renewals: u64,
+    /// The count of renewals with which the hold began, if that was not 0 and no renewal is planned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_renewals: Option<u64>,
     /// The time of the acquisition by the holder's wall clock.
     pub acquired_at: WallTime,
     /// The time of the last renewal by the holder's wall clock.
@@ -137,6 +140,7 @@ impl HolderEntry {
             is_final: false,
             was_in_crowd: false,
             renewals: 0,
+            first_renewals: None,
             acquired_at: at,
             renewed_at: at,
             renews_at: None,
@@ -199,7 +203,8 @@ impl HolderEntry {
     /// That is so if it has a session, has announced a renewal, or has renewed before. Only such a
     /// holder will notice a break, so only for such a holder is it worth waiting.
     pub(crate) fn is_renewed(&self) -> bool {
-        let renews = self.session.is_some() || self.renews_at.is_some() || self.renewals > 0;
+        let has_renewed = self.renewals != self.first_renewals.unwrap_or(0);
+        let renews = self.session.is_some() || self.renews_at.is_some() || has_renewed;
         renews && self.released_at.is_none()
     }
 
@@ -294,6 +299,7 @@ impl HolderEntry {
             is_final: fields.lenient("final", Value::as_bool).unwrap_or(false),
             was_in_crowd: fields.lenient("crowd", Value::as_bool).unwrap_or(false),
             renewals,
+            first_renewals: fields.lenient("first_renewals", Value::as_u64),
             acquired_at: fields.time("acquired_at")?,
             renewed_at: fields.time("renewed_at")?,
             renews_at: fields.optional("renews_at", Fields::time)?,

@@ -36,7 +36,8 @@ pub struct Ticket {
     pub since: WallTime,
     /// The id of the ticket, and of the session that is its body.
     pub id: HolderId,
-    /// The TTL of that session.
+    /// The TTL of an entry that is made from it. Its session has at most this TTL, and begins with
+    /// the [`waiting_ttl`](Self::waiting_ttl).
     pub ttl: Duration,
     /// The mode that the waiter asks for.
     pub mode: Mode,
@@ -48,6 +49,15 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// The longest TTL of a ticket while it waits. A dead waiter holds up the queue until its ticket
+    /// expires, which must not take hours just because it has asked for a long lease.
+    pub const MAX_WAITING_TTL: Duration = Duration::from_secs(60);
+
+    /// The TTL of its session, until its owner extends that in order to hold the lock under it.
+    pub fn waiting_ttl(&self) -> Duration {
+        self.ttl.min(Self::MAX_WAITING_TTL)
+    }
+
     /// The ticket of a waiter. The texts of `owner` are cut if the name has no room for them.
     pub fn new(
         since: WallTime,

@@ -72,6 +72,9 @@ pub(crate) struct OwnerArgs {
     /// CHECK prints `gone` and exits with 0, leaselock frees the lock at once. So print `gone` only
     /// if you are sure: a holder that is still alive would go on working beside the next one.
     ///
+    /// If a job that waits ahead of you is all that keeps you out, CHECK is asked about that job,
+    /// with the token 0. `gone` then removes it from the queue.
+    ///
     /// leaselock first runs CHECK when it has waited 0.25s for the lock, and repeats CHECK for as
     /// long as it waits. The pause between two runs doubles each time, until it reaches 30s. With
     /// --no-wait, CHECK runs only once. leaselock kills CHECK's process group if CHECK takes longer

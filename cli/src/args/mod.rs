@@ -289,6 +289,9 @@ pub(crate) enum Command {
     /// wait for the holder, and frees the lock at once. No leaselock process is running for such a
     /// lock, so nothing stops the holder's work.
     ///
+    /// If nobody holds the lock, --force empties its queue, where a job that has died can block the
+    /// others for up to a minute. Jobs that are still alive join the queue again.
+    ///
     /// In a terminal, this command shows the holder and asks you to confirm. In a script it needs
     /// --expect-token or --force.
     ///

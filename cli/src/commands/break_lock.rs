@@ -122,7 +122,11 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
         }
         [] => {
             let message = format!("{} is not held", format::printable(&info.name));
-            return Err(add_hint_if_key(CliError::new(exit::REFUSED, message), store, args).await);
+            let refusal = CliError::new(exit::REFUSED, message);
+            if !info.waiters.is_empty() {
+                return Err(refusal.hint("if a waiter has died, --force empties the queue"));
+            }
+            return Err(add_hint_if_key(refusal, store, args).await);
         }
         _ => {
             // A yes stands for one token, and we must not guess whose.
@@ -186,13 +190,12 @@ fn describe_outcome(
     holders_before: usize,
     state: &str,
 ) -> String {
-    // Without a holder, `--force` has replaced a record that was unreadable. The other branch is
-    // only defensive: our breaks fail if a readable record has no holder.
+    // Without a holder, `--force` has replaced a record that was unreadable, or emptied the queue.
     let Some(holder) = &outcome.holder else {
         return if outcome.repaired {
             format!("{name}: the unreadable record was replaced; {state}")
         } else {
-            format!("{name}: {state}")
+            format!("{name}: the queue was emptied, and living waiters join it again; {state}")
         };
     };
 

@@ -90,6 +90,14 @@ pub(crate) fn fork() -> io::Result<Role> {
     })
 }
 
+/// What a dead supervisor has left in the store, and the watchdog may remove.
+#[derive(Debug, Default)]
+pub(crate) struct Leftovers {
+    pub(crate) holders: Vec<HolderId>,
+    /// Its tickets, if it was waiting for the lock.
+    pub(crate) tickets: Vec<HolderId>,
+}
+
 /// The watchdog's ends of the two pipes.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
@@ -103,13 +111,13 @@ impl Watchdog {
     ///
     /// One watchdog starts `command` once for each term of an election. After a normal end the
     /// supervisor kills the watchdog, so this function returns only after a crash. It then returns
-    /// the holders that may be removed from the record, or none if their work may still go on.
+    /// what may be removed from the store, which is nothing if work may still go on.
     pub(crate) async fn serve(
         &self,
         lock_name: &str,
         command: &[OsString],
         policy: StopPolicy,
-    ) -> io::Result<Vec<HolderId>> {
+    ) -> io::Result<Leftovers> {
         shield_from_signals()?;
         let mut messages = Receiver::new(&self.from_supervisor)?;
         let mut sigchld = signal(SignalKind::child())?;
@@ -117,7 +125,7 @@ impl Watchdog {
 
         // `Some` from the start of a child until its tree has ended.
         let mut running: Option<Enforcer> = None;
-        let mut holders = Vec::new();
+        let mut leftovers = Leftovers::default();
         loop {
             let wakeup = running.as_ref().map(Enforcer::next_wakeup);
             tokio::select! {
@@ -128,6 +136,9 @@ impl Watchdog {
                     // The pipe has closed: the supervisor is dead.
                     (None, _) => break,
                     (Some(ToWatchdog::Start { environment, gets_terminal, deadlines }), _) => {
+                        // From now on, only the list of holders says what may be freed.
+                        leftovers.tickets.clear();
+
                         // The supervisor sends this only while no child runs. With `--on-lost
                         // warn`, not even our death may stop the child.
                         let dies_with_parent = policy.stops_child();
@@ -141,7 +152,8 @@ impl Watchdog {
                     }
                     // This counts without a child too: the list comes before `Start`, and is
                     // emptied after `Ended`.
-                    (Some(ToWatchdog::Holders(current)), _) => holders = current,
+                    (Some(ToWatchdog::Holders(current)), _) => leftovers.holders = current,
+                    (Some(ToWatchdog::Tickets(current)), _) => leftovers.tickets = current,
                     (Some(ToWatchdog::Deadlines(deadlines)), Some(enforcer)) => {
                         enforcer.set_deadlines(deadlines);
                     }
@@ -181,7 +193,7 @@ impl Watchdog {
         // Freeing the lock lets the next holder start at once. If any of our work may still go on,
         // we leave the lease to expire instead (hazard H42).
         let work_is_over = end_after_supervisor_died(running, lock_name, policy).await;
-        Ok(if work_is_over { holders } else { Vec::new() })
+        Ok(if work_is_over { leftovers } else { Leftovers::default() })
     }
 
     /// Starts the child, and returns the enforcer for its tree.

@@ -31,6 +31,9 @@ pub(crate) enum ToWatchdog {
     /// The entries and sessions that the watchdog removes from the store if the supervisor dies.
     /// This replaces the previous list.
     Holders(Vec<HolderId>),
+    /// The tickets that the watchdog removes if the supervisor dies while it waits for the lock.
+    /// This replaces the previous list, and `Start` empties it.
+    Tickets(Vec<HolderId>),
     /// Forward this signal to the child.
     Signal(i32),
 }

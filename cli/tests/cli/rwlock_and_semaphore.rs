@@ -217,6 +217,51 @@ fn permit_of_a_killed_holder_becomes_free(backend: Backend) {
     hall.leaves("other", other);
 }
 
+#[test]
+fn watchdog_of_a_killed_waiter_removes_its_ticket() {
+    let hall = Hall::new();
+    let holder = hall.start("holder", &["--exclusive", "--ttl", "1h"]);
+    hall.enters("holder");
+    let killed = hall.line_up("killed", &["--shared", "--ttl", "1h"], 1);
+    // The supervisor tells its watchdog of a new ticket within a second. This wait takes longer.
+    assert_code(&hall.output(&["run", "--shared", "-w", "1500ms", "a", "--", "true"]), 75);
+
+    killed.signal(Signal::SIGKILL);
+
+    wait_until("an empty queue", || hall.queue().is_empty());
+    hall.leaves("holder", holder);
+    assert_code(&hall.output(&["run", "--exclusive", "-n", "a", "--", "true"]), 0);
+}
+
+/// A free lock, whose queue has a reader that has died together with its watchdog.
+fn hall_with_dead_waiter() -> Hall {
+    let hall = Hall::new();
+    let holder = hall.start("holder", &["--exclusive", "--ttl", "1h"]);
+    hall.enters("holder");
+    hall.line_up("killed", &["--shared", "--ttl", "1h"], 1).kill_with_watchdog();
+    holder.signal(Signal::SIGKILL);
+    wait_until("a free lock", || hall.holders().is_empty());
+    assert_code(&hall.output(&["run", "--exclusive", "-n", "a", "--", "true"]), 75);
+    hall
+}
+
+#[test]
+fn forced_break_removes_a_dead_waiter() {
+    let hall = hall_with_dead_waiter();
+    let output = hall.output(&["break", "--force", "a"]);
+    assert_code(&output, 0);
+    assert!(stdout(&output).contains("the queue was emptied"), "{}", stdout(&output));
+    assert_code(&hall.output(&["run", "--exclusive", "-n", "a", "--", "true"]), 0);
+}
+
+#[test]
+fn dead_if_removes_a_dead_waiter() {
+    let hall = hall_with_dead_waiter();
+    let check = "grep -q killed && echo gone";
+    let run = ["run", "--exclusive", "-w", "10s", "--dead-if", check, "a", "--", "true"];
+    assert_code(&hall.output(&run), 0);
+}
+
 fn crowd_of_readers_enters_together_and_leaves_by_its_tickets(backend: Backend) {
     let hall = Hall::at(backend);
     let before = hall.start("before", &["--exclusive"]);

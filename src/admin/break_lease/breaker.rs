@@ -8,27 +8,40 @@
 //! in the lock's. So we add the pending break to the session *first*, and to the lock afterwards.
 //! From the second write on, contenders let the entry expire by time. In the other order, a renewal
 //! of the session could still extend the holder's deadline past that expiry (hazard H48).
+//!
+//! A break that ended between the two would stop holders and keep their entries. So it retries, and
+//! a holder that is told by its session makes the second write itself if we have not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::admin::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::driver::sessions::{delete_ended, unreadable_session};
 use crate::driver::update::RecordAccess;
-use crate::driver::{fetch_store_time, initial_token};
+use crate::driver::{fetch_store_time, initial_token, list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
+use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
 use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
 use crate::record::{
     HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, SessionAddress, key,
 };
-use crate::storage::{RecordStore, check_counter};
+use crate::storage::{RecordStore, check_counter, is_transient};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
+
+/// How often a break decides. On a record that keeps changing, its first writes lose their races, and
+/// it takes some more until its priority ticket has made the others wait.
+const MAX_ROUNDS: u32 = 3 * MAX_CONFLICTS;
+
+/// How many sessions a break writes at a time. A crowd has a thousand, and each needs a connection.
+const CONCURRENT_SESSIONS: usize = 32;
 
 /// Whether the store's clock may prove that a lease has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +58,23 @@ pub(crate) struct Breaker<'a, R> {
     name: &'a str,
     request: Break,
     store_clock: StoreClock,
+    /// Whether a write that tells a holder to stop has been applied, or may have been.
+    may_have_written: AtomicBool,
 }
 
 /// What the attempts of one break have found so far. It survives a conflict.
 #[derive(Default)]
 struct Progress {
     targets: Vec<HolderInfo>,
+    /// Each session that has the break of a target already, with that target. An entry can pass from
+    /// its ticket to another session, which has to be told too.
+    told: BTreeSet<(HolderId, HolderId)>,
+    /// What has become of those sessions.
+    sessions: BTreeMap<SessionAddress, SessionFate>,
+    /// How many waiters the break puts out of the queue.
+    waiters: usize,
+    /// Whether a write of the lock's record has ended without an answer.
+    has_ambiguous_write: bool,
     /// Whether we have replaced a corrupt record, or are about to.
     repaired: bool,
 }
@@ -81,12 +105,27 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         request: Break,
         store_clock: StoreClock,
     ) -> Self {
-        Self { store, handle, name, request, store_clock }
+        Self { store, handle, name, request, store_clock, may_have_written: AtomicBool::new(false) }
     }
 
     /// Breaks the lock, and decides again after each conflict. A corrupt record is replaced by one
     /// of this `kind`, with this `limit` of permits.
     pub(crate) async fn execute(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
+        self.run_rounds(kind, limit).await.map_err(|error| {
+            let is_refusal =
+                matches!(error.kind(), ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. });
+            if is_refusal || !self.may_have_written.load(Ordering::Relaxed) {
+                return error;
+            }
+            let message = format!(
+                "the break of {:?} is incomplete, and holders may have been stopped",
+                self.name
+            );
+            Error::new(error.kind(), message).caused_by(error).with_hint("repeat the break")
+        })
+    }
+
+    async fn run_rounds(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
         let Break { by, reason, scope, .. } = &self.request;
         let by = operator_name(by.as_deref(), reason.as_deref())?;
 
@@ -95,9 +134,17 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         self.store.ensure_basic_check().await?;
 
         let mut progress = Progress::default();
-        for _ in 0..MAX_CONFLICTS {
+        let mut failures = 0;
+        for _ in 0..MAX_ROUNDS {
+            let snapshot = match self.handle.load().await {
+                Ok(snapshot) => snapshot,
+                Err(error) => {
+                    self.pause_or_fail(error, &mut failures).await?;
+                    continue;
+                }
+            };
+
             // `token` is the counter before the break.
-            let snapshot = self.handle.load().await?;
             let (token, next) = match (snapshot.record(), snapshot.corruption()) {
                 (None, None) => return Err(not_held(self.name, "it has no record")),
                 (Some(current), _) if *scope == Scope::OnlyCorrupt => {
@@ -106,6 +153,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                         token,
                         holder: None,
                         pending: None,
+                        waiters: 0,
                         repaired: false,
                     });
                 }
@@ -121,20 +169,76 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 }
             };
 
-            if self.handle.save(&snapshot, &next).await? {
-                tracing::warn!(lock = %self.name, by, reason = reason.as_deref(), "broke a lease");
-                let Progress { targets, repaired } = progress;
-                let remaining = targets.iter().filter_map(|target| next.entry(target.id));
-                let pending = remaining.map(|entry| entry.ttl).max();
-                return Ok(BreakOutcome {
-                    token,
-                    holder: targets.into_iter().next(),
-                    pending,
-                    repaired,
-                });
+            match self.save(&self.handle, &snapshot, &next).await {
+                Ok(true) => {}
+                Ok(false) => continue,
+                // If we have replaced the corrupt record after all, we would break its next holder.
+                Err(error) if snapshot.record().is_none() => return Err(error),
+                Err(error) => {
+                    self.pause_or_fail(error, &mut failures).await?;
+                    progress.has_ambiguous_write = true;
+                    continue;
+                }
             }
+
+            tracing::warn!(lock = %self.name, by, reason = reason.as_deref(), "broke a lease");
+            self.remove_tickets(&next, &progress.sessions).await?;
+            let Progress { targets, waiters, repaired, .. } = progress;
+            let remaining = targets.iter().filter_map(|target| next.entry(target.id));
+            let pending = remaining.map(|entry| entry.ttl).max();
+            return Ok(BreakOutcome {
+                token,
+                holder: targets.into_iter().next(),
+                pending,
+                waiters,
+                repaired,
+            });
         }
         Err(too_many_conflicts(self.name))
+    }
+
+    /// Writes `next` to `record` by compare-and-swap, and notes whether that may have had an effect.
+    async fn save(&self, record: &R, expected: &Snapshot, next: &Record) -> Result<bool> {
+        let result = record.save(expected, next).await;
+        if result.as_ref().map_or_else(is_transient, |is_applied| *is_applied) {
+            self.may_have_written.store(true, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Counts `error` among the `failures`, and pauses before the next attempt. Returns the error if
+    /// there is to be none.
+    async fn pause_or_fail(&self, error: Error, failures: &mut u32) -> Result<()> {
+        *failures += 1;
+        if is_transient(&error) && self.handle.back_off(*failures).await {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }
+
+    /// Removes the tickets among `sessions` whose owners are dead, and under which `written` has no
+    /// entry any more. The ticket of a holder that has yet to stop is for that holder to delete.
+    async fn remove_tickets(
+        &self,
+        written: &Record,
+        sessions: &BTreeMap<SessionAddress, SessionFate>,
+    ) -> Result<()> {
+        let lock = key::key_of(Kind::Lock, &self.store.prefix, self.name)?;
+        let mut removals = Vec::new();
+        for (session, fate) in sessions {
+            let is_dead = self.request.now || *fate == SessionFate::Ended;
+            if session.ticket.is_some() && is_dead && !written.has_entry_under(session.id) {
+                removals.push(tickets::remove_vouched(self.store, &self.handle, &lock, session));
+            }
+        }
+
+        // The lock is free, and a repeated break would find nothing to do, so this is no failure.
+        let removed = stream::iter(removals).buffer_unordered(CONCURRENT_SESSIONS);
+        if let Err(error) = removed.try_collect::<Vec<()>>().await {
+            tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
+        }
+        Ok(())
     }
 
     /// Chooses the targets in a valid record, writes to their sessions, and returns the lock's next
@@ -151,10 +255,18 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         // An earlier attempt may have taken effect although it looked like a conflict, and its
         // target may have stopped and been succeeded since. Choosing again would break the
         // successor.
-        let has_taken_effect = progress.targets.iter().any(|target| {
-            matches!(why_entry_is_lost(current, target.id), EntryLost::Broken { .. })
-        });
+        let has_taken_effect = progress.has_ambiguous_write
+            || progress.targets.iter().any(|target| {
+                matches!(why_entry_is_lost(current, target.id), EntryLost::Broken { .. })
+            });
         if !has_taken_effect {
+            progress.waiters = 0;
+            if *scope == Scope::Force
+                && current.holders.is_empty()
+                && let Some(next) = self.empty_queue(snapshot, current, progress).await
+            {
+                return Ok(next);
+            }
             check_has_target(self.name, current, *scope)?;
             progress.targets = snapshot.info(self.name).holders;
             if let Scope::Token(token) = *scope {
@@ -174,18 +286,49 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 reason: reason.clone(),
             })
             .collect();
-        let sessions = self.change_sessions(current, &breaks).await?;
+        self.tell_sessions(current, &breaks, progress).await?;
+        let sessions = &progress.sessions;
         progress.repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
 
         // An entry stays so that its holder can notice the break and stop. That is pointless if the
         // lease has expired, if the holder does not renew, or if its session is over.
         let remove_all = *is_immediate || self.has_expired(snapshot.clone()).await;
         let remove_at_once = |entry: &HolderEntry| {
-            let fate = entry.session.and_then(|session| sessions.get(&session));
+            let fate = entry.session_address().and_then(|session| sessions.get(&session));
             let is_session_over = matches!(fate, Some(SessionFate::Ended | SessionFate::Repaired));
             remove_all || !entry.is_renewed() || is_session_over
         };
         Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
+    }
+
+    /// Returns the free record `current` with a queue that starts after all its waiters. `None` if we
+    /// find no waiter.
+    ///
+    /// We must not end their tickets. A living waiter could still be admitted from an older listing,
+    /// and others would then remove its entry while it works. As it is, it just takes a new ticket.
+    async fn empty_queue(
+        &self,
+        snapshot: &Snapshot,
+        current: &Record,
+        progress: &mut Progress,
+    ) -> Option<Record> {
+        if !current.kind.has_queue() {
+            return None;
+        }
+        let key = key::key_of(Kind::Lock, &self.store.prefix, self.name).ok()?;
+        let (from, time) = (current.queue_from, snapshot.store_time());
+        let listed =
+            list::tickets(self.store, &key, from, time, DEFAULT_REQUEST_TIMEOUT).await.ok()?;
+        let mut listing = Listing::new(listed, current.token);
+        listing.compare_with(current);
+
+        let tickets = listing.waiting().iter().map(|listed| &listed.ticket);
+        let waiters: Vec<_> = tickets.filter(|ticket| !ticket.has_priority()).collect();
+        let mut next = current.clone();
+        next.queue_from = Some(waiters.last()?.since.plus(Duration::from_micros(1))).max(from);
+        next.wanted_since = None;
+        progress.waiters = waiters.len();
+        Some(next)
     }
 
     /// Ends the sessions that a corrupt record still shows, and returns a free record to replace
@@ -224,9 +367,12 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         // Holders under a session do not read the lock's record, and would not notice that it was
         // replaced. We cannot name their entries in a pending break, so we end their whole
         // sessions.
-        let endings =
-            salvaged.sessions.iter().map(|id| self.change_session(id, SessionChange::End));
-        try_join_all(endings).await?;
+        let endings: Vec<_> = salvaged
+            .sessions
+            .iter()
+            .map(|id| self.change_session(id, SessionChange::End))
+            .collect();
+        stream::iter(endings).buffered(CONCURRENT_SESSIONS).try_collect::<Vec<_>>().await?;
 
         Ok(Record::free(kind, limit, counter))
     }
@@ -252,32 +398,55 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         })
     }
 
-    /// Adds each of `breaks` to the session of its holder, and returns the fate of every session
-    /// visited.
-    async fn change_sessions(
+    /// Adds each of `breaks` to the session of its holder, unless an earlier round has done that.
+    async fn tell_sessions(
         &self,
         current: &Record,
         breaks: &[PendingBreak],
-    ) -> Result<BTreeMap<HolderId, SessionFate>> {
+        progress: &mut Progress,
+    ) -> Result<()> {
         let mut sessions: BTreeMap<SessionAddress, Vec<PendingBreak>> = BTreeMap::new();
-
         for pending in breaks {
-            if let Some(session) = current.entry(pending.id).and_then(HolderEntry::session_address)
-            {
+            let Some(entry) = current.entry(pending.id) else { continue };
+            let Some(session) = entry.session_address() else { continue };
+            if !progress.told.contains(&(session.id, entry.id)) {
                 sessions.entry(session).or_default().push(pending.clone());
             }
         }
 
-        let changes = sessions
+        let changes: Vec<_> = sessions
             .iter()
-            .map(|(id, breaks)| self.change_session(id, SessionChange::AddBreaks(breaks)));
-        let fates = try_join_all(changes).await?;
-        Ok(sessions.into_keys().map(|session| session.id).zip(fates).collect())
+            .map(|(id, breaks)| self.change_session(id, SessionChange::AddBreaks(breaks)))
+            .collect();
+        let fates: Vec<_> =
+            stream::iter(changes).buffered(CONCURRENT_SESSIONS).try_collect().await?;
+
+        for ((session, breaks), fate) in sessions.into_iter().zip(fates) {
+            progress.told.extend(breaks.iter().map(|pending| (session.id, pending.id)));
+            progress.sessions.insert(session, fate);
+        }
+        Ok(())
+    }
+
+    /// As [`try_change_session`](Self::try_change_session), with retries while the store is
+    /// unavailable.
+    async fn change_session(
+        &self,
+        session: &SessionAddress,
+        change: SessionChange<'_>,
+    ) -> Result<SessionFate> {
+        let mut failures = 0;
+        loop {
+            match self.try_change_session(session, change).await {
+                Ok(fate) => return Ok(fate),
+                Err(error) => self.pause_or_fail(error, &mut failures).await?,
+            }
+        }
     }
 
     /// Applies `change` to `session`. An expired session is ended instead, and a corrupt one
     /// is replaced if the break is forced.
-    async fn change_session(
+    async fn try_change_session(
         &self,
         session: &SessionAddress,
         change: SessionChange<'_>,
@@ -318,7 +487,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             };
 
             let Some(next) = next else { return Ok(fate) };
-            if !handle.save(&snapshot, &next).await? {
+            if !self.save(&handle, &snapshot, &next).await? {
                 continue;
             }
 
@@ -402,8 +571,6 @@ fn not_held(name: &str, why: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::runtime::clock::WallTime;
     use crate::types::holder::Owner;

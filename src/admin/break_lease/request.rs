@@ -53,6 +53,8 @@ pub struct BreakOutcome {
     /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
     #[serde(rename = "pending_ms", serialize_with = "ms")]
     pub pending: Option<Duration>,
+    /// The number of waiters that a forced break of a lock without holders has put out of the queue.
+    pub waiters: usize,
     /// Whether a corrupt record was replaced: the lock's own, or that of a session of a holder.
     pub repaired: bool,
 }
@@ -72,6 +74,9 @@ impl Break {
     /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a session of
     /// a holder. A record whose holder has reached it by another prefix or link is only replaced
     /// with [`now`](Self::now).
+    ///
+    /// If nobody holds the lock, this empties its queue, in which a dead waiter may block the
+    /// others. Living waiters join it again, in any order.
     pub fn force() -> Self {
         Self { scope: Scope::Force, reason: None, by: None, now: false }
     }

@@ -33,7 +33,7 @@
 //! - A lease locks its session or its members while it holds its own mutex, and never the other way
 //!   round. They do not know the leases that depend on them, so no deadlock is possible.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use crate::lease::options::LeaseConfig;
@@ -64,6 +64,8 @@ pub(crate) struct LeaseState {
     pub(crate) id: HolderId,
     pub(crate) token: FencingToken,
     pub(crate) config: Arc<LeaseConfig>,
+    /// Replaces `config` for the timing of a ticket, once that has been given a longer TTL.
+    extension: OnceLock<Arc<LeaseConfig>>,
     /// The id of the entry in the record. It differs from `id` after a hand-off, in which an
     /// acquisition inherits the entry of the holder before it.
     entry: HolderId,
@@ -160,6 +162,7 @@ impl LeaseState {
             id,
             token,
             config: Arc::clone(config),
+            extension: OnceLock::new(),
             entry: id,
             previous: None,
             basis: Basis::OwnRenewals,
@@ -460,7 +463,7 @@ impl LeaseState {
             // Only a renewal withdraws the warning. A wall clock that is set back does not.
             None => {
                 inner.phase == LeasePhase::AtRisk
-                    || inner.renewals.age(now) >= self.config.at_risk_after
+                    || inner.renewals.age(now) >= self.timing().at_risk_after
             }
         };
         let phase = if is_at_risk { LeasePhase::AtRisk } else { LeasePhase::Held };
@@ -525,7 +528,7 @@ impl LeaseState {
             // says when.
             let renewed_lease = self.session().unwrap_or(self);
             let warning =
-                Deadline::new(self.valid_from(&inner), renewed_lease.config.at_risk_after);
+                Deadline::new(self.valid_from(&inner), renewed_lease.timing().at_risk_after);
             delay = delay.min(warning.remaining(now));
         }
 
@@ -535,6 +538,19 @@ impl LeaseState {
 
 // Deadlines.
 impl LeaseState {
+    /// The options that have the present TTL of this lease.
+    fn timing(&self) -> &LeaseConfig {
+        self.extension.get().unwrap_or(&self.config)
+    }
+
+    /// Measures the lease by the longer TTL of `config` from now on. The store must have acknowledged
+    /// a renewal with that TTL. A lease that has ended stays so.
+    pub(crate) fn on_extended(&self, config: Arc<LeaseConfig>) {
+        self.refresh();
+        // A ticket is only ever extended to the TTL in its name, so a second call changes nothing.
+        let _ = self.extension.set(config);
+    }
+
     /// The time from which the validity of this lease is measured. Under a session that is the
     /// session's last renewal, because our own entry is not renewed regularly, and the lease would
     /// expire by its age.
@@ -556,7 +572,7 @@ impl LeaseState {
     /// When the holder stops trusting the lease, unless it or its session is renewed. That is 0.9 ×
     /// TTL after the last acknowledged write was sent, and so before any contender may take over.
     fn validity_deadline(&self, inner: &LeaseInner) -> Deadline {
-        Deadline::for_holder(self.valid_from(inner), self.config.ttl)
+        Deadline::for_holder(self.valid_from(inner), self.timing().ttl)
     }
 
     /// All deadlines of this lease. There is at least one, and the earliest counts. The validity
@@ -759,7 +775,7 @@ impl LeaseState {
             // Under a session, only the session's renewal ends an overdue period.
             let is_held = match &mut inner.overdue {
                 Some(overdue) => {
-                    self.session().is_none() && overdue.on_renewed(sent, self.config.ttl, now)
+                    self.session().is_none() && overdue.on_renewed(sent, self.timing().ttl, now)
                 }
                 None => true,
             };

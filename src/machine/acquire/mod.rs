@@ -407,7 +407,7 @@ impl Acquirers {
     /// Notes that they are about to get a newer record, so that what they know of tickets is old.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         self.polled_at = now;
-        self.sessions.on_poll(snapshot);
+        self.sessions.on_poll(snapshot, now);
     }
 
     /// Makes all acquisitions read the record before they decide again. We do that by drawing a new

@@ -34,7 +34,7 @@ use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue, Waiter};
 use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::snapshot::Snapshot;
-use crate::protocol::admission::queue::{is_below_start, is_crowded};
+use crate::protocol::admission::queue::{is_below_start, is_crowded, was_turn_broken};
 use crate::protocol::expiry::until_first_renewal;
 use crate::protocol::late_creation;
 use crate::record::{HolderEntry, Kind, Mode, Record};
@@ -363,6 +363,11 @@ impl PendingAcquire {
             return Resolution::Restart;
         }
 
+        // Whoever removes an entry at once also ends its ticket, so we must not use that again.
+        if record.zip(self.ticket_id()).is_some_and(|(record, id)| was_turn_broken(record, id)) {
+            return Resolution::Restart;
+        }
+
         if let Some(record) = record
             && self.may_be_in_record()
             && let Some(entry) = record.entry(self.id())
@@ -383,8 +388,12 @@ impl PendingAcquire {
             // A renewal of the ticket can make an entry ready while our own renewal of that entry
             // is still ambiguous. The lease would take that write for a clone's (hazard H27).
             let may_have_changed = entry.ticket.is_some() && in_flight.has_ambiguous_write();
-            // If the entry is not ready, the next decision renews it or checks the store.
+            // A guard trusts its lease for the entry's whole TTL, which a waiting ticket lacks.
+            let is_too_short = entry.ticket_id().is_some_and(|id| tickets.unextended(id).is_some());
+            // If the entry is not ready, the next decision renews it, extends its ticket or checks
+            // the store.
             if !may_have_changed
+                && !is_too_short
                 && let Some(own) = self.own_entry(record, entry, tickets, cx)
                 && self.is_ready(own, cx)
             {

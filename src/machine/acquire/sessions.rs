@@ -12,14 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::machine::io::SessionState;
 use crate::machine::snapshot::Snapshot;
-use crate::protocol::expiry::{Expiry, SessionStatus, Sessions};
-use crate::record::SessionAddress;
+use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, takeover_delay};
+use crate::record::{SessionAddress, Ticket};
 use crate::types::holder::HolderId;
 use crate::types::time::BootTime;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SessionCache {
     sessions: BTreeMap<HolderId, CachedSession>,
+    /// The tickets of holders that a read has shown to last longer than that of any waiter.
+    extended: BTreeSet<HolderId>,
     /// Whether the last decision has stopped to wait for a query.
     is_mid_decision: bool,
 }
@@ -55,6 +57,12 @@ impl SessionCache {
         }
     }
 
+    /// Whether we have found before the last poll that the holder under the ticket `id` has
+    /// extended it.
+    pub(super) fn is_extended(&self, id: HolderId) -> bool {
+        self.extended.contains(&id)
+    }
+
     /// Notes that the decision will go on after a query of any kind, so that the next
     /// `begin_decision` keeps the results that it has collected so far.
     pub(super) fn on_query_sent(&mut self) {
@@ -66,12 +74,21 @@ impl SessionCache {
     /// A holder may delete its ticket at any moment, and the record does not show that. So we trust
     /// a ticket only until the next poll. We also forget the ended sessions that the record no
     /// longer names, or a long wait would take more and more memory.
-    pub(super) fn on_poll(&mut self, snapshot: &Snapshot) {
+    pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         if self.sessions.is_empty() {
             return;
         }
         let holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
         let named: BTreeSet<_> = holders.filter_map(|entry| entry.session).collect();
+
+        let end_of_waiters = now.plus(takeover_delay(Ticket::MAX_WAITING_TTL));
+        for (id, session) in &self.sessions {
+            if matches!(session.state, SessionState::Open(it) if it.until > end_of_waiters) {
+                self.extended.insert(*id);
+            }
+        }
+        self.extended.retain(|id| named.contains(id));
+
         self.sessions.retain(|id, session| match session.state {
             SessionState::Open(_) => !session.is_ticket,
             SessionState::Ended | SessionState::Closed => named.contains(id),
@@ -150,7 +167,7 @@ mod tests {
         cache.insert(&ended.address(), SessionState::Ended);
         cache.insert(&unnamed.address(), SessionState::Closed);
 
-        cache.on_poll(&Snapshot::default().after_read(found(record, 1)));
+        cache.on_poll(&Snapshot::default().after_read(found(record, 1)), START.boot);
 
         assert!(cache.contains(id(4)) && cache.contains(ended.id));
         assert!(!cache.contains(live.id) && !cache.contains(unnamed.id));

@@ -79,6 +79,8 @@ pub(in crate::machine) struct HeldLease {
     /// entry stays until the guard ends, so that no waiter starts while the work still runs
     /// (hazard H47).
     broken: Option<Box<PendingBreak>>,
+    /// Whether we have seen that break in this record, and not only in that of the session.
+    is_break_in_record: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +127,7 @@ impl HeldLease {
             ops: Vec::new(),
             release: None,
             broken: None,
+            is_break_in_record: false,
         }
     }
 
@@ -226,7 +229,21 @@ impl HeldLease {
     /// is one under a session, one with manual renewals, or one whose renewals were stopped or
     /// broken.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_releasing() && !self.has_ops() && self.renews_in.is_none()
+        !self.is_releasing()
+            && !self.has_ops()
+            && self.renews_in.is_none()
+            && self.session_with_unrecorded_break().is_none()
+    }
+
+    /// The session that has told us of a break which this record still lacks. The operator may have
+    /// failed in between, and the entry would then last as long as that session.
+    pub(super) fn session_with_unrecorded_break(&self) -> Option<HolderId> {
+        if self.broken.is_some() && !self.is_break_in_record { self.session } else { None }
+    }
+
+    /// Whether its entry was under a ticket when the hold began.
+    pub(super) fn comes_from_ticket(&self) -> bool {
+        self.comes_from_ticket
     }
 
     // Operations of the guard
@@ -268,7 +285,7 @@ impl HeldLease {
             // proves that it still was when the caller asked.
             LeaseOp::Confirm => snapshot.was_requested_after(pending.id),
             // These are answered when their write has been acknowledged.
-            LeaseOp::Renew(_) | LeaseOp::Downgrade => false,
+            LeaseOp::Renew(_) | LeaseOp::Extend(_) | LeaseOp::Downgrade => false,
         };
 
         for completed in self.ops.extract_if(.., is_complete) {
@@ -286,8 +303,9 @@ impl HeldLease {
     pub(super) fn poll_mutation(&self, cx: &mut Context<'_>) -> Option<Mutation> {
         // Operations that the guard submitted before it ended still go first, so that a payload set
         // just before the release is not lost.
-        let needs_write =
-            |pending: &&PendingOp| matches!(pending.op, LeaseOp::Renew(_) | LeaseOp::Downgrade);
+        let needs_write = |pending: &&PendingOp| {
+            matches!(pending.op, LeaseOp::Renew(_) | LeaseOp::Extend(_) | LeaseOp::Downgrade)
+        };
         if let Some(pending) = self.ops.iter().find(needs_write) {
             return Some(Mutation::LeaseOp(pending.id));
         }
@@ -324,12 +342,22 @@ impl HeldLease {
             return self.released(current, release.kind(), cx.now);
         }
 
+        if let (Mutation::RecordBreak, Some(pending_break)) = (mutation, &self.broken) {
+            let breaks = std::slice::from_ref(&**pending_break);
+            return Ok(lock::break_lease(current, breaks, |_| false, cx.now.wall));
+        }
+
         // Everything else is a downgrade, or a renewal with or without further changes.
         let mut renewal = Renewal::default();
+        let mut config = &self.config;
         let requested = self.ops.iter().find(|pending| mutation == Mutation::LeaseOp(pending.id));
         match requested.map(|pending| &pending.op) {
             Some(LeaseOp::Downgrade) => return lock::downgrade(current, self.entry),
             Some(LeaseOp::Renew(payload)) => renewal.payload = payload.as_deref(),
+            Some(LeaseOp::Extend(longer)) => {
+                renewal.extends_to = Some(longer.ttl);
+                config = longer;
+            }
             // `None` is an automatic renewal or a reservation. The other two never get a write.
             Some(LeaseOp::Confirm | LeaseOp::StopRenewals) | None => {}
         }
@@ -340,7 +368,7 @@ impl HeldLease {
         // An entry that stays under its session needs no further renewal, so it announces none.
         if self.session.is_none() {
             renewal.leaves_session = true;
-            renewal.next_in = self.config.until_renewal(cx.env.rng());
+            renewal.next_in = config.until_renewal(cx.env.rng());
         }
         lock::renew(current, self.entry, renewal, cx.now.wall)
     }
@@ -458,6 +486,11 @@ impl HeldLease {
         write: &PendingWrite,
         outbox: &mut Outbox,
     ) {
+        // This write changes the count of renewals too, but extends nothing (hazard H48).
+        if mutation == Mutation::RecordBreak {
+            return;
+        }
+
         // Contenders start their wait again only when the count of renewals changes. A downgrade
         // leaves it as it is, and so must not extend our lease either.
         if entry.renewals != self.entry.renewals {
@@ -476,7 +509,11 @@ impl HeldLease {
 
         match mutation {
             Mutation::LeaseOp(id) => {
-                self.ops.retain(|pending| pending.id != id);
+                for completed in self.ops.extract_if(.., |pending| pending.id == id) {
+                    if let LeaseOp::Extend(longer) = completed.op {
+                        self.config = longer;
+                    }
+                }
                 outbox.reply(id, Ok(Reply::Executed));
             }
             Mutation::ReserveTokens(_) => self.on_tokens_reserved(&write.record),
@@ -611,6 +648,7 @@ impl HeldLease {
             // We keep the lease until its guard ends, and then remove the entry. If we forgot it
             // now, waiters would have to wait for its expiry.
             Err(why @ EntryLost::Broken { .. }) if record.entry(self.entry.id).is_some() => {
+                self.is_break_in_record = true;
                 EntryStatus::Broken(why.into())
             }
             // It was taken over, removed by a break or by somebody else, or is renewed by a clone.

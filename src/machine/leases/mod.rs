@@ -331,7 +331,8 @@ impl Leases {
             if lease.awaits_confirmation() {
                 read = Some(ReadMode::IfChanged);
             }
-            let Some(mutation) = lease.poll_mutation(cx) else { continue };
+            let due = lease.poll_mutation(cx).or_else(|| self.poll_break(lease, cx));
+            let Some(mutation) = due else { continue };
 
             // We have dropped the snapshot, to save memory or because it could not be trusted. A
             // renewal never creates a record, so we have to read first.
@@ -352,6 +353,16 @@ impl Leases {
             }
         }
         read
+    }
+
+    /// The write by which a broken `lease` sees to it that its entry expires, even if its program
+    /// hangs and keeps the guard. It is only needed while we go on renewing the entry's session.
+    fn poll_break(&self, lease: &HeldLease, cx: &Context<'_>) -> Option<Mutation> {
+        let session = lease.session_with_unrecorded_break()?;
+        // A ticket that no other task uses is left to expire, which spares a crowd these writes.
+        let is_given_up = lease.comes_from_ticket() && !self.uses_ticket(session);
+        let lives_on = !is_given_up && cx.env.session_end(session).is_some();
+        lives_on.then_some(Mutation::RecordBreak)
     }
 
     /// Takes an acknowledged write.

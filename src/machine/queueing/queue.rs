@@ -430,7 +430,7 @@ impl Queue {
 
         // Only writers remove what has expired, or all waiters would try to remove the same
         // tickets. The newest go first, because some stores make us leave old ones where they are.
-        let mut expired: Vec<_> = listing.all().filter(|listed| listed.looks_expired()).collect();
+        let mut expired: Vec<_> = listing.all().filter(|it| it.looks_dead(record)).collect();
         expired.sort_by_key(|listed| listed.age);
         let expired: Vec<_> =
             expired.into_iter().take(MAX_REMOVALS).map(|listed| listed.ticket.clone()).collect();

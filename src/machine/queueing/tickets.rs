@@ -30,6 +30,8 @@ pub(in crate::machine) struct OwnTickets {
 struct OwnTicket {
     ticket: Ticket,
     stage: Stage,
+    /// Whether the store has acknowledged that its session has the whole TTL in its name.
+    has_full_ttl: bool,
     /// Whether we have to let it expire, and must not delete it. See [`TicketEnd::Lost`].
     must_expire: bool,
     /// The releases that are answered once the ticket is gone. A program may exit or be frozen
@@ -63,6 +65,7 @@ pub(in crate::machine) enum TicketEnd {
 impl OwnTicket {
     fn new(ticket: Ticket, stage: Stage) -> Self {
         Self {
+            has_full_ttl: ticket.waiting_ttl() == ticket.ttl,
             ticket,
             stage,
             must_expire: false,
@@ -101,6 +104,19 @@ impl OwnTickets {
     /// Whether an entry under the ticket `id` may be given to a guard now.
     pub(in crate::machine) fn is_usable(&self, id: HolderId, cx: &Context<'_>) -> bool {
         self.get(id).is_some_and(|own| own.stage == Stage::Open) && cx.is_session_held(id)
+    }
+
+    /// The ticket `id`, if others may end it sooner than a guard under it would stop.
+    pub(in crate::machine) fn unextended(&self, id: HolderId) -> Option<&Ticket> {
+        let own = self.get(id)?;
+        if own.has_full_ttl { None } else { Some(&own.ticket) }
+    }
+
+    /// Notes that the store has acknowledged the extension of the ticket `id`.
+    pub(in crate::machine) fn on_extended(&mut self, id: HolderId) {
+        if let Some(own) = self.get_mut(id) {
+            own.has_full_ttl = true;
+        }
     }
 
     /// Whether deleting the ticket `id` would be in order once nothing uses it.

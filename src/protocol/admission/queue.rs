@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::protocol::expiry::takeover_delay;
-use crate::record::{Kind, MAX_HISTORY, Mode, Record, SessionAddress, Ticket};
+use crate::record::{EndReason, Kind, MAX_HISTORY, Mode, Record, SessionAddress, Ticket};
 use crate::types::holder::HolderId;
 use crate::types::time::{WallTime, micros};
 use crate::types::token::FencingToken;
@@ -40,15 +40,11 @@ pub const CONFLICTS_BEFORE_PRIORITY: u32 = 2;
 /// moved with every turn, it would keep passing the ticket that a distant waiter is just creating.
 const QUEUE_START_STEP: Duration = Duration::from_secs(30);
 
-/// The longest TTL of the ticket of an exclusive waiter. A dead waiter holds up the queue until its
-/// ticket expires, which must not take hours just because it has asked for a long lease.
-const MAX_EXCLUSIVE_TICKET_TTL: Duration = Duration::from_secs(60);
-
-/// The TTL of the ticket with which a contender waits for a lease of `ttl` in this `mode`.
+/// The TTL in the name of the ticket with which a contender waits for a lease of `ttl` in this `mode`.
 pub fn ticket_ttl(mode: Mode, ttl: Duration) -> Duration {
     match mode {
-        Mode::Exclusive => ttl.min(MAX_EXCLUSIVE_TICKET_TTL),
-        // In a crowd the ticket becomes the holder's lease, so it needs the TTL that was asked for.
+        Mode::Exclusive => ttl.min(Ticket::MAX_WAITING_TTL),
+        // In a crowd the ticket becomes the holder's lease, so it is extended to what was asked for.
         Mode::Shared => ttl,
     }
 }
@@ -99,9 +95,20 @@ pub struct ListedTicket {
 }
 
 impl ListedTicket {
-    /// How long after the listing it will probably expire, unless it is renewed.
+    /// How long after the listing it will probably expire, unless it is renewed or has been extended.
     pub fn time_left(&self) -> Option<Duration> {
+        Some(takeover_delay(self.ticket.waiting_ttl()).saturating_sub(self.age?))
+    }
+
+    /// As [`time_left`](Self::time_left), if a holder has extended it. A listing does not show that.
+    pub fn time_left_if_extended(&self) -> Option<Duration> {
         Some(takeover_delay(self.ticket.ttl).saturating_sub(self.age?))
+    }
+
+    /// Whether its owner has probably died, be that a waiter or a holder in `record`.
+    pub fn looks_dead(&self, record: &Record) -> bool {
+        self.time_left_if_extended() == Some(Duration::ZERO)
+            || (self.looks_expired() && !record.has_entry_under(self.ticket.id))
     }
 
     /// Whether its waiter has probably died. That is reason enough to pass it over, but only the
@@ -186,6 +193,12 @@ fn served_tickets(record: &Record) -> BTreeSet<HolderId> {
     }
     served.extend(record.history.iter().map(|hold| hold.id.at_token(hold.token)));
     served
+}
+
+/// Whether the history shows that `ticket` has had its turn, and that a break has ended it.
+pub(crate) fn was_turn_broken(record: &Record, ticket: HolderId) -> bool {
+    let mut broken = record.history.iter().filter(|hold| hold.ended == EndReason::Broken);
+    broken.any(|hold| hold.id == ticket.at_token(hold.token))
 }
 
 /// Makes holders of the first waiters in `listing`, each with a new token, for as long as there is
@@ -452,7 +465,7 @@ mod tests {
     fn only_the_ticket_of_an_exclusive_waiter_has_a_limited_ttl() {
         let hour = Duration::from_secs(3600);
         assert_eq!(ticket_ttl(Mode::Exclusive, TTL), TTL);
-        assert_eq!(ticket_ttl(Mode::Exclusive, hour), MAX_EXCLUSIVE_TICKET_TTL);
+        assert_eq!(ticket_ttl(Mode::Exclusive, hour), Ticket::MAX_WAITING_TTL);
         assert_eq!(ticket_ttl(Mode::Shared, hour), hour);
     }
 }

@@ -4,6 +4,7 @@ mod ambiguity;
 mod connections;
 mod corruption;
 mod dead_sessions;
+mod dead_tickets;
 mod distances;
 mod environment_faults;
 mod freezes;

@@ -7,7 +7,7 @@ use leaselock::clock::Clock as _;
 use leaselock::inspect::LockInfo;
 use leaselock::quorum::Quorum;
 use leaselock::{Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LossReason, Store};
-use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
@@ -337,13 +337,18 @@ async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
 #[tokio::test]
 async fn h48_history_shows_a_break_that_has_reached_only_the_session() {
     let world = World::new();
-    let session = world.process().await.session().open().await.expect("opens");
+    let line = Bucket::new(world.objects.as_store()).ignoring(".leaselock");
+    let store = world.clock.process(line.as_store()).open().await.expect("opens");
+    let session = store.session().open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("is free");
     let _never_applied = world.start_slow_break(force_lock).await;
+    // The holder would otherwise copy the break into the lock's record itself.
+    line.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(RENEWAL).await;
     assert!(!guard.is_held());
     assert!(!world.info().await.holders[0].broken);
 
+    line.fail_next_puts(0, FailKind::BeforeDenied);
     assert_eq!(loss_of(guard.release().await), broken());
     world.assert_ended_as_broken().await;
 }

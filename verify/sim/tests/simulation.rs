@@ -11,8 +11,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// …700,038,951: a pruned session was opened again. 2,369: a `LeaseStore` granted a lease that had run out.
 /// 63,011,619: a throttled renewal before a release was repeated without a pause. 63,003,991 and
 /// 63,013,944: a `LeaseStore` used an id again whose entry had dropped out of the history. 63,007,858 and
-/// 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned. 63,038,936: it took
-/// a ticket whose deletion was denied for one that is in use.
+/// 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned. 63,038,936: a ticket
+/// whose deletion was denied held up the queue until it expired.
 const REGRESSIONS: &[u64] = &[
     2_369,
     63_011_619,

@@ -12,6 +12,7 @@
 //! crash and `shut_down`. The signal that ended the child often
 //! reaches us twice, and the lock would otherwise stay taken until its lease expires.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -37,6 +38,7 @@ use crate::supervisor::report::{Report, RunOutcome};
 use crate::sys::signals::{self, Signals};
 use crate::sys::terminal::{CtrlC, Terminal};
 use crate::watchdog::handle::WatchdogHandle;
+use crate::watchdog::protocol::ToWatchdog;
 
 /// The pause before an election tries again. An acquisition usually bears an outage for 30 s, but
 /// one that fails at once would otherwise make a busy loop.
@@ -287,6 +289,7 @@ impl Campaign<'_> {
                 outcome = wait::acquire(&self.stores, &self.request, timeout, signals, quiet) => {
                     outcome
                 }
+                never = report_tickets(&self.stores, self.watchdog) => match never {},
             };
 
             let outcome = match outcome {
@@ -556,5 +559,24 @@ impl Campaign<'_> {
             }
         }
         None
+    }
+}
+
+/// Keeps the watchdog informed of our tickets until the future is dropped, so that it can take them
+/// out of the queue if we are killed. A ticket that it has not heard of expires by itself.
+async fn report_tickets(stores: &[Store], watchdog: &WatchdogHandle) -> Infallible {
+    // Most tickets are taken at the start of a wait, so we look less often later.
+    const FIRST_PAUSE: Duration = Duration::from_millis(20);
+    const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+    let started = Timestamp::now();
+    let mut reported = Vec::new();
+    loop {
+        clock::sleep((started.elapsed() / 8).clamp(FIRST_PAUSE, LONGEST_PAUSE)).await;
+        let tickets: Vec<_> = stores.iter().flat_map(Store::tickets).collect();
+        if tickets != reported {
+            watchdog.send(&ToWatchdog::Tickets(tickets.clone()));
+            reported = tickets;
+        }
     }
 }

@@ -28,7 +28,7 @@ use crate::sys::runtime::block_on;
 use crate::sys::terminal;
 use crate::watchdog::deadlines::StopPolicy;
 use crate::watchdog::handle::WatchdogHandle;
-use crate::watchdog::{self, Role, Watchdog};
+use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
 mod campaign;
 
@@ -151,7 +151,7 @@ async fn run_watchdog(
     identity_lock: Option<IdentityLock>,
 ) -> Result<u8, CliError> {
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
-    let holders_to_free = served.map_err(watchdog_error)?;
+    let Leftovers { holders: holders_to_free, tickets } = served.map_err(watchdog_error)?;
     let has_said_done = job.args.once && job.status_directory.has_done_file();
     job.status_directory.remove();
 
@@ -159,8 +159,8 @@ async fn run_watchdog(
     // for that. Any process of the child that has survived still holds its own copy.
     drop(identity_lock);
 
-    // The list is empty if no lock was held, or if its lease has to expire. We then have no reason
-    // to open a store.
+    // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
+    // was in a queue, we then have no reason to open a store.
     if !holders_to_free.is_empty() {
         metrics::start(job.global, &job.name);
         metrics::count(metrics::LOST);
@@ -173,6 +173,8 @@ async fn run_watchdog(
                 job.alert("the command had said that it is done, but its success is not recorded");
             }
         }
+    } else if !tickets.is_empty() {
+        job.free_after_crash(&open::open_all(job.global).await?, &tickets).await;
     }
     Ok(0)
 }

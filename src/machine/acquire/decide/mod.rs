@@ -351,6 +351,12 @@ impl Decider<'_> {
             self.queue.on_ticket_ended(ticket);
         }
         let keeps_ticket = self.acquire.keeps_ticket(current, entry);
+        // This writes only the ticket, so a crowd does not compete for the record.
+        if keeps_ticket
+            && let Some(ticket) = entry.ticket_id().and_then(|id| self.tickets.unextended(id))
+        {
+            return self.query(Query::ExtendTicket(ticket.clone()));
+        }
         let record = lock::activate_grant(current, &self.params(), keeps_ticket, cx.now.wall);
 
         match self.prepare_write(cx) {

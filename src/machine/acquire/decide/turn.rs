@@ -485,8 +485,17 @@ impl Decider<'_> {
         if is_crowded(record)
             && let Some((listing, received)) = self.queue.current_listing()
         {
+            // A waiter that died before its admission has not extended its ticket, and must not keep
+            // us out for the TTL of a holder. Only a read tells the two apart.
+            let access = self.acquire.request().access;
+            let has_room = record.has_room(access.mode, access.permits);
             for listed in listing.all() {
-                if let Some(time_left) = listed.time_left() {
+                let time_left = if has_room || self.sessions.is_extended(listed.ticket.id) {
+                    listed.time_left_if_extended()
+                } else {
+                    listed.time_left()
+                };
+                if let Some(time_left) = time_left {
                     assume_alive(listed.ticket.id, received.plus(time_left));
                 }
             }

@@ -83,12 +83,12 @@ impl Decider<'_> {
         let ahead = if lacks_ages { earlier } else { &[] };
         let tickets = ahead.iter().chain([predecessor]).map(|listed| &listed.ticket);
         let mut watched: Vec<_> = tickets.map(|it| (it.address(), it.ttl)).collect();
-        let shortest_ttl = watched.iter().map(|(_, ttl)| *ttl).min()?;
+        let shortest_ttl = watched.iter().map(|(_, ttl)| *ttl).min()?.min(Ticket::MAX_WAITING_TTL);
 
         let patience = match in_its_way {
             // Its owner needs only a few round trips, and the whole queue waits for that.
             _ if predecessor.ticket.has_priority() => grace(cx) / 8,
-            Some(_) => predecessor.ticket.ttl / 3,
+            Some(_) => predecessor.ticket.waiting_ttl() / 3,
             None => grace(cx),
         };
         watched.extend(in_its_way.map(|record| self.sessions_of(record, cx)).unwrap_or_default());

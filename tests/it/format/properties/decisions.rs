@@ -167,7 +167,7 @@ proptest! {
         reserve in 0..100_000_u64, next_in in option::of(ttl()),
         leaves_session in any::<bool>(), now in wall_time(),
     ) {
-        let with = Renewal { payload: payload.as_ref(), reserve, next_in, leaves_session };
+        let with = Renewal { payload: payload.as_ref(), reserve, next_in, extends_to: None, leaves_session };
         match renew(&current, own, with, now) {
             Err(lost) => check_reason(&current, own, &lost)?,
             Ok(written) => {

@@ -63,19 +63,10 @@ impl Checker {
             created: now,
             is_served: false,
             unneeded_since: None,
-            was_denied_deletion: false,
         };
         self.tickets.insert(id, tracked);
         self.counts.add("tickets");
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
-    }
-
-    /// `process` is denied the deletion of the object at `key`.
-    pub(crate) fn deletion_denied(&mut self, process: usize, key: &str) {
-        let Some((_, ticket)) = ticket_at(key) else { return };
-        if let Some(tracked) = self.tickets.get_mut(&ticket.id) {
-            tracked.was_denied_deletion |= tracked.process == process;
-        }
     }
 
     /// Counts the first deletion of a ticket.
@@ -191,10 +182,8 @@ impl Checker {
 
             // Its owner may have given it up, and have been denied the deletion.
             let is_stale = self.sessions.last_renewal(*id).sent + tracked.ticket.ttl < since;
-            let is_unused = is_stale
-                || tracked.was_denied_deletion
-                || tracked.unneeded_since.is_some()
-                || self.sessions.is_copy(*id);
+            let is_unused =
+                is_stale || tracked.unneeded_since.is_some() || self.sessions.is_copy(*id);
             if is_dead || is_unused || self.sessions.is_over(*id) {
                 cost += POLL + BENEFIT_OF_DOUBT + self.round_trip * 4;
             }

@@ -159,9 +159,6 @@ impl World {
             && matches!(operation, Operation::List { .. } | Operation::Delete { .. });
         if matches!(route.response, Response::Failed { failure: Failure::Denied, .. }) {
             self.hosts[process].was_denied |= !is_optional;
-            if let Operation::Delete { key } = operation {
-                self.checker.deletion_denied(process, key.as_ref());
-            }
         }
         if !route.plain || is_slow(&route, plan.ttl) {
             let host = &mut self.hosts[process];

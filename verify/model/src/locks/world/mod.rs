@@ -150,6 +150,7 @@ impl World {
             }
             Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
             Query::CheckStore => unreachable!("the store is checked"),
+            Query::ExtendTicket(_) => unreachable!("no lease is longer than a waiting ticket"),
             Query::Sessions { .. } => unreachable!("the driver asks about each session"),
         }
     }

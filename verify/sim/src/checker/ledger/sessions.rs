@@ -146,8 +146,6 @@ pub(crate) struct TrackedTicket {
     pub(crate) is_served: bool,
     /// The first of the checks in a row at which nothing needed it.
     pub(crate) unneeded_since: Option<Time>,
-    /// Whether its owner has tried to delete it, and was denied that.
-    pub(crate) was_denied_deletion: bool,
 }
 
 impl TrackedTicket {

@@ -1,0 +1,539 @@
+//! Tickets that outlive their owners or their turns, and breaks of many holders, in simulated time.
+
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use leaselock::clock::Clock as _;
+use leaselock::inspect::EndReason;
+use leaselock::internals::id_from_random;
+use leaselock::internals::record::{Kind, PendingBreak, Record};
+use leaselock::{Break, ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Result, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::record::{record_in, tickets_in};
+use object_store::ObjectStoreExt;
+use object_store::memory::InMemory;
+use tokio::task::JoinHandle;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const ROUND_TRIP: Duration = Duration::from_millis(60);
+/// More processes than may have leases of their own in one record.
+const CROWD: usize = 8;
+
+struct World {
+    clock: ManualClock,
+    /// The store below `objects`, for requests that are not slow.
+    raw: Arc<InMemory>,
+    objects: Bucket,
+    processes: AtomicU32,
+}
+
+struct Process {
+    store: Store,
+    /// The requests of this process alone.
+    objects: Bucket,
+}
+
+impl World {
+    fn new() -> Self {
+        let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
+        let objects = Bucket::new(Arc::clone(&raw) as _);
+        objects.stamp_by(&clock);
+        objects.answer_after(&clock, ROUND_TRIP);
+        Self { clock, raw, objects, processes: AtomicU32::new(0) }
+    }
+
+    async fn process(&self) -> Process {
+        let objects = Bucket::new(self.objects.as_store()).ignoring(".leaselock/time");
+        let seed = self.processes.fetch_add(1, SeqCst).into();
+        let store = self.clock.process(objects.as_store()).seed(seed).open().await.expect("opens");
+        Process { store, objects }
+    }
+
+    async fn processes(&self, count: usize) -> Vec<Process> {
+        join_all((0..count).map(|_| self.process())).await
+    }
+
+    /// Lets `time` pass in steps that are shorter than a request.
+    async fn pass(&self, time: Duration) {
+        let end = self.clock.now().boot.plus(time);
+        let mut is_idle = false;
+        while self.clock.now().boot < end {
+            if !is_idle {
+                for _ in 0..16 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            is_idle = !self.clock.advance_and_wake(ROUND_TRIP / 4);
+        }
+    }
+
+    /// Lets time pass until `work` is done, and fails if that takes longer than `limit`.
+    async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            output = work => output,
+            () = self.pass(limit) => panic!("not done within {limit:?}: {:?}", self.record()),
+        }
+    }
+
+    async fn hold(&self, lock: Lock) -> LockGuard {
+        self.within(5 * SECOND, lock.acquire()).await.expect("acquires")
+    }
+
+    async fn release(&self, guard: LockGuard) {
+        self.within(2 * SECOND, guard.release()).await.expect("releases");
+    }
+
+    /// Lets each of `locks` take a ticket.
+    async fn queue(
+        &self,
+        locks: impl IntoIterator<Item = Lock>,
+    ) -> Vec<JoinHandle<Result<LockGuard>>> {
+        let before = self.tickets();
+        let wait = |lock: Lock| tokio::spawn(async move { lock.acquire().await });
+        let waiting: Vec<_> = locks.into_iter().map(wait).collect();
+        self.pass(2 * SECOND).await;
+        assert_eq!(self.tickets(), before + waiting.len());
+        waiting
+    }
+
+    /// A writer holds the lock, and `count` readers with a TTL of an hour have died in its queue.
+    async fn dead_readers_behind_writer(&self, count: usize) -> LockGuard {
+        let writer = self.hold(self.process().await.writer().ttl(HOUR)).await;
+        let readers = self.processes(count).await;
+        self.queue(readers.iter().map(|it| it.reader().ttl(HOUR).owner("dead"))).await;
+        readers.iter().for_each(Process::crash);
+        writer
+    }
+
+    /// Each of `readers` holds the lock, and most of them are under their tickets.
+    async fn read_together(&self, readers: &[Process], ttl: Duration) -> Vec<LockGuard> {
+        let read = async |reader: &Process| reader.reader().ttl(ttl).acquire().await;
+        let guards = self.within(5 * SECOND, try_join_all(readers.iter().map(read))).await;
+        guards.expect("no call fails")
+    }
+
+    async fn is_free_for_a_writer(&self) -> bool {
+        let writer = self.process().await.writer();
+        self.within(5 * SECOND, writer.try_acquire()).await.acquired().is_some()
+    }
+
+    fn record(&self) -> Record {
+        record_in(&self.raw, "x.lock").expect("is there")
+    }
+
+    /// The body of the ticket with this `name`.
+    async fn ticket(&self, name: &str) -> Record {
+        let key = format!(".leaselock/queue/x.lock/{name}.session");
+        let body = self.raw.get(&key.into()).await.expect("is there").bytes().await.expect("reads");
+        Record::decode_of(Kind::Session, &body).expect("is valid")
+    }
+
+    fn tickets(&self) -> usize {
+        tickets_in(&self.raw).len()
+    }
+}
+
+impl Process {
+    fn reader(&self) -> Lock {
+        self.store.rwlock("x").reader()
+    }
+
+    fn writer(&self) -> Lock {
+        self.store.rwlock("x").writer()
+    }
+
+    /// From now on, the store sees no change from this process.
+    fn crash(&self) {
+        self.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+        self.objects.deny_deletes();
+    }
+}
+
+fn is_for_ticket(request: &Request, verb: Verb) -> bool {
+    request.verb == verb && request.key.as_ref().contains("/queue/")
+}
+
+fn is_broken(guard: &LockGuard) -> bool {
+    matches!(guard.watch().status().phase, LeasePhase::Lost(LossReason::Broken { .. }))
+}
+
+#[tokio::test]
+async fn dead_readers_delay_a_writer_for_a_minute_even_after_their_admission() {
+    for (count, are_admitted) in [(1, false), (1, true), (CROWD, false), (CROWD, true)] {
+        let world = World::new();
+        let writer = world.dead_readers_behind_writer(count).await;
+        let next = world.process().await;
+        if are_admitted {
+            world.release(writer).await;
+            assert_eq!(world.record().holders.len(), count);
+        } else {
+            let (lock, holders) = (next.writer(), writer.watch().holders());
+            world.within(SECOND, lock.expire(&holders)).await.expect("frees the lock");
+        }
+
+        drop(world.within(MINUTE + 15 * SECOND, next.writer().acquire()).await.expect("acquires"));
+    }
+}
+
+#[tokio::test]
+async fn crowd_has_its_whole_ttl_without_writing_the_record() {
+    let world = World::new();
+    let writer = world.hold(world.process().await.writer()).await;
+    let readers = world.processes(CROWD).await;
+    let waiting = world.queue(readers.iter().map(|it| it.reader().ttl(HOUR))).await;
+    world.release(writer).await;
+    let admitted = world.record();
+    let guards = world.within(6 * SECOND, try_join_all(waiting)).await.expect("joins");
+    let guards: Vec<_> = guards.into_iter().map(|guard| guard.expect("acquires")).collect();
+    assert_eq!(world.record(), admitted);
+
+    // The readers are cut off for much longer than a waiting ticket lasts.
+    readers.iter().for_each(Process::crash);
+    let next = world.process().await;
+    let wait = next.writer().ttl(HOUR);
+    assert!(world.within(6 * MINUTE, wait.acquire_timeout(5 * MINUTE)).await.is_busy());
+    assert!(guards.iter().all(LockGuard::is_held));
+    assert!(guards.iter().all(|guard| guard.remaining() > HOUR / 2));
+
+    // It has told them from dead waiters by a read or two, and not by one at each poll.
+    let reads = next.objects.counts().reads();
+    assert!(reads < 250, "{reads} reads");
+}
+
+#[tokio::test]
+async fn lone_reader_from_the_queue_does_not_rely_on_its_short_ticket() {
+    let world = World::new();
+    let writer = world.hold(world.process().await.writer()).await;
+    let reader = world.process().await;
+    let waiting = world.queue([reader.reader().ttl(HOUR)]).await.remove(0);
+    world.release(writer).await;
+    let guard = world.within(6 * SECOND, waiting).await.expect("joins").expect("acquires");
+
+    reader.crash();
+    world.pass(3 * MINUTE).await;
+
+    assert!(guard.is_held());
+    assert!(!world.is_free_for_a_writer().await);
+}
+
+#[tokio::test]
+async fn no_guard_is_made_before_the_extension_is_acknowledged() {
+    let world = World::new();
+    let writer = world.hold(world.process().await.writer()).await;
+    let readers = world.processes(CROWD).await;
+    let waiting = world.queue(readers.iter().map(|it| it.reader().ttl(HOUR))).await;
+    readers[0].objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.release(writer).await;
+
+    world.pass(10 * SECOND).await;
+    assert!(!waiting[0].is_finished() && waiting[1].is_finished());
+
+    readers[0].objects.fail_next_puts(0, FailKind::BeforeGeneric);
+    let guards = world.within(10 * SECOND, try_join_all(waiting)).await.expect("joins");
+    assert!(guards[0].as_ref().expect("acquires").remaining() > HOUR / 2);
+}
+
+#[tokio::test]
+async fn worker_of_shards_has_its_whole_ttl() {
+    let world = World::new();
+    let process = world.process().await;
+    let group = process.store.shards("x", 1).ttl(HOUR);
+    let worker = world.within(5 * SECOND, group.join()).await.expect("joins");
+
+    process.crash();
+    world.pass(3 * MINUTE).await;
+
+    let info = world.within(SECOND, world.process().await.store.lock("x").inspect()).await;
+    assert_eq!(info.expect("reads").state, leaselock::inspect::LockState::Held);
+    let ticket = world.record().holders[0].ticket.clone().expect("is under its ticket");
+    assert_eq!(world.ticket(&ticket).await.holders[0].ttl, HOUR);
+    drop(worker);
+}
+
+#[tokio::test]
+async fn dead_if_removes_dead_waiters_and_stops_at_a_living_one() {
+    for limit in [Duration::ZERO, 10 * SECOND] {
+        let world = World::new();
+        let _writer = world.dead_readers_behind_writer(2).await;
+        let writer = world.process().await.writer();
+
+        // The holder has the default label, and is taken for dead too.
+        let cautious = writer.clone().dead_if(|it| async move { it.owner.label != "dead" });
+        assert!(world.within(20 * SECOND, cautious.acquire_timeout(limit)).await.is_busy());
+        world.pass(SECOND).await;
+        assert_eq!((world.record().holders.len(), world.tickets()), (0, 2));
+
+        let knowing = writer.dead_if(|it| async move { it.owner.label == "dead" });
+        let guard = world.within(20 * SECOND, knowing.acquire_timeout(limit)).await;
+        world.release(guard.expect("acquires")).await;
+        assert_eq!(world.tickets(), 0);
+    }
+}
+
+#[tokio::test]
+async fn forced_break_of_a_free_lock_removes_dead_waiters_and_keeps_living_ones() {
+    let world = World::new();
+    let writer = world.dead_readers_behind_writer(30).await;
+    let living = world.queue([world.process().await.writer()]).await.remove(0);
+    let lock = world.process().await.writer();
+    world.within(SECOND, lock.expire(&writer.watch().holders())).await.expect("frees the lock");
+
+    let outcome = world.within(SECOND, lock.break_lease(Break::force())).await.expect("breaks");
+
+    assert_eq!((outcome.waiters, outcome.holder.is_none()), (31, true));
+    let guard = world.within(10 * SECOND, living).await.expect("joins").expect("acquires");
+    assert!(!world.is_free_for_a_writer().await && guard.is_held());
+}
+
+#[tokio::test]
+async fn distant_operator_breaks_a_crowd_that_keeps_changing() {
+    let world = World::new();
+    let _guards = world.read_together(&world.processes(3).await, MINUTE).await;
+    let reader = world.process().await.reader();
+    let busy = tokio::spawn(async move {
+        loop {
+            // The break may end one of these holds.
+            let _ = reader.acquire().await.expect("acquires").release().await;
+        }
+    });
+    let operator = world.process().await;
+    operator.objects.answer_after(&world.clock, SECOND / 3);
+
+    let lock = operator.writer();
+    world.within(40 * SECOND, lock.break_lease(Break::force())).await.expect("breaks");
+
+    assert!(world.record().breaks.len() >= 3 && !busy.is_finished());
+    busy.abort();
+}
+
+#[tokio::test]
+async fn supervisor_removes_the_ticket_of_its_dead_waiter_and_no_other() {
+    let world = World::new();
+    let _writer = world.hold(world.process().await.writer()).await;
+    let waiters = world.processes(2).await;
+    world.queue(waiters.iter().map(Process::reader)).await;
+    let dead = waiters[0].store.tickets();
+    waiters[0].crash();
+
+    let lock = world.process().await.writer();
+    world.within(2 * SECOND, lock.expire(&dead)).await.expect("removes");
+
+    let left: Vec<_> = tickets_in(&world.raw).iter().map(|ticket| ticket.id).collect();
+    assert_eq!(left, waiters[1].store.tickets());
+}
+
+#[tokio::test]
+async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
+    for way in ["break", "dead_if"] {
+        let world = World::new();
+        let writer = world.dead_readers_behind_writer(30).await;
+        world.release(writer).await;
+        assert_eq!(world.record().holders.len(), 30);
+
+        let lock = world.process().await.writer();
+        if way == "break" {
+            world.within(2 * SECOND, lock.break_lease(Break::force().now())).await.expect("breaks");
+        } else {
+            let knowing = lock.dead_if(|_| async { true });
+            let guard = world.within(40 * SECOND, knowing.try_acquire()).await;
+            drop(guard.expect("acquires"));
+            world.pass(SECOND).await;
+        }
+
+        assert_eq!(world.tickets(), 0, "{way}");
+        assert_eq!(world.record().history[0].ended, EndReason::Broken);
+        assert!(world.is_free_for_a_writer().await, "{way}");
+    }
+}
+
+#[tokio::test]
+async fn ticket_stays_while_another_task_holds_the_lock_under_it() {
+    let world = World::new();
+    let process = world.process().await;
+    let reader = process.reader();
+    let reads = try_join_all((0..CROWD).map(|_| reader.acquire()));
+    let guards = world.within(5 * SECOND, reads).await.expect("acquires");
+    assert_eq!(world.tickets(), 1);
+
+    let (broken, others) = guards.split_last().expect("has some");
+    let lock = world.process().await.writer();
+    let order = Break::expecting(broken.token()).now();
+    world.within(SECOND, lock.break_lease(order)).await.expect("breaks");
+
+    world.pass(MINUTE).await;
+    assert!(is_broken(broken) && others.iter().all(LockGuard::is_held));
+}
+
+#[tokio::test]
+async fn break_outlasts_failed_requests_of_every_kind() {
+    let world = World::new();
+    let readers = world.processes(12).await;
+    let guards = world.read_together(&readers, 6 * SECOND).await;
+    let operator = world.process().await;
+    let requests = AtomicU32::new(0);
+    operator.objects.on_request(move |_| match requests.fetch_add(1, SeqCst) % 5 {
+        0 => Fate::Fails(FailKind::BeforeGeneric),
+        _ => Fate::Plain,
+    });
+
+    let lock = operator.writer();
+    world.within(20 * SECOND, lock.break_lease(Break::force())).await.expect("breaks");
+
+    let record = world.record();
+    assert_eq!(record.breaks.len(), record.holders.len());
+    let next = world.process().await.writer();
+    let _writer = world.within(20 * SECOND, next.acquire()).await.expect("acquires");
+    assert!(guards.iter().all(is_broken));
+}
+
+#[tokio::test]
+async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_session() {
+    let world = World::new();
+    let holder = world.process().await;
+    let session = holder.store.session().ttl(6 * SECOND);
+    let session = world.within(SECOND, session.open()).await.expect("opens");
+    let hung = world.hold(session.lock("x")).await;
+    let other = world.hold(session.lock("y")).await;
+
+    let operator = world.process().await;
+    operator.objects.on_request(|request| {
+        let is_for_lock = request.verb == Verb::Put && request.key.as_ref() == "x.lock";
+        if is_for_lock { Fate::DENIED } else { Fate::Plain }
+    });
+    let lock = operator.store.lock("x");
+    let error = world.within(MINUTE, lock.break_lease(Break::force())).await.expect_err("fails");
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+
+    let next = world.process().await.store.lock("x");
+    let guard = world.within(15 * SECOND, next.acquire()).await.expect("acquires");
+    assert_eq!(guard.previous().expect("was held").ended, EndReason::Broken);
+    assert!(is_broken(&hung) && other.is_held());
+    assert!(error.to_string().contains("holders may have been stopped"), "{error}");
+}
+
+#[tokio::test]
+async fn crowd_of_one_process_is_broken_with_the_longest_reason() {
+    let world = World::new();
+    let reader = world.process().await.reader();
+    let reads = try_join_all((0..100).map(|_| reader.acquire()));
+    let guards = world.within(5 * SECOND, reads).await.expect("acquires");
+    let reason = "r".repeat(1024);
+
+    let lock = world.process().await.writer();
+    world.within(SECOND, lock.break_lease(Break::force().reason(&reason))).await.expect("breaks");
+
+    world.pass(15 * SECOND).await;
+    for guard in &guards {
+        let phase = guard.watch().status().phase;
+        let LeasePhase::Lost(LossReason::Broken { reason: told, .. }) = &phase else {
+            panic!("{phase:?}")
+        };
+        assert_eq!(told.as_ref(), Some(&reason));
+    }
+}
+
+#[tokio::test]
+async fn break_of_the_largest_crowd_fits_into_one_ticket() {
+    let world = World::new();
+    let _writer = world.dead_readers_behind_writer(1).await;
+    let mut ticket = world.ticket(tickets_in(&world.raw)[0].name()).await;
+    let text = Some("t".repeat(1024));
+
+    for number in 0..1024 {
+        let id = id_from_random(number);
+        ticket.breaks.push(PendingBreak { id, by: text.clone(), reason: text.clone() });
+    }
+
+    let stored = ticket.encode().expect("fits");
+    assert_eq!(Record::decode_of(Kind::Session, &stored).expect("is valid"), ticket);
+}
+
+#[tokio::test]
+async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
+    for has_renewed in [false, true] {
+        let world = World::new();
+        let first = world.hold(world.process().await.store.lock("x")).await;
+        let lock = world.process().await.store.lock("x").ttl(HOUR).auto_renew(false).fair();
+        let waiting = world.queue([lock]).await.remove(0);
+        world.release(first).await;
+        let guard = world.within(6 * SECOND, waiting).await.expect("joins").expect("acquires");
+        if has_renewed {
+            world.within(SECOND, guard.renew()).await.expect("renews");
+        }
+
+        let lock = world.process().await.store.lock("x");
+        let outcome = world.within(SECOND, lock.break_lease(Break::force())).await.expect("breaks");
+
+        assert_eq!(outcome.pending.is_some(), has_renewed);
+    }
+}
+
+#[tokio::test]
+async fn limit_on_deletions_costs_nobody_their_turn() {
+    let deletions_a_second = 8;
+    let world = World::new();
+    let (clock, recent) = (world.clock.clone(), Mutex::new(Vec::new()));
+    let refused = Arc::new(AtomicBool::new(false));
+    let has_refused = Arc::clone(&refused);
+    world.objects.on_request(move |request| {
+        if request.verb != Verb::Delete {
+            return Fate::Plain;
+        }
+        let (now, mut recent) = (clock.now().boot, recent.lock().expect("locks"));
+        recent.retain(|at| now.since(*at) < SECOND);
+        if recent.len() >= deletions_a_second {
+            refused.store(true, SeqCst);
+            return Fate::THROTTLED;
+        }
+        recent.push(now);
+        Fate::Plain
+    });
+
+    let end = world.clock.now().boot.plus(15 * SECOND);
+    let longest_turn = async |process: &Process| {
+        let (lock, mut longest) = (process.store.lock("x"), Duration::ZERO);
+        while world.clock.now().boot < end {
+            let began = world.clock.now();
+            lock.acquire().await.expect("acquires").release().await.expect("releases");
+            longest = longest.max(world.clock.now().since(began));
+        }
+        longest
+    };
+    let processes = world.processes(8).await;
+    let turns = world.within(MINUTE, join_all(processes.iter().map(longest_turn))).await;
+
+    assert!(has_refused.load(SeqCst));
+    assert!(turns.iter().all(|turn| *turn < 4 * SECOND), "{turns:?}");
+    world.pass(10 * SECOND).await;
+    assert_eq!(world.tickets(), 0);
+}
+
+#[tokio::test]
+async fn ticket_that_cannot_be_deleted_is_closed_and_then_removed_by_the_next_waiter() {
+    for refusal in [Fate::DENIED, Fate::THROTTLED] {
+        let world = World::new();
+        let holder = world.hold(world.process().await.writer()).await;
+        let leaving = world.process().await;
+        let waiting = world.queue([leaving.writer()]).await.remove(0);
+        leaving.objects.on_request(move |request| {
+            if is_for_ticket(request, Verb::Delete) { refusal } else { Fate::Plain }
+        });
+        let next = world.queue([world.process().await.writer()]).await.remove(0);
+
+        waiting.abort();
+        world.pass(SECOND).await;
+        world.release(holder).await;
+
+        let guard = world.within(5 * SECOND, next).await.expect("joins").expect("acquires");
+        world.release(guard).await;
+        assert_eq!(world.tickets(), 0);
+    }
+}
