@@ -18,6 +18,7 @@ use leaselock::{
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
+use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
@@ -43,6 +44,7 @@ on_every_store!(
     break_of_a_lock_under_a_session_leaves_the_others_held,
     locks_of_a_crashed_session_are_taken_over,
     crashed_waiter_does_not_block_the_queue,
+    listings_on_s3_start_behind_old_tickets,
     shutdown_releases_everything,
 );
 
@@ -517,6 +519,26 @@ async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
     release(holder).await;
     let guard = tokio::time::timeout(LONG, next).await.expect("in time").expect("no panic");
     release(guard).await;
+}
+
+/// No test can see the delete markers that a listing passes, so an old ticket stands in for them.
+async fn listings_on_s3_start_behind_old_tickets(test_store: TestStore) {
+    let store = test_store.open().await;
+    let _holder = store.lock("x").acquire().await.expect("acquires");
+    let lock = test_store.open().await.lock("x").fair();
+    let waiter = tokio::spawn(async move { lock.acquire().await.map(drop) });
+    wait_for_queue(&store, "x", 1).await;
+
+    let name = "0000000005000000=0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21=60000=x1===";
+    test_store.put(&format!(".leaselock/queue/x.lock/{name}.session"), b"{}").await;
+
+    let waiters = store.lock("x").inspect().await.expect("reads").waiters.len();
+    match test_store.backend() {
+        Backend::Memory | Backend::Ministack | Backend::Minio => assert_eq!(waiters, 1),
+        Backend::File | Backend::Azurite | Backend::Gcs => assert_eq!(waiters, 2),
+        Backend::Bucket => assert!(waiters >= 1, "the present waiter is listed on any cloud"),
+    }
+    waiter.abort();
 }
 
 async fn shutdown_releases_everything(test_store: TestStore) {
