@@ -79,7 +79,9 @@ pub fn move_start(record: &mut Record, first: WallTime, now: WallTime) {
     let start = WallTime::from_micros(latest - latest.rem_euclid(micros(QUEUE_START_STEP)));
 
     // A start in the future, as after the store's clock was set back, would give all waiters one time.
-    if record.queue_from.is_none_or(|before| before < start || before > now) {
+    // But a break may have put it just ahead of `now`, which lags.
+    if record.queue_from.is_none_or(|before| before < start || before > now.plus(QUEUE_START_STEP))
+    {
         record.queue_from = Some(start);
     }
 }
@@ -158,8 +160,8 @@ impl Listing {
         self.others.retain(|listed| listed.ticket.id != id);
     }
 
-    /// Stops counting tickets as waiting if `record` shows that they have had their turn, or that
-    /// they ask for something that this kind of lock does not have.
+    /// Stops counting tickets as waiting if `record` shows that they have had their turn, that they are
+    /// before the start of its queue, or that they ask for something that this kind of lock does not have.
     pub fn compare_with(&mut self, record: &Record) {
         let served = served_tickets(record);
 
@@ -176,7 +178,10 @@ impl Listing {
             let ticket = &listed.ticket;
             let is_out_of_place =
                 is_passed(ticket) || !record.kind.allows(ticket.mode, ticket.permits);
-            served.contains(&ticket.id) || (is_out_of_place && !ticket.has_priority())
+            // Not every store leaves out what is before the start of a listing.
+            served.contains(&ticket.id)
+                || is_below_start(ticket, record)
+                || (is_out_of_place && !ticket.has_priority())
         };
         self.others.extend(self.waiting.extract_if(.., no_longer_waits));
         self.seen_token = record.token;

@@ -20,6 +20,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
+use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use object_store::ObjectStoreExt;
@@ -44,7 +45,7 @@ on_every_store!(
     break_of_a_lock_under_a_session_leaves_the_others_held,
     locks_of_a_crashed_session_are_taken_over,
     crashed_waiter_does_not_block_the_queue,
-    listings_on_s3_start_behind_old_tickets,
+    ticket_from_before_the_start_of_the_queue_does_not_wait,
     shutdown_releases_everything,
 );
 
@@ -521,8 +522,7 @@ async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
     release(guard).await;
 }
 
-/// No test can see the delete markers that a listing passes, so an old ticket stands in for them.
-async fn listings_on_s3_start_behind_old_tickets(test_store: TestStore) {
+async fn ticket_from_before_the_start_of_the_queue_does_not_wait(test_store: TestStore) {
     let store = test_store.open().await;
     let _holder = store.lock("x").acquire().await.expect("acquires");
     let lock = test_store.open().await.lock("x").fair();
@@ -532,11 +532,20 @@ async fn listings_on_s3_start_behind_old_tickets(test_store: TestStore) {
     let name = "0000000005000000=0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21=60000=x1===";
     test_store.put(&format!(".leaselock/queue/x.lock/{name}.session"), b"{}").await;
 
-    let waiters = store.lock("x").inspect().await.expect("reads").waiters.len();
-    match test_store.backend() {
-        Backend::Memory | Backend::Ministack | Backend::Minio => assert_eq!(waiters, 1),
-        Backend::File | Backend::Azurite | Backend::Gcs => assert_eq!(waiters, 2),
-        Backend::Bucket => assert!(waiters >= 1, "the present waiter is listed on any cloud"),
+    assert_eq!(store.lock("x").inspect().await.expect("reads").waiters.len(), 1);
+
+    // S3 is asked to leave out that part of the queue, where a versioned bucket has its delete markers.
+    if matches!(test_store.backend(), Backend::Ministack | Backend::Minio) {
+        let (proxy, url) = test_store.url().expect("has one").proxied();
+        let offsets = Arc::new(AtomicU32::new(0));
+        let counter = Arc::clone(&offsets);
+        proxy.plan(move |request| {
+            counter.fetch_add(request.query.contains("start-after=").into(), Ordering::SeqCst);
+            Fault::Pass
+        });
+        let store = Store::builder(url).open().await.expect("opens");
+        assert_eq!(store.lock("x").inspect().await.expect("reads").waiters.len(), 1);
+        assert_eq!(offsets.load(Ordering::SeqCst), 1);
     }
     waiter.abort();
 }
