@@ -18,14 +18,14 @@ use crate::lease::guard::{LeaseOp, LockGuard};
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions, request_allowance};
 use crate::machine::{MAX_CONFLICTS, Update, Wait, too_many_conflicts};
 use crate::protocol::expiry::{holder_validity, session, until_first_renewal};
-use crate::record::{SessionAddress, Ticket, key};
+use crate::record::{Record, SessionAddress, Ticket, key};
 use crate::runtime::tasks::Spawn;
 use crate::storage::{RecordStore, is_transient};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
-/// For how long a shutdown waits for the deletion of a ticket that has been closed by a write. Others
-/// remove it otherwise, but it may cost one of them a moment.
+/// For how long a shutdown waits for the deletion of a ticket that has been closed by a write. It is in
+/// nobody's way, and only stays until it is pruned.
 const DELETION_PATIENCE_AT_SHUTDOWN: Duration = Duration::from_secs(2);
 
 /// Creates `ticket` in the queue of `lock`. It is renewed until it is [closed](close).
@@ -168,16 +168,15 @@ async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> 
         may_take_priority: false,
         ..Update::DEFAULT
     };
-    let closing = record.rewrite(update, |current, now| match current {
-        Some(open) if !open.holders.is_empty() => Ok(Some(session::close(open, now))),
+    let closing = record.rewrite(update, |current, _| match current {
+        Some(open) if !open.holders.is_empty() => Ok(Some(Record::closed_session())),
         _ => Ok(None),
     });
     closing.await?;
     Ok(())
 }
 
-/// Repeats the deletion of our closed ticket at `record`. For its `ttl`, listings would show it as a
-/// waiter.
+/// Repeats the deletion of our closed ticket at `record`. After its `ttl`, we leave it to a pruner.
 async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     let store = record.store();
     let began = store.clock.now();

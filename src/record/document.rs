@@ -115,6 +115,12 @@ impl Record {
         }
     }
 
+    /// A session that has been ended in good order. It means the same as a deleted one, and always
+    /// has the same size, by which a listing tells it from an open one.
+    pub(crate) fn closed_session() -> Self {
+        Self::free(Kind::Session, 1, FencingToken::ZERO.next())
+    }
+
     /// Whether a newer version has written a field that may be a reason to keep the record. Those in
     /// the history and in descriptions of owners only tell of the past.
     pub(crate) fn has_unknown_fields(&self) -> bool {

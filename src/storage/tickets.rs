@@ -5,12 +5,13 @@
 //! in any way, and callers expect that (hazard H33).
 
 use std::pin::pin;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use object_store::path::Path;
 
-use crate::record::{Ticket, key};
+use crate::record::{Record, Ticket, key};
 use crate::runtime::clock;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
@@ -19,8 +20,12 @@ use crate::storage::version::last_modified;
 use crate::types::error::Result;
 use crate::types::time::WallTime;
 
+/// The size of a closed ticket in bytes. One with a holder is several times as large.
+static CLOSED_SIZE: LazyLock<Option<u64>> =
+    LazyLock::new(|| Some(Record::closed_session().encode().ok()?.len() as u64));
+
 /// The tickets of the lock whose record is at `lock`, in any order, each with the store's time of
-/// its last write if the listing has that. Objects whose names are not tickets are skipped, and
+/// its last write if the listing has that. Other objects and closed tickets are skipped, and
 /// tickets from before the time `from` may be.
 ///
 /// # Errors
@@ -34,7 +39,10 @@ pub(super) async fn list(
     let folder = key::ticket_folder(transport.prefix(), lock);
     let offset = from.map(|from| folder.clone().join(Ticket::names_from(from)));
     let tickets = transport.list_after(&folder, offset.as_ref()).try_filter_map(|object| {
-        let ticket = key::ticket_at(&object.location);
+        // While a store throttles deletions, closed tickets pile up. Once the history has forgotten
+        // their turns, each would be admitted again, and hold up the queue until somebody has read it.
+        let is_closed = Some(object.size) == *CLOSED_SIZE;
+        let ticket = if is_closed { None } else { key::ticket_at(&object.location) };
         std::future::ready(Ok(ticket.map(|ticket| (ticket, last_modified(&object)))))
     });
 

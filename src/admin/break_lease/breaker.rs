@@ -480,10 +480,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 }
                 // If the owner lives, its next renewal finds no entry of its own, and it loses the
                 // session (hazard H10).
-                (_, Some(_)) => {
-                    let ended = Record::free(Kind::Session, 1, FencingToken::ZERO.next());
-                    (SessionFate::Repaired, Some(ended))
-                }
+                (_, Some(_)) => (SessionFate::Repaired, Some(Record::closed_session())),
             };
 
             let Some(next) = next else { return Ok(fate) };

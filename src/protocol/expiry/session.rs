@@ -67,13 +67,6 @@ pub fn end(current: &Record, now: WallTime) -> Record {
     record
 }
 
-/// Ends a session as its owner does. To others, the result means the same as a deleted record.
-pub(crate) fn close(current: &Record, now: WallTime) -> Record {
-    let mut record = current.clone();
-    record.move_holders_to_history(|_| Some(EndReason::Released), now);
-    record
-}
-
 /// Tells the owner of an open session that locks under it were broken.
 ///
 /// After this write, the owner cannot renew the session without reading the breaks (hazard H48).

@@ -478,7 +478,12 @@ async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
 
 #[tokio::test]
 async fn limit_on_deletions_costs_nobody_their_turn() {
-    let deletions_a_second = 8;
+    for deletions_a_second in [8, 5, 1] {
+        take_turns_with_limited_deletions(deletions_a_second).await;
+    }
+}
+
+async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
     let world = World::new();
     let (clock, recent) = (world.clock.clone(), Mutex::new(Vec::new()));
     let refused = Arc::new(AtomicBool::new(false));
@@ -512,8 +517,10 @@ async fn limit_on_deletions_costs_nobody_their_turn() {
 
     assert!(has_refused.load(SeqCst));
     assert!(turns.iter().all(|turn| *turn < 4 * SECOND), "{turns:?}");
-    world.pass(10 * SECOND).await;
-    assert_eq!(world.tickets(), 0);
+
+    // At one a second, the owners give up before they are through, and leave the rest to a pruner.
+    world.pass(20 * SECOND).await;
+    assert_eq!(world.tickets() == 0, deletions_a_second > 1);
 }
 
 #[tokio::test]
