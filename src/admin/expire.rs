@@ -61,7 +61,7 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
 
         match dead_session.get() {
             Some(Some(ticket)) if ticket.ticket.is_some() => {
-                tickets::remove_vouched(&store, &record, record.key(), ticket).await?;
+                tickets::remove_with_entry(&store, &record, record.key(), ticket).await;
             }
             // A session without a record counts as ended. Deleting it therefore also frees whatever
             // else the dead process held under it.
@@ -69,11 +69,17 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
                 let key = key::session_key(&store.prefix, record.key(), session);
                 store.delete(&key, DEFAULT_REQUEST_TIMEOUT).await;
             }
-            // The process may still have been waiting. If we may not list, neither could it.
+            // The process may still have been waiting.
             None if has_queue => {
+                let from = record.last_seen().and_then(|current| current.queue_from);
                 let listing =
-                    list::tickets(&store, record.key(), None, None, DEFAULT_REQUEST_TIMEOUT);
-                for listed in listing.await.unwrap_or_default() {
+                    list::tickets(&store, record.key(), from, None, DEFAULT_REQUEST_TIMEOUT).await;
+                let listing = match listing {
+                    Err(error) if is_transient(&error) => return Err(error),
+                    // If we may not list, neither could that process.
+                    listing => listing.unwrap_or_default(),
+                };
+                for listed in listing {
                     if holders.contains(&listed.ticket.id) {
                         let ticket = listed.ticket.address();
                         tickets::remove_vouched(&store, &record, record.key(), &ticket).await?;

@@ -123,14 +123,17 @@ impl DeadIf {
         let mut listing = Listing::new(listed.await.unwrap_or_default(), current.token);
         listing.compare_with(current);
 
-        for ListedTicket { ticket, .. } in listing.waiting() {
+        for ListedTicket { ticket, age } in listing.waiting() {
             // Such a ticket names no owner, and soon goes by itself.
             if ticket.has_priority() {
                 continue;
             }
             let is_ours =
                 record.drive(Spawn::Background, |locked| locked.machine().uses_session(ticket.id));
-            let entry = ticket.to_entry(FencingToken::ZERO, ticket.since);
+            // A callback may go by the times, so a long wait must not look like an expired lease.
+            let renewed_at = store.clock.now().wall.minus(age.unwrap_or_default());
+            let mut entry = ticket.to_entry(FencingToken::ZERO, renewed_at);
+            entry.acquired_at = ticket.since;
             if is_ours != Some(false) || !may_be_declared_dead(&entry) {
                 break;
             }
@@ -235,7 +238,7 @@ async fn force_release(
         && session.ticket.is_some()
         && !written.has_entry_under(session.id)
     {
-        tickets::remove_vouched(record.store(), record, record.key(), &session).await?;
+        tickets::remove_with_entry(record.store(), record, record.key(), &session).await;
     }
     Ok(())
 }

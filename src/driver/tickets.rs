@@ -236,6 +236,19 @@ pub(crate) async fn remove_vouched<R: RecordAccess>(
     }
 }
 
+/// As [`remove_vouched`], for a holder whose entry has just been removed. A failure is only logged,
+/// because the lock is free, and repeating the call would find nothing to do.
+pub(crate) async fn remove_with_entry<R: RecordAccess>(
+    store: &RecordStore,
+    lock: &R,
+    lock_key: &Path,
+    ticket: &SessionAddress,
+) {
+    if let Err(error) = remove_vouched(store, lock, lock_key, ticket).await {
+        tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
+    }
+}
+
 /// One attempt of [`remove_vouched`]. The write comes first, because the owner may be alive after
 /// all, and some stores would take its renewal of a deleted ticket for a creation.
 async fn end_and_delete<R: RecordAccess>(

@@ -161,7 +161,7 @@ macro_rules! further_setters {
         /// for an unknown holder.
         ///
         /// If the holders leave room, it is also asked about the first waiter that is ahead, whose
-        /// `token` is 0. `true` removes that waiter from the queue.
+        /// `token` and `renewals` are 0, and whose times are those of its wait. `true` removes that waiter from the queue.
         ///
         /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does
         /// not wait asks once. The future must not block. It is dropped after 30 s, or at the end

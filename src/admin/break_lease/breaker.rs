@@ -34,6 +34,7 @@ use crate::record::{
 use crate::storage::{RecordStore, check_counter, is_transient};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
+use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
 /// How often a break decides. On a record that keeps changing, its first writes lose their races, and
@@ -73,6 +74,8 @@ struct Progress {
     sessions: BTreeMap<SessionAddress, SessionFate>,
     /// How many waiters the break puts out of the queue.
     waiters: usize,
+    /// Where the queue has to start for that. A break that has chosen waiters has no targets.
+    queue_from: Option<WallTime>,
     /// Whether a write of the lock's record has ended without an answer.
     has_ambiguous_write: bool,
     /// Whether we have replaced a corrupt record, or are about to.
@@ -229,15 +232,11 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         for (session, fate) in sessions {
             let is_dead = self.request.now || *fate == SessionFate::Ended;
             if session.ticket.is_some() && is_dead && !written.has_entry_under(session.id) {
-                removals.push(tickets::remove_vouched(self.store, &self.handle, &lock, session));
+                removals.push(tickets::remove_with_entry(self.store, &self.handle, &lock, session));
             }
         }
 
-        // The lock is free, and a repeated break would find nothing to do, so this is no failure.
-        let removed = stream::iter(removals).buffer_unordered(CONCURRENT_SESSIONS);
-        if let Err(error) = removed.try_collect::<Vec<()>>().await {
-            tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
-        }
+        stream::iter(removals).buffer_unordered(CONCURRENT_SESSIONS).collect::<()>().await;
         Ok(())
     }
 
@@ -259,14 +258,18 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             || progress.targets.iter().any(|target| {
                 matches!(why_entry_is_lost(current, target.id), EntryLost::Broken { .. })
             });
+        if !has_taken_effect && *scope == Scope::Force && current.holders.is_empty() {
+            self.choose_waiters(snapshot, current, progress).await;
+        }
+        // A holder that has come since is a living waiter, perhaps one that we have just let in.
+        if let Some(start) = progress.queue_from {
+            let mut next = current.clone();
+            next.queue_from = next.queue_from.max(Some(start));
+            next.wanted_since.take_if(|first| *first < start);
+            return Ok(next);
+        }
+
         if !has_taken_effect {
-            progress.waiters = 0;
-            if *scope == Scope::Force
-                && current.holders.is_empty()
-                && let Some(next) = self.empty_queue(snapshot, current, progress).await
-            {
-                return Ok(next);
-            }
             check_has_target(self.name, current, *scope)?;
             progress.targets = snapshot.info(self.name).holders;
             if let Scope::Token(token) = *scope {
@@ -301,34 +304,28 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
     }
 
-    /// Returns the free record `current` with a queue that starts after all its waiters. `None` if we
-    /// find no waiter.
+    /// Notes where the queue of the free record `current` has to start in order to leave out all its
+    /// waiters, unless an earlier round has done that or we find none.
     ///
     /// We must not end their tickets. A living waiter could still be admitted from an older listing,
     /// and others would then remove its entry while it works. As it is, it just takes a new ticket.
-    async fn empty_queue(
-        &self,
-        snapshot: &Snapshot,
-        current: &Record,
-        progress: &mut Progress,
-    ) -> Option<Record> {
-        if !current.kind.has_queue() {
-            return None;
+    async fn choose_waiters(&self, snapshot: &Snapshot, current: &Record, progress: &mut Progress) {
+        if !current.kind.has_queue() || progress.queue_from.is_some() {
+            return;
         }
-        let key = key::key_of(Kind::Lock, &self.store.prefix, self.name).ok()?;
+        let Ok(key) = key::key_of(Kind::Lock, &self.store.prefix, self.name) else { return };
         let (from, time) = (current.queue_from, snapshot.store_time());
-        let listed =
-            list::tickets(self.store, &key, from, time, DEFAULT_REQUEST_TIMEOUT).await.ok()?;
-        let mut listing = Listing::new(listed, current.token);
+        let listed = list::tickets(self.store, &key, from, time, DEFAULT_REQUEST_TIMEOUT).await;
+        let mut listing = Listing::new(listed.unwrap_or_default(), current.token);
         listing.compare_with(current);
 
         let tickets = listing.waiting().iter().map(|listed| &listed.ticket);
         let waiters: Vec<_> = tickets.filter(|ticket| !ticket.has_priority()).collect();
-        let mut next = current.clone();
-        next.queue_from = Some(waiters.last()?.since.plus(Duration::from_micros(1))).max(from);
-        next.wanted_since = None;
-        progress.waiters = waiters.len();
-        Some(next)
+        if let Some(last) = waiters.last() {
+            progress.targets.clear();
+            progress.waiters = waiters.len();
+            progress.queue_from = Some(last.since.plus(Duration::from_micros(1)));
+        }
     }
 
     /// Ends the sessions that a corrupt record still shows, and returns a free record to replace
@@ -569,7 +566,6 @@ fn not_held(name: &str, why: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::clock::WallTime;
     use crate::types::holder::Owner;
 
     fn token(value: u64) -> FencingToken {

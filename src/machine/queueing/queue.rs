@@ -86,6 +86,7 @@ struct Request {
     op: OpId,
     /// The record's counter when it was sent.
     seen_token: FencingToken,
+    sent: BootTime,
 }
 
 #[derive(Clone, Debug)]
@@ -224,7 +225,7 @@ impl Queue {
 
         let record = snapshot.record();
         let seen_token = record.map_or(FencingToken::ZERO, |record| record.token);
-        self.in_flight = Some(Request { op: outbox.next_op(), seen_token });
+        self.in_flight = Some(Request { op: outbox.next_op(), seen_token, sent: cx.now.boot });
         self.requested_at_version = record.map(|record| record.nonce);
         self.was_woken = false;
         let from = record.and_then(|record| record.queue_from);
@@ -396,8 +397,9 @@ impl Queue {
     ) {
         // If the store answers reads but not the listing, it may never get through the markers. We
         // then skip all but the waiter that the record knows of. Others take new tickets.
-        let is_stuck = self.in_flight.is_some()
-            && self.overdue_at.is_some_and(|at| snapshot.last_seen() >= at);
+        // That costs them their order, so the brief patience of a short TTL is not reason enough.
+        let is_stuck =
+            self.in_flight.is_some_and(|it| snapshot.last_seen().since(it.sent) >= USUAL_REQUEST);
         let first = match self.recent_listing(OpId::default(), cx.now.boot) {
             Some(listing) => listing.all().map(|listed| listed.ticket.since).min(),
             None if is_stuck => {

@@ -138,12 +138,18 @@ impl Waiter {
     }
 
     /// Returns whether the last check is `interval` old or there was none, and otherwise sets the timer.
+    ///
+    /// A poll has to come between two checks. If each took longer than `interval`, the waiter would
+    /// otherwise do nothing else, and never learn of its turn.
     pub(in crate::machine) fn poll_watch_is_older(
         &self,
         interval: Duration,
+        snapshot: &Snapshot,
         cx: &mut Context<'_>,
     ) -> bool {
-        self.watched_at.is_none_or(|at| cx.poll_deadline(at.plus(interval)))
+        let is_due =
+            |at: BootTime| cx.poll_deadline(at.plus(interval)) && snapshot.last_seen() > at;
+        self.watched_at.is_none_or(is_due)
     }
 
     /// Returns whether a lease may have expired that it has checked after `since`, and otherwise sets

@@ -279,6 +279,40 @@ async fn dead_if_removes_dead_waiters_and_stops_at_a_living_one() {
 }
 
 #[tokio::test]
+async fn dead_if_does_not_show_a_long_wait_as_an_expired_lease() {
+    let world = World::new();
+    let _reader = world.hold(world.process().await.reader()).await;
+    let waiting = world.process().await;
+    let _waiter = world.queue([waiting.writer()]).await;
+    world.pass(MINUTE).await;
+    let now = std::time::SystemTime::from(world.clock.now().wall);
+    let asked = Arc::new(AtomicBool::new(false));
+
+    let was_asked = Arc::clone(&asked);
+    let lock = world.process().await.reader().dead_if(move |it| {
+        was_asked.fetch_or(it.token.get() == 0, SeqCst);
+        async move { it.expires_at < now }
+    });
+
+    assert!(world.within(5 * SECOND, lock.try_acquire()).await.is_busy());
+    assert!(asked.load(SeqCst));
+    assert_eq!(world.tickets(), 1);
+}
+
+#[tokio::test]
+async fn dead_holder_is_replaced_although_its_ticket_cannot_be_deleted() {
+    let world = World::new();
+    let writer = world.dead_readers_behind_writer(1).await;
+    world.release(writer).await;
+    let next = world.process().await;
+    next.objects.deny_deletes();
+
+    let lock = next.writer().dead_if(|it| async move { it.owner.label == "dead" });
+
+    assert!(world.within(5 * SECOND, lock.try_acquire()).await.expect("acquires").is_held());
+}
+
+#[tokio::test]
 async fn forced_break_of_a_free_lock_removes_dead_waiters_and_keeps_living_ones() {
     let world = World::new();
     let writer = world.dead_readers_behind_writer(30).await;
@@ -291,6 +325,40 @@ async fn forced_break_of_a_free_lock_removes_dead_waiters_and_keeps_living_ones(
     assert_eq!((outcome.waiters, outcome.holder.is_none()), (31, true));
     let guard = world.within(10 * SECOND, living).await.expect("joins").expect("acquires");
     assert!(!world.is_free_for_a_writer().await && guard.is_held());
+}
+
+#[tokio::test]
+async fn forced_break_of_waiters_outlasts_failed_writes_and_spares_a_holder_that_comes_meanwhile() {
+    for is_taken_meanwhile in [false, true] {
+        let world = World::new();
+        let writer = world.dead_readers_behind_writer(2).await;
+        let operator = world.process().await;
+        let lock = operator.writer();
+        world.within(SECOND, lock.expire(&writer.watch().holders())).await.expect("frees the lock");
+
+        if is_taken_meanwhile {
+            operator.objects.hold_puts();
+        } else {
+            // These are more than the attempts of one write.
+            operator.objects.fail_next_puts(7, FailKind::BeforeGeneric);
+        }
+        let breaking = tokio::spawn(async move { lock.break_lease(Break::force().now()).await });
+        let mut newcomer = None;
+        if is_taken_meanwhile {
+            world.within(SECOND, operator.objects.wait_for_held(1)).await;
+            let lock = world.process().await.writer();
+            world.within(SECOND, lock.break_lease(Break::force())).await.expect("breaks");
+            newcomer = Some(world.hold(lock).await);
+            operator.objects.release_puts();
+        }
+
+        let outcome = world.within(MINUTE, breaking).await.expect("joins").expect("breaks");
+        assert_eq!((outcome.waiters, outcome.holder.is_none()), (2, true));
+        match newcomer {
+            Some(guard) => assert!(world.record().entry(guard.id()).is_some()),
+            None => assert!(world.is_free_for_a_writer().await),
+        }
+    }
 }
 
 #[tokio::test]

@@ -363,6 +363,30 @@ async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn distant_waiter_that_times_a_short_ticket_still_polls() {
+    let world = World::new();
+    world.server.configure(|profile| profile.lists_only_keys = true);
+    let (holder, _) = world.process(NEAR).await;
+    let _guard = FAIR(&holder).acquire().await.expect("is free");
+    let (store, _) = world.process(NEAR).await;
+    let _first = tokio::spawn(async move { FAIR(&store).ttl(SECOND).acquire().await });
+    sleep(SECOND).await;
+    let (store, line) = world.process(FAR[2]).await;
+    let _second = tokio::spawn(async move { FAIR(&store).acquire().await });
+    sleep(SECOND * 5).await;
+
+    let polls = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&polls);
+    line.on_request(move |request| {
+        counter.fetch_add((request.key.as_ref() == "x.lock").into(), SeqCst);
+        Fate::Plain
+    });
+    sleep(SECOND * 10).await;
+
+    assert!(polls.load(SeqCst) >= 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings() {
     for fate in [Fate::Late(SECOND * 6), Fate::Lost, Fate::THROTTLED] {
         let world = World::new();

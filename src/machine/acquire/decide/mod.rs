@@ -319,7 +319,9 @@ impl Decider<'_> {
         record.unlisted_turns = self.unlisted_turns_with_ours(cx);
         // Without a listing we cannot tell whether the sign of a waiter is still true, and it may be
         // our own. Every later holder would feel wanted, whereas a real waiter sets it again.
-        if !self.may_use_queue(cx) || self.lacks_listing(cx) {
+        // If the listing is merely late, another's sign stays, to keep the queue's start before it.
+        let is_own_sign = record.wanted_since == self.acquire.waiter().mark();
+        if !self.may_use_queue(cx) || (is_own_sign && self.lacks_listing(cx)) {
             record.wanted_since = None;
         }
 

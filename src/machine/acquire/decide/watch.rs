@@ -103,7 +103,7 @@ impl Decider<'_> {
         let unmoved_since = self.queue.unmoved_since(cx.now.boot);
         let watching_since = if lacks_ages { BootTime::default() } else { unmoved_since };
         let is_due = waiter.has_stood_still(unmoved_since, patience, self.view.snapshot)
-            || (lacks_ages && waiter.poll_watch_is_older(shortest_ttl / 4, cx))
+            || (lacks_ages && waiter.poll_watch_is_older(shortest_ttl / 4, self.view.snapshot, cx))
             || waiter.poll_watched_expiry(watching_since, cx);
         if !is_due {
             return None;
