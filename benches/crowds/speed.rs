@@ -144,6 +144,13 @@ const SCENES: &[Scene] = &[
         targets: &[],
     },
     Scene {
+        name: "throughput-128",
+        description: "payments a second of one process with 1,024 descriptors and the default bound",
+        traffic: Traffic::Throughput { max_in_flight: 128 },
+        has_stalls: false,
+        targets: &[],
+    },
+    Scene {
         name: "busy-no-stalls",
         description: "mean wait at a lock that is 60 % busy with holds of 0.1 to 1 s",
         traffic: Traffic::Arrivals { load: 0.6, holds: Holds { shortest: 0.1, longest: 1.0 } },
