@@ -57,6 +57,13 @@ pub(crate) struct Config {
     /// Whether the budget is also spent on listings and on the requests for tickets. Otherwise these
     /// succeed at once.
     pub(super) disturbs_queue: bool,
+    pub(super) listings: Listings,
+    /// The tickets of waiters that have died before the first action.
+    pub(super) dead_tickets: u8,
+    /// How many acquisitions may pass a ticket. Counting them adds states, so few worlds do.
+    pub(super) most_passes: Option<u8>,
+    /// The same for the requests that a process sends for the record once its wait is over.
+    pub(super) most_last_requests: Option<u8>,
     /// Whether the record begins with four shared holders, so that a fifth makes a crowd.
     pub(super) has_bystanders: bool,
     /// Whether the record begins with a counter that is ahead of the store's clock.
@@ -74,6 +81,14 @@ pub(crate) struct Config {
     pub(super) mutant: Option<Mutant>,
 }
 
+/// What becomes of all listings of a world, beside the faults of its budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listings {
+    Work,
+    Fail,
+    NeverEnd,
+}
+
 /// What one process does.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Program {
@@ -87,6 +102,9 @@ pub(super) struct Program {
     pub(super) local_handoff: bool,
     /// Whether it holds the lock under a session that it has opened itself.
     pub(super) has_session: bool,
+    /// Whether it only renews its ticket for as long as a crashed process has an entry. It stands for
+    /// a waiter whose clocks never prove an expiry.
+    pub(super) overlooks_crashes: bool,
 }
 
 /// How often each thing may happen on one path, for all processes together.
@@ -104,6 +122,12 @@ pub(super) struct Budget {
     /// Requests that fail, time out, or are applied without an answer.
     pub(super) faults: u8,
     pub(super) duplicates: u8,
+    /// Creations of the lock's record that are refused while a second copy is still on its way.
+    pub(super) hedges: u8,
+    /// Writes of the lock's record that a stranger forestalls. It has no machine, and ignores the queue.
+    pub(super) races: u8,
+    /// Wake-ups from the same host that come during a read.
+    pub(super) wakeups: u8,
     /// Callers that give up.
     pub(super) cancels: u8,
     pub(super) ops: u8,

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use leaselock::ErrorKind;
 use leaselock::internals::machine::{LeaseOp, Wait};
+use leaselock::internals::protocol::admission::queue::MAX_UNLISTED_TURNS;
 use leaselock::internals::record::{Kind, Mode};
 
-use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
+use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Listings, Program, SLOW_RATE};
 use crate::locks::terms::action::Action::{
-    self, Acquire, AcquireRefused, AcquireUnheard, Disperse, Exit, Quorum, Tick, Wake,
+    self, Acquire, AcquireRefused, AcquireUnheard, Crash, Disperse, Exit, Poll, Quorum,
+    ReleaseSlowly, RenewOutrun, Tick, Wake,
 };
 use crate::locks::terms::action::Ending::Release;
 use crate::locks::terms::action::QuorumAction::{PreVote, Vote};
@@ -30,6 +32,9 @@ const LONGER_TICK: Duration = Duration::from_millis(10_000);
 const ENDS_ALL: Duration = Duration::from_millis(14_500);
 /// With this tick every lease lasts for one tick and has ended after two, by all clocks.
 const LASTS_ONE: Duration = Duration::from_millis(8_400);
+/// The same for a lease of a [`MINUTE`], which is the longest TTL of a waiting ticket.
+const MINUTE_LASTS_ONE: Duration = Duration::from_millis(50_400);
+const MINUTE: Duration = Duration::from_secs(60);
 /// Half of [`TICK`], for renewals and hand-offs in the middle of a lease.
 const FINE_TICK: Duration = Duration::from_millis(4_750);
 /// With this tick, a record that is not written is old enough to be pruned after one tick.
@@ -46,6 +51,7 @@ const SLOW: Program = Program {
     permits: 1,
     local_handoff: true,
     has_session: false,
+    overlooks_crashes: false,
 };
 const FAST: Program = Program { rate: FAST_RATE, ..SLOW };
 const SLOW_TWICE: Program = Program { acquisitions: 2, ..SLOW };
@@ -78,6 +84,9 @@ const NOTHING: Budget = Budget {
     forgettings: 0,
     faults: 0,
     duplicates: 0,
+    hedges: 0,
+    races: 0,
+    wakeups: 0,
     cancels: 0,
     ops: 0,
     crashes: 0,
@@ -103,6 +112,10 @@ const LOCK: Config = Config {
     may_queue: true,
     is_fair: false,
     disturbs_queue: false,
+    listings: Listings::Work,
+    dead_tickets: 0,
+    most_passes: None,
+    most_last_requests: None,
     has_bystanders: false,
     has_counter_ahead: false,
     updates_create: false,
@@ -134,6 +147,8 @@ pub(crate) fn worlds(deep: bool) -> Vec<(&'static str, &'static str, Config)> {
         handoffs(),
         sessions(),
         queues(),
+        races(),
+        standstills(),
         crowds(),
         marks(),
         quorums(),
@@ -424,6 +439,22 @@ fn queues() -> Vec<Row> {
     let impatient = Config { processes: &[SLOW, IMPATIENT], ..held };
     let unheard = Config { processes: &[FAST, SLOW, FAST], opening: ADMITTED_UNHEARD, ..FAIR };
     let stamped = Config { store_clock: STORE_MARGIN, tick: ENDS_ALL, ..unheard };
+    // The first process has come from the queue, so its release lists it. The third waits behind the
+    // second, whose creation is still unanswered, and can now end and delete that ticket.
+    const WATCHED: &[Action] = &[
+        Acquire(2),
+        Acquire(0),
+        Exit(2, 0, Release),
+        Poll(0),
+        AcquireUnheard(1),
+        Acquire(2),
+        Tick,
+        Wake(Address::owner_of(AcquisitionId::ticket(2, 4))),
+        Wake(Address::lock(0)),
+        ReleaseSlowly(0),
+        Tick,
+    ];
+    let watched = Config { processes: &[SLOW, SLOW, FAST_TWICE], opening: WATCHED, ..ADMITTED };
     let old_minio = Config { updates_create: true, ..waiting };
     let rwlock =
         |processes| Config { kind: Kind::RwLock, processes, ops: &[LeaseOp::Downgrade], ..held };
@@ -471,6 +502,12 @@ fn queues() -> Vec<Row> {
             Seen::TicketReopened,
             stamped,
             budget!(ticks: 2, delays: 1, faults: 1),
+        ),
+        (
+            "queue: ended while it opens",
+            Seen::TicketReopened,
+            watched,
+            budget!(ticks: 2, delays: 1, slow_reads: 1, faults: 1),
         ),
         (
             "queue: a write sent twice",
@@ -523,6 +560,178 @@ fn queues() -> Vec<Row> {
             budget!(ticks: 1, slow_reads: 1),
         ),
         ("queue: permits", Seen::PermitsTogether, permits, budget!(ticks: 2)),
+    ]
+}
+
+/// Processes that lose races for the record, as those do that are further from the store than their rivals.
+fn races() -> Vec<Row> {
+    const BUSY: Program = Program { acquisitions: 5, ..FAST_TRY };
+    // The first process has a ticket, but has set no sign. The others have passed it six times.
+    #[rustfmt::skip]
+    const PASSED: &[Action] = &[
+        Acquire(1), AcquireUnheard(0), Exit(1, 0, Release),
+        Acquire(2), Exit(2, 0, Release), Acquire(1), Exit(1, 0, Release),
+        Acquire(2), Exit(2, 0, Release), Acquire(1), Exit(1, 0, Release),
+        Acquire(2), Exit(2, 0, Release), Acquire(1),
+    ];
+    let passed = Config {
+        processes: &[SLOW, BUSY, BUSY],
+        opening: PASSED,
+        most_passes: Some(MAX_UNLISTED_TURNS as u8),
+        ..FAIR
+    };
+    let outrun = Config {
+        kind: Kind::RwLock,
+        processes: &[SLOW_READER, FAST],
+        opening: &[Acquire(0), RenewOutrun(0)],
+        ..FAIR
+    };
+    let releasing = Config { opening: FIRST_HOLDS, ..outrun };
+    let beside = Config {
+        processes: &[SLOW_READER, READER, FAST],
+        opening: &[Acquire(0), Acquire(1), Acquire(2), RenewOutrun(0)],
+        ..outrun
+    };
+    let both = Config {
+        opening: &[Acquire(0), Acquire(1), Acquire(2), RenewOutrun(0), RenewOutrun(1)],
+        ..beside
+    };
+    let joining = Config { opening: &[Acquire(0), Acquire(2), RenewOutrun(0)], ..beside };
+    let trying = Config {
+        processes: &[SLOW, FAST_TRY],
+        opening: &[Acquire(0), Exit(0, 0, Release)],
+        // A read and a write.
+        most_last_requests: Some(2),
+        ..FAIR
+    };
+    let reading = Config {
+        kind: Kind::RwLock,
+        processes: &[SLOW_READER, Program { wait: Wait::Try, ..READER }],
+        opening: FIRST_HOLDS,
+        // The same for each of eight races.
+        most_last_requests: Some(16),
+        ..trying
+    };
+    let woken = Config {
+        processes: &[SLOW, IMPATIENT],
+        opening: SECOND_WAITS,
+        // A read from before the deadline does not end the wait, so it may take a second one.
+        most_last_requests: Some(3),
+        is_fair: false,
+        ..trying
+    };
+    vec![
+        ("races: no sign", Seen::SeenWithoutSign, passed, budget!(faults: 1, delays: 1)),
+        ("races: a slow holder", Seen::WrittenWithPriority, outrun, budget!(ticks: 2, delays: 1)),
+        (
+            "races: a fault",
+            Seen::WrittenWithPriority,
+            outrun,
+            budget!(ticks: 1, delays: 1, faults: 1),
+        ),
+        (
+            "races: a release",
+            Seen::WrittenWithPriority,
+            releasing,
+            budget!(ticks: 1, delays: 2, races: 2),
+        ),
+        (
+            "races: a crash",
+            Seen::DeadPriorityRemoved,
+            outrun,
+            budget!(ticks: 2, delays: 1, crashes: 1),
+        ),
+        (
+            "races: beside a release",
+            Seen::ReleasedBesidePriority,
+            beside,
+            budget!(ticks: 1, delays: 1),
+        ),
+        ("races: two losers", Seen::TwoPriorities, both, budget!(ticks: 1, delays: 2)),
+        ("races: a newcomer", Seen::HeldBackByPriority, joining, budget!(ticks: 1, delays: 1)),
+        ("races: a writer tries", Seen::BusyAfterRace, trying, budget!(delays: 1, races: 3)),
+        ("races: a reader tries", Seen::BusyAfterRace, reading, budget!(races: 10)),
+        (
+            "races: wake-ups",
+            Seen::WokenDuringRead,
+            woken,
+            budget!(ticks: 1, slow_reads: 4, wakeups: 4),
+        ),
+    ]
+}
+
+/// Queues that would stand still if everything depended on the first waiter, or on a listing.
+fn standstills() -> Vec<Row> {
+    let overlooked = Config {
+        processes: &[SLOW, Program { overlooks_crashes: true, ..SLOW }, FAST],
+        opening: &[Acquire(0), Acquire(1), Acquire(2), Crash(0)],
+        ..FAIR
+    };
+    let dead = Config { dead_tickets: 3, opening: SECOND_WAITS, ..FAIR };
+    let hanging = Config { listings: Listings::NeverEnd, opening: FIRST_HOLDS, ..FAIR };
+    // Without the pauses of timers, a listing would be repeated without end. And if a tick were longer than
+    // the wait for a listing, each retry would come so late that this wait began again.
+    let failing = Config {
+        listings: Listings::Fail,
+        is_timed: true,
+        ttl: MINUTE,
+        tick: Duration::from_secs(4),
+        ..hanging
+    };
+    // After one tick, listings may start behind the tickets that were taken before it.
+    let old = Config {
+        ttl: MINUTE,
+        tick: MINUTE_LASTS_ONE,
+        store_clock: Some(Duration::ZERO),
+        opening: SECOND_WAITS,
+        ..FAIR
+    };
+    let stuck = Config { listings: Listings::NeverEnd, ..old };
+    const RENEWED: &[Action] = &[
+        Acquire(0),
+        Acquire(1),
+        Tick,
+        Wake(Address::lock(0)),
+        Wake(Address::owner_of(AcquisitionId::ticket(1, 1))),
+    ];
+    let missed = Config { processes: &[SLOW, SLOW, SLOW], opening: RENEWED, ..old };
+    vec![
+        (
+            "standstill: a slow first waiter",
+            Seen::RemovedForAnother,
+            overlooked,
+            budget!(ticks: 2, delays: 1, crashes: 1),
+        ),
+        (
+            "standstill: three dead waiters",
+            Seen::TicketRemoved,
+            dead,
+            budget!(ticks: 3, crashes: 1),
+        ),
+        (
+            "standstill: listings never end",
+            Seen::AcquiredUnlisted,
+            hanging,
+            budget!(ticks: 2, delays: 1),
+        ),
+        (
+            "standstill: listings fail",
+            Seen::AcquiredUnlisted,
+            failing,
+            budget!(ticks: 2, delays: 1),
+        ),
+        (
+            "standstill: a ticket is skipped",
+            Seen::TicketLeftBehind,
+            missed,
+            budget!(ticks: 1, delays: 1, false_listings: 1),
+        ),
+        (
+            "standstill: all tickets are skipped",
+            Seen::TicketLeftBehind,
+            stuck,
+            budget!(ticks: 2, delays: 1),
+        ),
     ]
 }
 
@@ -745,6 +954,12 @@ fn pruning() -> Vec<Row> {
             budget!(ticks: 1, delays: 2, prunes: 1),
         ),
         (
+            "prune: a hedged creation",
+            Seen::CreatedLate,
+            returning,
+            budget!(ticks: 1, delays: 1, hedges: 1, prunes: 1),
+        ),
+        (
             "prune: a dead creator",
             Seen::CreatedLate,
             tries,
@@ -855,9 +1070,12 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("queue: release without token", M::ReleasedWithoutToken, "queue: three in turn"),
     ("queue: one permit each", M::OnePermitEach, "queue: permits"),
     ("queue: ticket left behind", M::TicketLeft, "queue: giving up"),
+    ("queue: slow creation used", M::SlowCreationUsed, "queue: ended while it opens"),
     ("queue: deleted before it is ended", M::DeletedUnread, "queue: a false listing"),
     ("queue: listing taken for proof", M::ListingIsProof, "queue: a false listing"),
     ("queue: entry with its ticket's id", M::TicketsOwnId, "queue: a short history"),
+    ("races: unlisted turns ignored", M::UnlistedTurnsIgnored, "races: no sign"),
+    ("races: priority ignored", M::PriorityIgnored, "races: a newcomer"),
     ("crowd: listing taken for proof", M::ListingIsProof, "crowd: a false listing"),
     ("crowd: slow creation used", M::SlowCreationUsed, "crowd: broken while opening"),
     ("crowd: new ticket continued", M::NewSessionContinued, "crowd: a late creation"),

@@ -379,7 +379,7 @@ impl Driver<'_> {
             Action::CloseTicket { ticket, deletes } => {
                 return self.outputs.push(Output::CloseTicket { id: ticket.id, deletes });
             }
-            Action::ListTickets(..) => Operation::List,
+            Action::ListTickets(_, from) => Operation::List(from),
             Action::RemoveTickets(dead, _) => {
                 let ids = dead.iter().map(|ticket| AcquisitionId::of(ticket.id));
                 return self.outputs.extend(ids.map(Output::RemoveTicket));
@@ -510,6 +510,7 @@ impl Driver<'_> {
                     .push(Output::PreVoted(snapshot.token_floor(), until.is_none()));
             }
             Ok(Reply::Busy(snapshot, _)) => {
+                self.note(matches!(self.input, Input::Conflict(_)), Milestone::BusyAfterRace);
                 let mut holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
                 self.check(
                     holders.all(|it| AcquisitionId::of(it.id) != id),

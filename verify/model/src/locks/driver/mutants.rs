@@ -77,6 +77,7 @@ impl Driver<'_> {
                 }
             }
             M::TimerFromSend => read.received = self.config.clock(process, sent).boot,
+            M::UnlistedTurnsIgnored => record.unlisted_turns = 0,
             M::ResultIgnored => record.done = None,
             M::NoRetentionMargin if record.done.is_some() => {
                 *last_modified = last_modified
@@ -95,6 +96,7 @@ impl Driver<'_> {
             Some(M::ReaderPasses) if is_reader => {
                 listing.retain(|listed| listed.ticket.mode == Mode::Shared)
             }
+            Some(M::PriorityIgnored) => listing.retain(|listed| !listed.ticket.has_priority()),
             Some(M::ListingIsProof) => {
                 self.node.listed = Some(listing.iter().map(|listed| listed.ticket.id).collect())
             }

@@ -47,6 +47,8 @@ pub(crate) struct ProcessState {
     pub(crate) life: u8,
     /// Whether a poll could tell it something about the queue, even if the record is the same.
     pub(crate) has_news: bool,
+    /// Its requests for the lock's record since its wait has been over, if the world counts them.
+    pub(crate) last_requests: u8,
     pub(crate) round: Option<Round>,
 }
 
@@ -150,6 +152,12 @@ impl State {
     pub(crate) fn stored_tickets(&self) -> impl Iterator<Item = AcquisitionId> {
         let ids = self.tickets.iter().map(|(id, _)| *id);
         ids.filter(|id| self.object(Key::Session(*id)).is_some())
+    }
+
+    /// The processes whose priority tickets are in use.
+    pub(crate) fn priorities(&self) -> impl Iterator<Item = u8> {
+        let open = self.tickets.iter().filter(|(_, known)| known.stage == TicketStage::Open);
+        open.filter(|(_, known)| known.ticket.has_priority()).map(|(id, _)| id.process)
     }
 
     /// How many bystanders still work.

@@ -17,6 +17,8 @@ pub(crate) enum Note {
     Undone(AcquisitionId),
     /// The session of a caller has been ended. A late write may have brought it back since.
     Ended(AcquisitionId),
+    /// This process may have stopped waiting for a listing, because time has passed meanwhile.
+    ListingMissed(u8),
     /// The run with this token has had its result in the record, or has reported that it never
     /// will.
     Recorded(FencingToken),

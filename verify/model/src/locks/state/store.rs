@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leaselock::clock::WallTime;
 use leaselock::internals::machine::{Response, Version};
 use leaselock::internals::record::{Nonce, Record};
 
@@ -40,8 +41,8 @@ pub(crate) enum Operation {
     Read(Option<u64>),
     /// With the version that it expects.
     Write(Option<u64>, Shared<Body>),
-    /// Lists the tickets of the lock.
-    List,
+    /// Lists the tickets of the lock, from this time on.
+    List(Option<WallTime>),
     /// The owner of a ticket deletes it.
     DeleteOwn,
     /// A process deletes a session or a ticket that it has found dead.
@@ -91,8 +92,12 @@ impl Request {
         !matches!(self.stage, Stage::Orphaned)
     }
 
+    pub(crate) fn is_listing(&self) -> bool {
+        matches!(self.operation, Operation::List(_))
+    }
+
     pub(crate) fn may_be_applied(&self) -> bool {
-        !matches!(self.operation, Operation::Read(_) | Operation::List)
+        !matches!(self.operation, Operation::Read(_) | Operation::List(_))
             && !matches!(self.stage, Stage::Applied)
     }
 }

@@ -18,8 +18,26 @@ pub(crate) struct TicketState {
     /// shows this one cannot have been too early for them.
     pub(crate) behind: Vec<AcquisitionId>,
     pub(crate) was_admitted: bool,
+    /// The acquisitions of others while it has waited in the folder, if the world counts them.
+    pub(crate) passes: u8,
+    /// Whether its creation arrived when its owner no longer waited for that.
+    pub(crate) is_late: bool,
     /// Whether it has ever been ended or deleted. A late write may have brought it back since.
     pub(crate) has_ended: bool,
+}
+
+impl TicketState {
+    pub(crate) fn new(ticket: Shared<Ticket>, stage: TicketStage) -> Self {
+        Self {
+            ticket,
+            stage,
+            behind: Vec::new(),
+            was_admitted: false,
+            passes: 0,
+            is_late: false,
+            has_ended: false,
+        }
+    }
 }
 
 /// How far its owner has come with a ticket.

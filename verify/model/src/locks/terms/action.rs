@@ -13,11 +13,17 @@ pub(crate) enum Action {
     /// Only in an opening: its first write of the lock fails, so that it takes a ticket, and its
     /// second stays on its way.
     AcquireRefused(u8),
+    /// Only in an opening: a holder renews and loses race after race. Then a write stays on its way.
+    RenewOutrun(u8),
+    /// Only in an opening: a holder releases, and the answer to its listing stays on its way.
+    ReleaseSlowly(u8),
     Cancel(u8, u8),
     Submit(u8, u8, u8),
     Exit(u8, u8, Ending),
     /// A waiter reads the record, because that or the queue has changed.
     Poll(u8),
+    /// Another process of its host wakes a waiter whose read is in flight.
+    Interrupt(u8),
     /// A timer runs a machine. Until then, its process is paused.
     Wake(Address),
     /// A process restarts without its memory.
@@ -63,6 +69,10 @@ pub(crate) enum Fate {
     ApplyUnheard,
     /// The write is applied, and a duplicate of it stays on its way.
     ApplyTwice,
+    /// A creation is refused, and a duplicate of it stays on its way.
+    RefuseFirst,
+    /// A stranger writes the record just before this write arrives.
+    LoseRace,
     /// The sender reads its write back. If that shows no change, the write may still be applied.
     ReadBack,
     /// The sender gets no answer, and cannot read its write back.

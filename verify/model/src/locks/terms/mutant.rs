@@ -110,6 +110,10 @@ pub(crate) enum Mutant {
     ListingIsProof,
     /// An entry has the id of its ticket, whatever its token.
     TicketsOwnId,
+    /// A contender takes no notice of the acquisitions that have not listed the queue.
+    UnlistedTurnsIgnored,
+    /// A contender takes no notice of priority tickets.
+    PriorityIgnored,
     /// The break removes the entry.
     FreedAtOnce,
     /// The operator marks the entry before it tells the session.

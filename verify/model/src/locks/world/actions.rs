@@ -5,11 +5,12 @@
 //! request that can only succeed is completed as part of the action that sent it, so that it adds
 //! no states.
 
-use leaselock::HolderId;
+use leaselock::internals::id_at_token;
 use leaselock::internals::machine::Role;
-use leaselock::internals::protocol::expiry::session::add_breaks;
+use leaselock::internals::protocol::expiry::session::{add_breaks, placeholder};
 use leaselock::internals::protocol::lock::{break_lease, remove};
 use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
+use leaselock::{FencingToken, HolderId};
 
 use crate::locks::shared::Shared;
 use crate::locks::state::State;
@@ -26,6 +27,8 @@ use crate::locks::world::World;
 const LOCK: Key = Key::Lock(0);
 /// No process draws this nonce. Each write with it changes more than the nonce.
 const OPERATOR: Nonce = Nonce::from_random(u128::MAX);
+/// A holder takes a priority ticket after this many conflicts, even if no time has passed.
+const RACES_BEFORE_PRIORITY: u8 = 8;
 
 impl World {
     /// The state after the opening.
@@ -37,6 +40,7 @@ impl World {
         if self.config.has_counter_ahead {
             self.add_counter_ahead(&mut state);
         }
+        self.add_dead_tickets(&mut state);
         for process in self.processes() {
             if self.config.program(process).has_session {
                 let id = AcquisitionId::session(process);
@@ -53,16 +57,26 @@ impl World {
         }
         for action in self.config.opening {
             match *action {
-                Action::AcquireRefused(process) => self.acquire_refused(&mut state, process),
+                refused @ Action::AcquireRefused(_) => {
+                    self.act_with_fates(&mut state, refused, &[Fate::Fail, Fate::Delay])
+                }
+                slow @ Action::ReleaseSlowly(_) => self.act_with_fates(&mut state, slow, &[]),
+                outrun @ Action::RenewOutrun(_) => {
+                    let mut fates = vec![Fate::LoseRace; RACES_BEFORE_PRIORITY.into()];
+                    fates.push(Fate::Delay);
+                    state.budget.races += RACES_BEFORE_PRIORITY;
+                    self.act_with_fates(&mut state, outrun, &fates)
+                }
                 other => self.act_undisturbed(&mut state, other),
             }
         }
         state
     }
 
-    fn acquire_refused(&mut self, state: &mut State, process: u8) {
-        self.act(state, Action::AcquireRefused(process));
-        let mut fates_of_writes = [Fate::Fail, Fate::Delay].into_iter();
+    /// Takes an action whose writes of the lock's record have these `fates`. Its other requests succeed.
+    fn act_with_fates(&mut self, state: &mut State, action: Action, fates: &[Fate]) {
+        self.act(state, action);
+        let mut fates_of_writes = fates.iter().copied();
         while let Some(index) = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent))
         {
             let request = &state.requests[index];
@@ -70,6 +84,7 @@ impl World {
                 Operation::Write(..) if request.at.is_lock() => {
                     fates_of_writes.next().expect("a process sends one write at a time")
                 }
+                Operation::List(_) if matches!(action, Action::ReleaseSlowly(_)) => Fate::Serve,
                 _ => Fate::Complete,
             };
             self.act(state, Action::Request(request.at, index as u8, fate));
@@ -90,6 +105,7 @@ impl World {
         }
         for (at, node) in &state.nodes {
             if node.is_due(&self.judge(state, at.process))
+                && !self.overlooks_crash(state, *at)
                 && self.transition(state, *at, &Input::Wake).0.fingerprint() != node.fingerprint()
             {
                 actions.push(Action::Wake(*at));
@@ -157,7 +173,17 @@ impl World {
                 allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
             }
         }
+        let is_polling = node.is_reading && !node.acquisitions.is_empty();
+        allow(budget.wakeups > 0 && is_polling, Action::Interrupt(process));
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
+    }
+
+    /// Whether the machine at this address stands still, so that it never proves an expiry.
+    fn overlooks_crash(&self, state: &State, at: Address) -> bool {
+        let mut holders = state.object(LOCK).into_iter().flat_map(|it| &it.body.acquisitions);
+        at.is_lock()
+            && self.config.program(at.process).overlooks_crashes
+            && holders.any(|holder| state.process(holder.process).life > 0)
     }
 
     fn may_poll(&mut self, state: &State, process: u8, node: &Node) -> bool {
@@ -165,6 +191,7 @@ impl World {
         let reads = |output: &Output| matches!(output, Output::Send(Operation::Read(_)));
         !self.config.is_timed
             && !node.acquisitions.is_empty()
+            && !self.overlooks_crash(state, at)
             && (known.map(|it| it.nonce) != state.record(LOCK).map(|it| it.nonce)
                 || state.process(process).has_news
                 || (self.config.has(Mutant::NonceReused) && known != state.record(LOCK)))
@@ -200,11 +227,13 @@ impl World {
         self.tidy(state);
     }
 
-    /// Takes an action, and completes all requests but those that were applied without an answer.
+    /// Takes an action, and completes all requests but those whose answers an opening has held back.
     pub(super) fn act_undisturbed(&mut self, state: &mut State, action: Action) {
         self.act(state, action);
-        while let Some(index) =
-            state.requests.iter().position(|it| !matches!(it.stage, Stage::Applied))
+        while let Some(index) = state
+            .requests
+            .iter()
+            .position(|it| !matches!(it.stage, Stage::Applied | Stage::Listed(_)))
             && state.past.broken.is_none()
         {
             let at = state.requests[index].at;
@@ -232,12 +261,19 @@ impl World {
                 state.budget.ops -= 1;
                 (process, Input::Submit(guard, op))
             }
+            Action::ReleaseSlowly(process) => (process, Input::Release(0, Ending::Release)),
+            Action::RenewOutrun(process) => (process, Input::Submit(0, 0)),
             Action::Exit(process, guard, ending) => {
                 state.budget.cancels -= u8::from(ending == Ending::Abandon);
                 (process, Input::Release(guard, ending))
             }
             Action::Poll(process) => {
                 state.process_mut(process).has_news = false;
+                (process, Input::Poll)
+            }
+            Action::Interrupt(process) => {
+                self.milestones.note(true, Milestone::WokenDuringRead);
+                state.budget.wakeups -= 1;
                 (process, Input::Poll)
             }
             Action::Wake(at) => return self.feed(state, at, Input::Wake),
@@ -262,6 +298,9 @@ impl World {
                 if !state.tickets.is_empty() {
                     state.allow_polls();
                 }
+                for slow in state.requests.iter().filter(|it| it.is_listing()) {
+                    state.past.add(Note::ListingMissed(slow.at.process));
+                }
                 state.tick += 1;
                 return;
             }
@@ -280,6 +319,22 @@ impl World {
     pub(super) fn write_as_operator(&mut self, state: &mut State, key: Key, mut record: Record) {
         record.nonce = OPERATOR;
         self.replace(state, key, None, Body::new(record.into(), &self.config));
+    }
+
+    /// A stranger takes the lock and releases it if it is free. Otherwise it only rewrites the record.
+    pub(super) fn write_as_stranger(&mut self, state: &mut State) {
+        let before = &state.object(LOCK).expect("is about to be replaced").body;
+        let (mut record, now) = (Record::clone(&before.record), self.config.store_time(state.tick));
+        if record.holders.is_empty() {
+            record.token = FencingToken::new(record.token.get() + 1).expect("is small");
+            let id = id_at_token(BYSTANDERS.first_id(), record.token);
+            let mut entry = placeholder(id, self.config.ttl, now).holders.remove(0);
+            entry.token = record.token;
+            record.holders.push(entry);
+            record = remove(&record, id, EndReason::Released, now);
+        }
+        record.nonce = Nonce::from_random(!u128::from(before.version));
+        self.replace(state, LOCK, None, Body::new(record.into(), &self.config));
     }
 
     fn forget_history(&mut self, state: &mut State) {

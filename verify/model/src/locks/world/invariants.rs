@@ -4,8 +4,9 @@
 //! exclusive holder is alone. The checks of a write compare the record before and after it, for
 //! example that tokens rise.
 
-use leaselock::internals::record::{EndReason, Kind, Mode, Record};
+use leaselock::internals::record::{EndReason, Kind, Mode, Record, Ticket};
 
+use crate::locks::config::Listings;
 use crate::locks::state::State;
 use crate::locks::state::node::Guard;
 use crate::locks::state::past::Note;
@@ -26,12 +27,15 @@ impl World {
         let broken = self.broken_by_guards(state);
         state.past.broken = state.past.broken.or(broken);
         state.past.check(!self.has_abandoned_entry(state), Invariant::AbandonedStaysOut);
-        let is_unused = |id: AcquisitionId| {
-            let lock = state.node(Address::lock(id.process));
-            lock.is_none_or(|node| node.acquisitions.is_empty() && node.guards.is_empty())
+        let is_unused = |id: AcquisitionId, ticket: &Ticket| {
+            state.node(Address::lock(id.process)).is_none_or(|node| {
+                // A priority ticket may also serve the cleanup after a caller that has gone.
+                let cleans_up = ticket.has_priority() && node.machine.has_unflushed_writes();
+                node.acquisitions.is_empty() && node.guards.is_empty() && !cleans_up
+            })
         };
         let mut open = state.tickets.iter().filter(|(_, it)| it.stage == TicketStage::Open);
-        let has_unused = open.any(|(id, _)| is_unused(*id));
+        let has_unused = open.any(|(id, known)| is_unused(*id, &known.ticket));
         state.past.check(!has_unused, Invariant::TicketsAreClosed);
         state.past.check(requests < MOST_REQUESTS, Invariant::MachineRests);
     }
@@ -137,26 +141,46 @@ impl World {
             check_removals(state, writer, &before.body, new);
             self.check_result(state, before, new);
         }
-        self.check_order(state, new);
+        self.check_order(state, writer, new);
+        if new.holders.iter().any(|entry| is_new(entry.id)) {
+            self.count_pass(state);
+        }
+    }
+
+    /// Counts an acquisition against the tickets that still wait in the folder.
+    fn count_pass(&self, state: &mut State) {
+        let Some(most) = self.config.most_passes else { return };
+        for id in state.stored_tickets().collect::<Vec<_>>() {
+            let known = state.ticket_mut(id).expect("is stored");
+            known.passes += u8::from(!known.was_admitted);
+            let is_few = known.passes <= most;
+            state.past.check(is_few, Invariant::PassesAreBounded);
+        }
     }
 
     /// Notes the tickets that `new` admits, and checks that none of them keeps out an earlier one.
-    fn check_order(&self, state: &mut State, new: &Record) {
+    fn check_order(&self, state: &mut State, writer: Option<u8>, new: &Record) {
         let mut ahead = Vec::new();
         for (_, known) in &mut state.tickets {
             if !known.was_admitted && new.entry_from_ticket(known.ticket.id).is_some() {
+                state.past.check(!known.ticket.has_priority(), Invariant::PriorityNeverAdmitted);
                 known.was_admitted = true;
                 ahead.append(&mut known.behind);
             }
         }
         // The order is only as good as the listings.
-        if state.budget.false_listings < self.config.budget.false_listings {
+        if state.budget.false_listings < self.config.budget.false_listings
+            || self.config.listings != Listings::Work
+            || writer.is_some_and(|writer| state.past.has(Note::ListingMissed(writer)))
+        {
             return;
         }
         let is_passed = |id: &AcquisitionId| {
             state.ticket(*id).is_some_and(|other| {
                 other.stage == TicketStage::Open
                     && !other.was_admitted
+                    // The write for which a priority ticket was taken may admit waiters.
+                    && !(other.ticket.has_priority() && writer == Some(id.process))
                     && self.judge(state, id.process).holds_session(*id)
                     && !new.has_room(other.ticket.mode, other.ticket.permits)
             })

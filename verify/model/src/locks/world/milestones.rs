@@ -1,11 +1,13 @@
 //! Finds the milestones that show in a record before and after a write. The driver and the store
 //! report the others.
 
+use leaselock::internals::protocol::admission::queue::is_below_start;
 use leaselock::internals::record::{EndReason, Kind, Mode};
 
+use crate::locks::config::Listings;
 use crate::locks::state::State;
 use crate::locks::state::store::Body;
-use crate::locks::state::ticket::{BYSTANDERS, TicketStage};
+use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
 use crate::locks::terms::address::{AcquisitionId, Key};
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::world::World;
@@ -26,8 +28,39 @@ impl World {
         let changed = before.acquisitions.iter().chain(&after.acquisitions).filter(is_changed);
         self.milestones
             .note(changed.filter(|it| it.process == writer).count() > 1, Milestone::SeveralIntents);
+        self.milestones.note(
+            old.queue_from.is_some() && old.queue_from < new.queue_from,
+            Milestone::QueueFromMoved,
+        );
+        let is_left_behind = |(_, known): &(_, TicketState)| {
+            known.stage == TicketStage::Open
+                && !known.was_admitted
+                && is_below_start(&known.ticket, new)
+        };
+        self.milestones.note(state.tickets.iter().any(is_left_behind), Milestone::TicketLeftBehind);
+        for process in state.priorities() {
+            self.milestones.note(process == writer, Milestone::WrittenWithPriority);
+            let is_holder = |body: &Body| body.acquisitions.iter().any(|it| it.process == writer);
+            let releases = process != writer && is_holder(before) && !is_holder(after);
+            self.milestones.note(releases, Milestone::ReleasedBesidePriority);
+        }
         self.note_old_holders(state, writer, before, after);
         self.note_new_holders(state, writer, before, after);
+    }
+
+    /// Notes what a listing for this process is about to show.
+    pub(super) fn note_listing(&mut self, state: &State, process: u8) {
+        let Some(record) = state.record(Key::Lock(0)).filter(|_| state.waits(process)) else {
+            return;
+        };
+        let is_quiet = record.holders.is_empty() && record.wanted_since.is_none();
+        let are_others = state.stored_tickets().map(|id| id.process != process).min();
+        self.milestones.note(is_quiet && are_others == Some(true), Milestone::SeenWithoutSign);
+
+        let program = self.config.program(process);
+        let is_held_back = record.has_room(program.mode, program.permits)
+            && state.priorities().any(|owner| owner != process);
+        self.milestones.note(is_held_back, Milestone::HeldBackByPriority);
     }
 
     fn note_old_holders(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
@@ -39,7 +72,12 @@ impl World {
             let is_by_deletion = session.is_some_and(|id| {
                 id.process != writer && id != BYSTANDERS && state.object(Key::Session(id)).is_none()
             });
-            let milestone = match after.record.history_entry(lease.id).map(|past| &past.ended) {
+            let ended = after.record.history_entry(lease.id).map(|past| &past.ended);
+            let keeps_waiting =
+                state.waits(writer) && after.acquisitions.iter().all(|it| it.process != writer);
+            let has_expired = ended == Some(&EndReason::Expired);
+            self.milestones.note(has_expired && keeps_waiting, Milestone::RemovedForAnother);
+            let milestone = match ended {
                 Some(EndReason::Expired) if session.is_some() => Milestone::TakenFromEndedSession,
                 _ if is_by_deletion && lease.mode == Mode::Shared => Milestone::ReleasedByDeletion,
                 _ if is_by_deletion => Milestone::TakenFromDeletedTicket,
@@ -63,6 +101,8 @@ impl World {
             self.milestones.note(is_under_ticket && sharers > 1, Milestone::TicketShared);
 
             if acquisition.process == writer {
+                let is_unlisted = self.config.listings != Listings::Work && acquisition.is_ticket();
+                self.milestones.note(is_unlisted, Milestone::AcquiredUnlisted);
                 let Some(last) = new.history.last() else { continue };
                 self.milestones.note(
                     new.kind == Kind::Once && last.ended == EndReason::Released,

@@ -185,7 +185,8 @@ impl World {
         state.forget_tickets();
         for process in self.processes() {
             if !state.waits(process) {
-                state.process_mut(process).has_news = false;
+                let this = state.process_mut(process);
+                (this.has_news, this.last_requests) = (false, 0);
             }
             let program = self.config.program(process);
             let session = Address::owner_of(AcquisitionId::session(process));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leaselock::internals::protocol::expiry::takeover_delay;
 
-use crate::locks::config::SLOW_RATE;
+use crate::locks::config::{Listings, SLOW_RATE};
 use crate::locks::state::State;
 use crate::locks::state::ticket::BYSTANDERS;
 use crate::locks::terms::action::{Action, Ending, Fate};
@@ -44,6 +44,7 @@ impl World {
     }
 
     /// The ticks for which the entries in the record and the tickets in the queue may delay waiters.
+    /// They all expire side by side, so only the slowest counts.
     fn patience(&self, state: &State) -> u8 {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
@@ -53,14 +54,23 @@ impl World {
         // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
         let yields = self.config.processes.iter().any(|it| it.tasks > 1);
         let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
+        // A waiter gives up on its first listing, and on the one before its write.
+        let listings = 2 * u8::from(self.config.listings != Listings::Work);
         let holders = state.record(Key::Lock(0)).into_iter().flat_map(|record| &record.holders);
         let holders = holders.map(|it| if it.session.is_some() { session } else { lease(it.ttl) });
-        // A waiter only looks at the ticket before it once the queue has stood still for a while.
+        // A waiter only looks at the tickets before it once the queue has stood still for a while.
         let tickets = state.stored_tickets().map(|id| {
-            let is_alive = id == BYSTANDERS || self.judge(state, id.process).holds_session(id);
-            ticks(self.config.ttl / 3) + if is_alive { 0 } else { session }
+            let has_owner = id.process != BYSTANDERS.process;
+            let is_alive =
+                id == BYSTANDERS || (has_owner && self.judge(state, id.process).holds_session(id));
+            ticks(self.config.ttl / 3) + if is_alive { 0 } else { lease(self.config.ttl) }
         });
-        holders.chain(tickets).sum::<u8>() + pauses
+        // Waiters cannot time a ticket that has appeared after their listings, until they list again.
+        let has_late =
+            state.stored_tickets().any(|id| state.ticket(id).is_some_and(|it| it.is_late));
+        let unseen =
+            if has_late && self.config.store_clock.is_none() { lease(self.config.ttl) } else { 0 };
+        holders.chain(tickets).max().unwrap_or(0) + unseen + pauses + listings
     }
 }
 

@@ -8,15 +8,17 @@
 //! in `storage`, outside the state machine, so the model restates it here.
 
 use leaselock::Error;
-use leaselock::internals::machine::Response;
+use leaselock::clock::WallTime;
+use leaselock::internals::machine::{Response, Wait};
 
-use crate::locks::config::ANY;
+use crate::locks::config::{ANY, Listings};
 use crate::locks::shared::Shared;
 use crate::locks::state::node::Input;
 use crate::locks::state::store::{Body, Object, Operation, Request, Stage};
 use crate::locks::state::{State, set};
 use crate::locks::terms::action::Fate;
 use crate::locks::terms::address::{Address, Key};
+use crate::locks::terms::invariant::Invariant;
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
@@ -29,8 +31,30 @@ impl World {
             .note(is_write && state.requests.iter().any(reads), Milestone::ReadInvalidated);
         let is_slow = is_write && at.is_lock() && state.budget.delays == ANY;
         let stage = if is_slow { Stage::Delayed(0) } else { Stage::Sent };
+        let request = Request { at, operation, stage };
+        if request.is_listing() && self.config.listings == Listings::NeverEnd {
+            return;
+        }
+        self.count_last_request(state, &request);
         let index = state.requests.partition_point(|other| other.at <= at);
-        state.requests.insert(index, Request { at, operation, stage });
+        state.requests.insert(index, request);
+    }
+
+    /// Checks that a process whose wait is over does not go on reading and writing the record.
+    fn count_last_request(&self, state: &mut State, request: &Request) {
+        let (Some(most), process) = (self.config.most_last_requests, request.at.process) else {
+            return;
+        };
+        let is_over = match self.config.program(process).wait {
+            Wait::Try => true,
+            Wait::Until(deadline) => self.config.clock(process, state.tick).boot >= deadline,
+            Wait::Forever => false,
+        };
+        if is_over && state.waits(process) && request.at.is_lock() && !request.is_listing() {
+            state.process_mut(process).last_requests += 1;
+            let is_few = state.process(process).last_requests <= most;
+            state.past.check(is_few, Invariant::LastAttemptEnds);
+        }
     }
 
     /// The fates that the budget allows.
@@ -44,7 +68,7 @@ impl World {
         let is_ticket = request.at.key.is_ticket();
         match (&request.operation, &request.stage) {
             (_, Stage::Orphaned | Stage::Served(..) | Stage::Listed(_)) => {}
-            (Operation::List, _) if !self.config.disturbs_queue => {}
+            (Operation::List(_), _) if !self.config.disturbs_queue => {}
             _ if is_ticket && !self.config.disturbs_queue => {}
             (_, Stage::Applied) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
             // The session of a caller is opened like any lock, and before anybody knows of it.
@@ -56,13 +80,20 @@ impl World {
                 allow(may_fail && !is_accepted, &[Fate::TimeOut]);
                 allow(may_fail, &[Fate::Fail]);
                 allow(budget.duplicates > 0 && is_accepted, &[Fate::ApplyTwice]);
+                // A version never returns, so the copy of a refused update would be refused too.
+                allow(
+                    budget.hedges > 0 && !is_accepted && expected.is_none(),
+                    &[Fate::RefuseFirst],
+                );
+                let is_update = request.at.is_lock() && expected.is_some();
+                allow(budget.races > 0 && is_accepted && is_update, &[Fate::LoseRace]);
             }
             (Operation::Read(_), _) => {
                 allow(is_new && budget.slow_reads > 0, &[Fate::Delay]);
                 allow(!is_new, &[Fate::Serve]);
                 allow(!is_new && may_fail, &[Fate::Fail]);
             }
-            (Operation::List, _) => {
+            (Operation::List(_), _) => {
                 allow(budget.slow_reads > 0, &[Fate::Serve]);
                 allow(may_fail, &[Fate::Fail]);
                 for id in state.stored_tickets() {
@@ -88,6 +119,11 @@ impl World {
             Fate::Delay if is_write => state.budget.delays -= u8::from(state.budget.delays != ANY),
             Fate::Delay => state.budget.slow_reads -= 1,
             Fate::ApplyTwice => state.budget.duplicates -= 1,
+            Fate::RefuseFirst => state.budget.hedges -= 1,
+            Fate::LoseRace => {
+                state.budget.races -= 1;
+                self.write_as_stranger(state);
+            }
             _ => state.budget.faults -= 1,
         }
         let (stage, answer) = match (&request.operation, fate) {
@@ -109,11 +145,11 @@ impl World {
                 let (stage, answer) = self.serve_write(state, &request, *expected, body, fate);
                 (stage, answer.map(|answer| self.mutate_outcome(answer, fate)))
             }
-            (Operation::List, Fate::Serve) => {
-                (Some(Stage::Listed(self.serve_listing(state, &request, fate))), None)
+            (Operation::List(from), Fate::Serve) => {
+                (Some(Stage::Listed(self.serve_listing(state, &request, *from, fate))), None)
             }
-            (Operation::List, _) => {
-                (None, Some(Input::Response(self.serve_listing(state, &request, fate))))
+            (Operation::List(from), _) => {
+                (None, Some(Input::Response(self.serve_listing(state, &request, *from, fate))))
             }
             (Operation::DeleteOwn | Operation::DeleteDead, _) => {
                 return self.serve_deletion(state, &request, fate);
@@ -163,6 +199,9 @@ impl World {
             (_, Stage::Applied) => (None, applied),
             (_, Stage::Orphaned) => {
                 let is_applied = self.put(state, at, expected, body);
+                if let Some(known) = at.key.session().and_then(|id| state.ticket_mut(id)) {
+                    known.is_late |= is_applied && expected.is_none();
+                }
                 self.milestones.note(is_applied, Milestone::LateWriteApplied);
                 self.milestones.note(!is_applied, Milestone::DuplicateRefused);
                 (None, None)
@@ -177,7 +216,8 @@ impl World {
                         .note(is_own && is_open == Some(false), Milestone::LateRenewalRefused);
                     self.milestones.note(!is_own && is_open == Some(true), Milestone::EndRefused);
                 }
-                (None, Some(read_back(state, at.key, expected, body)))
+                let copy = (fate == Fate::RefuseFirst).then_some(Stage::Orphaned);
+                (copy, Some(read_back(state, at.key, expected, body)))
             }
             (Fate::ApplyUnheard, _) => (Some(Stage::Applied), None),
             (Fate::ApplyTwice, _) => (Some(Stage::Orphaned), applied),
@@ -253,14 +293,23 @@ impl World {
         }
     }
 
-    fn serve_listing(&self, state: &State, request: &Request, fate: Fate) -> Shared<Response> {
-        match (&request.stage, fate) {
-            (Stage::Listed(listing), _) => listing.clone(),
-            (_, Fate::Fail) => {
-                Shared::new(Response::Tickets(Err(Error::new(self.config.failure, ""))))
-            }
-            _ => Shared::new(Response::Tickets(Ok(self.list(state, fate)))),
+    fn serve_listing(
+        &mut self,
+        state: &State,
+        request: &Request,
+        from: Option<WallTime>,
+        fate: Fate,
+    ) -> Shared<Response> {
+        if let Stage::Listed(listing) = &request.stage {
+            return listing.clone();
         }
+        if fate == Fate::Fail || self.config.listings == Listings::Fail {
+            return Shared::new(Response::Tickets(Err(Error::new(self.config.failure, ""))));
+        }
+        self.note_listing(state, request.at.process);
+        let mut listing = self.list(state, fate);
+        listing.retain(|listed| Some(listed.ticket.since) >= from);
+        Shared::new(Response::Tickets(Ok(listing)))
     }
 
     fn serve_deletion(&mut self, state: &mut State, request: &Request, fate: Fate) {
@@ -270,6 +319,8 @@ impl World {
         if is_applied {
             self.milestones.note(!is_own && id.is_ticket(), Milestone::TicketRemoved);
             self.milestones.note(!id.is_ticket(), Milestone::SessionRemoved);
+            let has_priority = state.ticket(id).is_some_and(|it| it.ticket.has_priority());
+            self.milestones.note(!is_own && has_priority, Milestone::DeadPriorityRemoved);
             self.delete_ticket(state, id);
         }
         if is_own && request.is_awaited() {

@@ -42,15 +42,13 @@ impl World {
     pub(super) fn open_ticket(&mut self, state: &mut State, ticket: &Shared<Ticket>) {
         let id = AcquisitionId::of(ticket.id);
         let is_ahead = |other: &TicketState| {
-            other.stage == TicketStage::Open && other.ticket.place() < ticket.place()
+            other.stage == TicketStage::Open
+                && (other.ticket.has_priority() || other.ticket.place() < ticket.place())
         };
         let ahead = state.tickets.iter().filter(|(_, other)| is_ahead(other));
         let new = TicketState {
-            ticket: ticket.clone(),
-            stage: TicketStage::Opening(state.tick),
             behind: ahead.map(|(other, _)| *other).collect(),
-            was_admitted: false,
-            has_ended: false,
+            ..TicketState::new(ticket.clone(), TicketStage::Opening(state.tick))
         };
         set(&mut state.tickets, id, new);
         self.feed(state, Address::owner_of(id), Input::Acquire(id, Shared::new(Role::Single)));
@@ -75,6 +73,7 @@ impl World {
             own.stage = TicketStage::Failed;
         }
         let response = Response::TicketOpened(own.ticket.id, result);
+        self.milestones.note(state.priorities().count() > 1, Milestone::TwoPriorities);
         self.respond(state, Address::lock(id.process), response);
     }
 
@@ -109,7 +108,8 @@ impl World {
         let own = state.ticket_mut(id).expect("is closing");
         own.stage = TicketStage::Closed;
         let response = Response::TicketClosed(own.ticket.id, is_gone);
-        self.milestones.note(is_gone && !own.was_admitted, Milestone::WaiterGaveUp);
+        let has_waited = !own.was_admitted && !own.ticket.has_priority();
+        self.milestones.note(is_gone && has_waited, Milestone::WaiterGaveUp);
         self.respond(state, Address::lock(id.process), response);
     }
 }
@@ -216,13 +216,21 @@ impl World {
         let session = session::placeholder(id, BYSTANDERS_TTL, now);
         self.write_as_operator(state, Key::Session(BYSTANDERS), session);
         self.write_as_operator(state, Key::Lock(0), record);
-        let known = TicketState {
-            ticket: Shared::new(ticket),
-            stage: TicketStage::Closed,
-            behind: Vec::new(),
-            was_admitted: true,
-            has_ended: false,
-        };
-        set(&mut state.tickets, BYSTANDERS, known);
+        let known = TicketState::new(Shared::new(ticket), TicketStage::Closed);
+        set(&mut state.tickets, BYSTANDERS, TicketState { was_admitted: true, ..known });
+    }
+
+    /// Puts the tickets of dead waiters before those of all processes.
+    pub(super) fn add_dead_tickets(&mut self, state: &mut State) {
+        let (now, ttl) = (self.config.store_time(0), self.config.ttl);
+        let since = now.minus(Duration::from_millis(1));
+        for number in 1..=self.config.dead_tickets {
+            let id = AcquisitionId::ticket(BYSTANDERS.process, number);
+            let ticket =
+                Ticket::new(since, id.first_id(), ttl, Mode::Exclusive, 1, &Owner::default());
+            let session = session::placeholder(ticket.id, ttl, now);
+            self.write_as_operator(state, Key::Session(id), session);
+            set(&mut state.tickets, id, TicketState::new(Shared::new(ticket), TicketStage::Closed));
+        }
     }
 }
