@@ -176,11 +176,11 @@ impl Config {
         START.plus(self.tick * u32::from(tick))
     }
 
-    /// The lease config of all acquisitions of a process after this number of restarts.
-    pub(super) fn lease_config(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
+    /// The config of a lease with this `ttl`, in a process after this number of restarts.
+    pub(super) fn lease_config(&self, process: u8, life: u8, ttl: Duration) -> Arc<LeaseConfig> {
         let never = PollPolicy::new().shortest(HOUR).longest(HOUR);
         let mut options = LockOptions::new()
-            .ttl(self.ttl)
+            .ttl(ttl)
             .store_clock(self.store_clock.is_some())
             .local_handoff(self.program(process).local_handoff)
             .polling(if self.is_timed { PollPolicy::new() } else { never });

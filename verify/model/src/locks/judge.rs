@@ -36,7 +36,7 @@ impl<'a> Judge<'a> {
     pub(super) fn is_valid(&self, guard: &Guard) -> bool {
         matches!(guard.loss, None | Some(LossReason::Broken { .. }))
             && !self.has_expired(guard)
-            && self.measured_from(guard).is_some_and(|sent| self.lasts(sent))
+            && self.measured_from(guard).is_some_and(|sent| self.lasts(guard, sent))
     }
 
     pub(super) fn loss(&self, guard: &Guard) -> Option<LossReason> {
@@ -54,7 +54,7 @@ impl<'a> Judge<'a> {
         let may_be_late = guard.renews_late && !guard.is_new_session;
         let session = guard.session.and_then(|id| self.session(id));
         session.is_some_and(|session| self.has_expired(session))
-            || !self.measured_from(guard).is_some_and(|sent| may_be_late || self.lasts(sent))
+            || !self.measured_from(guard).is_some_and(|sent| may_be_late || self.lasts(guard, sent))
     }
 
     /// The guard of a session or a ticket, if this process has one.
@@ -85,8 +85,8 @@ impl<'a> Judge<'a> {
         (entry == guard.entry).then_some(sent)
     }
 
-    fn lasts(&self, sent: ClockReading) -> bool {
-        let ttl = self.config.ttl;
+    fn lasts(&self, guard: &Guard, sent: ClockReading) -> bool {
+        let ttl = guard.ttl;
         let ttl = if self.config.has(Mutant::NoHolderMargin) { ttl * 10 / 9 } else { ttl };
         !remaining(ttl, sent, self.now).is_zero()
     }

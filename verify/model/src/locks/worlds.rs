@@ -762,6 +762,8 @@ fn crowds() -> Vec<Row> {
     const RENEWED: &[Action] =
         &[Acquire(0), Tick, Wake(Address::owner_of(AcquisitionId::ticket(0, 1))), Tick];
     let late = Config { processes: &[SLOW_READER, FAST], opening: RENEWED, ..paused };
+    // A waiting ticket lasts for one tick, and an extended one for three.
+    let long = Config { ttl: 3 * MINUTE, tick: MINUTE_LASTS_ONE, renews_late: false, ..paused };
     vec![
         (
             "crowd: a reader and a writer",
@@ -800,6 +802,15 @@ fn crowds() -> Vec<Row> {
             budget!(ticks: 2, faults: 1, marks: 1),
         ),
         ("crowd: a mark", Seen::TicketLeftToExpire, held, budget!(ticks: 2, marks: 1)),
+        ("crowd: a break", Seen::TicketBroken, tasks, budget!(breaks: 1)),
+        (
+            "crowd: a refused deletion",
+            Seen::TicketClosedByWrite,
+            held,
+            budget!(ticks: 1, delays: 1, faults: 1),
+        ),
+        ("crowd: a slow extension", Seen::TicketExtended, long, budget!(ticks: 2, delays: 1)),
+        ("crowd: a failed extension", Seen::ExtensionFailed, long, budget!(ticks: 2, faults: 1)),
     ]
 }
 
@@ -1078,6 +1089,7 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("races: priority ignored", M::PriorityIgnored, "races: a newcomer"),
     ("crowd: listing taken for proof", M::ListingIsProof, "crowd: a false listing"),
     ("crowd: slow creation used", M::SlowCreationUsed, "crowd: broken while opening"),
+    ("crowd: extension believed", M::ExtensionBelieved, "crowd: a slow extension"),
     ("crowd: new ticket continued", M::NewSessionContinued, "crowd: a late creation"),
     ("crowd: shared ticket removed", M::RemovedWhereUpdatesCreate, "crowd: older MinIO"),
     ("crowd: broken holder's ticket deleted", M::LostTicketDeleted, "crowd: a mark"),

@@ -70,6 +70,7 @@ struct Process<'a> {
     judge: Judge<'a>,
     guards: &'a [Guard],
     finishing: Option<Finishing>,
+    checks: &'a [(OpId, Purpose)],
     counter: Counter,
 }
 
@@ -132,7 +133,7 @@ impl Driver<'_> {
         };
         let judge = Judge { now, ..self.judge };
         let (guards, finishing) = (&self.node.guards, self.node.finishing);
-        let mut process = Process { judge, guards, finishing, counter };
+        let mut process = Process { judge, guards, finishing, checks: &self.node.checks, counter };
         let output = run(&mut self.node.machine, &mut Context::new(now, &mut process));
         self.node.drawn = process.counter.drawn.into_inner();
         output
@@ -141,7 +142,14 @@ impl Driver<'_> {
     fn give_input(&mut self) {
         let failure = || Error::new(self.config.failure, "");
         let response = match self.input {
-            Input::Acquire(id, role) => return self.acquire(*id, **role),
+            Input::Acquire(id, role) => {
+                return self.acquire(*id, **role, Arc::clone(&self.lease_config));
+            }
+            Input::OpenTicket(ttl) => {
+                let id = self.circumstances.at.key.session().expect("is a ticket");
+                return self.acquire(id, Role::Single, self.config_with(*ttl));
+            }
+            Input::ExtendTicket(ttl) => return self.extend_ticket(*ttl),
             Input::Cancel(acquisition) => {
                 let (number, id, _) = self.node.acquisitions.remove(usize::from(*acquisition));
                 self.node.abandoned.push((id, self.judge.now.boot));
@@ -161,6 +169,7 @@ impl Driver<'_> {
             Input::Wake => return,
             Input::CheckSession => return self.check_session(Purpose::Query),
             Input::CheckForRemoval => return self.check_session(Purpose::Removal),
+            Input::CloseByWrite => return self.check_session(Purpose::Closing),
             Input::Verdict(verdict) => return self.on_verdict(Result::clone(verdict)),
             Input::StopRenewals => {
                 self.node.is_stopping = true;
@@ -200,7 +209,39 @@ impl Driver<'_> {
         self.with_machine(|machine, cx| machine.handle_response(response, cx));
     }
 
-    /// Reads this node's session, and ends it if it has expired.
+    fn config_with(&self, ttl: Duration) -> Arc<LeaseConfig> {
+        self.config.lease_config(self.circumstances.at.process, self.circumstances.life, ttl)
+    }
+
+    /// Begins a renewal of this node's ticket with a longer TTL.
+    fn extend_ticket(&mut self, ttl: Duration) {
+        let (judge, op) = (self.judge, LeaseOp::Extend(self.config_with(ttl)));
+        let guard = self.node.guards.first_mut().filter(|guard| judge.loss(guard).is_none());
+        let number = guard.and_then(|guard| self.node.machine.submit(guard.number, op));
+        self.node.extension = number.map(|number| (number, ttl));
+        match number {
+            Some(_) if self.config.has(Mutant::ExtensionBelieved) => self.end_extension(true),
+            Some(_) => {}
+            None => self.outputs.push(Output::TicketExtended(false)),
+        }
+    }
+
+    /// Answers the extension that is under way, if there is one. A ticket that is lost stays so.
+    fn end_extension(&mut self, is_acknowledged: bool) {
+        let Some((_, ttl)) = self.node.extension.take() else { return };
+        let judge = self.judge;
+        if let Some(guard) = self.node.guards.first_mut()
+            && is_acknowledged
+            && judge.loss(guard).is_none()
+        {
+            guard.ttl = ttl;
+            self.note(true, Milestone::TicketExtended);
+        }
+        self.note(!is_acknowledged, Milestone::ExtensionFailed);
+        self.outputs.push(Output::TicketExtended(is_acknowledged));
+    }
+
+    /// Reads this node's session, and ends it if it has expired or its owner closes it.
     fn check_session(&mut self, purpose: Purpose) {
         let number = self.node.machine.update(Update {
             needs_fresh_read: !self.config.has(Mutant::EndedUnconditionally),
@@ -250,11 +291,12 @@ impl Driver<'_> {
         for guard in std::mem::take(&mut self.node.guards) {
             self.node.machine.detach(guard.number);
         }
+        self.end_extension(false);
         self.advance();
         self.outputs.push(Output::RenewalsStopped);
     }
 
-    fn acquire(&mut self, id: AcquisitionId, role: Role) {
+    fn acquire(&mut self, id: AcquisitionId, role: Role, lease_config: Arc<LeaseConfig>) {
         let (config, program) = (self.config, self.config.program(id.process));
         let (mode, permits, limit) = (program.mode, program.permits, config.limit());
         let access = Access {
@@ -269,7 +311,7 @@ impl Driver<'_> {
             Key::Lock(_) => (config.kind, access, program.wait),
             Key::Session(_) => (Kind::Session, Access::EXCLUSIVE, Wait::Try),
         };
-        let (lease_config, since) = (Arc::clone(&self.lease_config), self.judge.now);
+        let since = self.judge.now;
         let mut request = AcquireRequest {
             id: id.first_id(),
             kind,
@@ -412,6 +454,7 @@ impl Driver<'_> {
                         self.guard(number).is_some_and(|it| it.loss.is_none() && !it.is_released);
                     self.check(!is_used, Invariant::GuardsLearnTheirEnd);
                     self.node.guards.retain(|guard| guard.number != number);
+                    self.end_extension(false);
                 }
                 Event::BreaksSeen(breaks) => {
                     for guard in &mut self.node.guards {
@@ -470,6 +513,9 @@ impl Driver<'_> {
             let (_, id, role) = self.node.acquisitions.remove(index);
             return self.end_acquisition(number, id, role, reply);
         }
+        if self.node.extension.is_some_and(|(extension, _)| extension == number) {
+            return self.end_extension(reply.is_ok());
+        }
         if let Some(finishing) = self.node.finishing.take_if(|it| it.number == number) {
             return self.on_success_answered(finishing, reply);
         }
@@ -483,7 +529,10 @@ impl Driver<'_> {
     }
 
     fn verdict(&self) -> SessionState {
-        let renewed_by = self.judge.now.boot.plus(self.config.ttl / 3);
+        let mut entries =
+            self.node.machine.snapshot().record().into_iter().flat_map(|it| &it.holders);
+        let ttl = entries.next().map_or(self.config.ttl, |entry| entry.ttl);
+        let renewed_by = self.judge.now.boot.plus(ttl / 3);
         match status(self.node.machine.snapshot(), &self.judge) {
             SessionStatus::Open(Expiry::AliveUntil(until)) => {
                 SessionState::Open(SessionLiveness { until, renewed_by })
@@ -549,6 +598,7 @@ impl Driver<'_> {
             token,
             mode: request.access.mode,
             sent,
+            ttl: request.config.ttl,
             session: session.map(AcquisitionId::of),
             // A ticket only allows them once a guard under it does.
             renews_late: self.config.renews_late && !is_ticket,
@@ -615,7 +665,7 @@ impl Environment for Process<'_> {
         if config.has(Mutant::EnteredUnverified) {
             return Some(self.judge.now.boot.plus(config.ttl));
         }
-        self.judge.loss(guard).is_none().then(|| guard.sent.boot.plus(holder_validity(config.ttl)))
+        self.judge.loss(guard).is_none().then(|| guard.sent.boot.plus(holder_validity(guard.ttl)))
     }
 
     fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
@@ -625,7 +675,7 @@ impl Environment for Process<'_> {
         Some(self.judge.session(AcquisitionId::of(session))?.sent)
     }
 
-    /// An update records a result, or else ends an expired session.
+    /// An update records a result, closes a ticket, or else ends an expired session.
     fn apply_update(
         &mut self,
         number: OpId,
@@ -638,6 +688,10 @@ impl Environment for Process<'_> {
             let completion = Completion { result, fingerprint: None, retention };
             let finish = |found| once::finish(found, finishing.entry, &completion, now.wall);
             return Ok(snapshot.record().and_then(finish));
+        }
+        if self.checks.contains(&(number, Purpose::Closing)) {
+            let open = snapshot.record().filter(|found| !found.holders.is_empty());
+            return Ok(open.map(|open| Record::free(Kind::Session, 1, open.token)));
         }
         let ends = matches!(status(snapshot, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
             && !self.judge.config.has(Mutant::SessionNotEnded);

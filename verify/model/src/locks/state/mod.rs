@@ -105,7 +105,7 @@ impl State {
             let Some(guard) = node.guards.first() else { continue };
             let broken = guard.broken.map(|(id, sent)| (id, sent.boot));
             let flags = (guard.renews_late, guard.is_new_session, guard.loss.is_some());
-            sum = fingerprint((sum, at, guard.sent.boot, broken, flags));
+            sum = fingerprint((sum, at, guard.sent.boot, guard.ttl, broken, flags));
         }
         sum
     }

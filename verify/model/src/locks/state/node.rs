@@ -5,6 +5,7 @@
 //! send.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading};
 use leaselock::internals::machine::{OpId, Query, RecordMachine, Response, Role, SessionState};
@@ -38,6 +39,8 @@ pub(crate) struct Node {
     pub(crate) listed: Option<Vec<HolderId>>,
     /// For a session: the checks that are under way.
     pub(crate) checks: Vec<(OpId, Purpose)>,
+    /// For a ticket: the extension that is under way, with the TTL that it asks for.
+    pub(crate) extension: Option<(OpId, Duration)>,
     /// For a ticket: set while its owner waits for its writes to end.
     pub(crate) is_stopping: bool,
 }
@@ -49,6 +52,8 @@ pub(crate) struct Guard {
     pub(crate) token: FencingToken,
     pub(crate) mode: Mode,
     pub(crate) sent: ClockReading,
+    /// That of a ticket is short until the store has acknowledged its extension.
+    pub(crate) ttl: Duration,
     /// The session or ticket whose renewals count for it.
     pub(crate) session: Option<AcquisitionId>,
     /// Whether a renewal after its deadline continues it.
@@ -77,12 +82,17 @@ pub(crate) enum Purpose {
     Query,
     /// It is a ticket that is to be deleted if it is dead.
     Removal,
+    /// It is a ticket that its owner could not delete, and ends by a write instead.
+    Closing,
 }
 
 /// An input for a machine. Acquisitions and guards are named by their index in the node.
 #[derive(Clone, Hash)]
 pub(crate) enum Input {
     Acquire(AcquisitionId, Shared<Role>),
+    /// A process creates its ticket with this TTL, or extends it to this one.
+    OpenTicket(Duration),
+    ExtendTicket(Duration),
     Cancel(u8),
     Submit(u8, u8),
     Release(u8, Ending),
@@ -92,6 +102,8 @@ pub(crate) enum Input {
     CheckSession,
     /// The same, before it deletes a ticket.
     CheckForRemoval,
+    /// The owner of a ticket could not delete it.
+    CloseByWrite,
     /// What the check of the next session in [`Node::query`] has shown.
     Verdict(Shared<Result<SessionState>>),
     /// The owner of a ticket closes it.
@@ -121,6 +133,8 @@ pub(crate) enum Output {
         deletes: bool,
     },
     RemoveTicket(AcquisitionId),
+    /// Whether [`Input::ExtendTicket`] has succeeded.
+    TicketExtended(bool),
     /// The answer to [`Input::StopRenewals`].
     RenewalsStopped,
     Granted(Box<Guard>),

@@ -79,6 +79,8 @@ pub(crate) enum Fate {
     TimeOut,
     /// It certainly has no effect.
     Fail,
+    /// The deletion of an own ticket has no effect, but writes may still succeed.
+    RefuseDeletion,
     /// The listing misses this ticket.
     Omit(AcquisitionId),
     /// The listing shows this ticket as expired.

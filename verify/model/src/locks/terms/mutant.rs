@@ -98,6 +98,8 @@ pub(crate) enum Mutant {
     LaterRenewalCounts,
     /// A ticket is used although its creation has taken half of its TTL or more.
     SlowCreationUsed,
+    /// The owner of a ticket goes by its long TTL as soon as it has asked for that.
+    ExtensionBelieved,
     /// A late renewal continues a session or a ticket that has never been renewed.
     NewSessionContinued,
     /// A ticket that a listing shows as expired is deleted without being read and ended.

@@ -348,7 +348,15 @@ impl World {
         let id = target_of_break(state).expect("is held");
         state.budget.breaks -= 1;
         state.past.add(Note::Overridden(id));
+        let ticket = state.record(LOCK).and_then(|record| record.entry(id)?.ticket_id());
         self.write_break(state, id, true);
+        if let Some(ticket) = ticket
+            && state
+                .object(LOCK)
+                .is_some_and(|it| !it.body.sessions.contains(&Some(AcquisitionId::of(ticket))))
+        {
+            self.remove_vouched(state, AcquisitionId::of(ticket));
+        }
     }
 
     /// Tells the holder's session, if it has one. Then marks the entry.

@@ -17,7 +17,8 @@ impl World {
     pub(super) fn note_write(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
         if new.kind == Kind::Session {
-            return self.milestones.note(new.holders.is_empty(), Milestone::SessionEnded);
+            let has_expired = new.history.iter().any(|hold| hold.ended == EndReason::Expired);
+            return self.milestones.note(has_expired, Milestone::SessionEnded);
         }
         self.milestones.note(old.done.is_none() && new.done.is_some(), Milestone::Recorded);
         self.milestones.note(old.done.is_some() && new.done.is_none(), Milestone::ResultPast);

@@ -70,8 +70,10 @@ impl World {
             return known.clone();
         }
         let lease_config = self.lease_config.entry((at.process, life));
-        let lease_config =
-            Arc::clone(lease_config.or_insert_with(|| self.config.lease_config(at.process, life)));
+        let lease_config = Arc::clone(
+            lease_config
+                .or_insert_with(|| self.config.lease_config(at.process, life, self.config.ttl)),
+        );
         let node = state.node(at).map(|node| Node::clone(node)).unwrap_or_default();
         let (config, judge, outputs) = (&self.config, self.judge(state, at.process), Vec::new());
         let (node, outputs) =
@@ -95,13 +97,18 @@ impl World {
                     self.feed(state, Address { key: Key::Session(*id), ..at }, Input::CheckSession)
                 }
                 Output::Verdict(Purpose::Query, verdict) => {
-                    self.on_checked_for_query(state, at);
+                    self.on_checked_for_query(state, at, verdict);
                     let verdict = self.mutate_verdict(state, at, verdict);
                     self.feed(state, lock, Input::Verdict(verdict));
                 }
                 Output::Verdict(Purpose::Removal, verdict) => {
                     self.on_checked_for_removal(state, at, verdict)
                 }
+                Output::Verdict(Purpose::Closing, verdict) => {
+                    self.milestones.note(verdict.is_ok(), Milestone::TicketClosedByWrite);
+                    self.on_ticket_closed(state, session(), verdict.is_ok())
+                }
+                Output::TicketExtended(is_ok) => self.on_ticket_extended(state, session(), *is_ok),
                 Output::OpenTicket(ticket) => self.open_ticket(state, ticket),
                 Output::CloseTicket { id, deletes } => self.close_ticket(state, *id, *deletes),
                 Output::RemoveTicket(id) => {
@@ -150,7 +157,7 @@ impl World {
             }
             Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
             Query::CheckStore => unreachable!("the store is checked"),
-            Query::ExtendTicket(_) => unreachable!("no lease is longer than a waiting ticket"),
+            Query::ExtendTicket(ticket) => self.extend_ticket(state, ticket),
             Query::Sessions { .. } => unreachable!("the driver asks about each session"),
         }
     }

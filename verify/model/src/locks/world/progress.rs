@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use leaselock::internals::protocol::expiry::takeover_delay;
+use leaselock::internals::record::Ticket;
 
 use crate::locks::config::{Listings, SLOW_RATE};
 use crate::locks::state::State;
 use crate::locks::state::ticket::BYSTANDERS;
 use crate::locks::terms::action::{Action, Ending, Fate};
-use crate::locks::terms::address::{Address, Key};
+use crate::locks::terms::address::{AcquisitionId, Address, Key};
 use crate::locks::terms::invariant::Invariant;
 use crate::locks::world::World;
 
@@ -50,20 +51,25 @@ impl World {
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
         let lease = |ttl| ticks(takeover_delay(ttl));
         // A session may have been renewed after its first read, and is then watched once more.
-        let session = 2 * lease(self.config.ttl);
+        let session = |id| {
+            let found = state.record(Key::Session(AcquisitionId::of(id)));
+            let entry = found.and_then(|session| session.holders.first());
+            2 * lease(entry.map_or(self.config.ttl, |entry| entry.ttl.min(self.config.ttl)))
+        };
         // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
         let yields = self.config.processes.iter().any(|it| it.tasks > 1);
         let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
         // A waiter gives up on its first listing, and on the one before its write.
         let listings = 2 * u8::from(self.config.listings != Listings::Work);
         let holders = state.record(Key::Lock(0)).into_iter().flat_map(|record| &record.holders);
-        let holders = holders.map(|it| if it.session.is_some() { session } else { lease(it.ttl) });
+        let holders = holders.map(|it| it.session.map_or_else(|| lease(it.ttl), session));
         // A waiter only looks at the tickets before it once the queue has stood still for a while.
         let tickets = state.stored_tickets().map(|id| {
+            let ttl = self.config.ttl.min(Ticket::MAX_WAITING_TTL);
             let has_owner = id.process != BYSTANDERS.process;
             let is_alive =
                 id == BYSTANDERS || (has_owner && self.judge(state, id.process).holds_session(id));
-            ticks(self.config.ttl / 3) + if is_alive { 0 } else { lease(self.config.ttl) }
+            ticks(ttl / 3) + if is_alive { 0 } else { lease(ttl) }
         });
         // Waiters cannot time a ticket that has appeared after their listings, until they list again.
         let has_late =

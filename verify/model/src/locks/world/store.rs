@@ -104,6 +104,8 @@ impl World {
             (Operation::DeleteOwn | Operation::DeleteDead, _) => {
                 allow(is_new && budget.delays > 0, &[Fate::Delay]);
                 allow(is_new && may_fail, &[Fate::Fail]);
+                let is_own = matches!(request.operation, Operation::DeleteOwn);
+                allow(is_new && may_fail && is_own, &[Fate::RefuseDeletion]);
             }
         }
     }
@@ -315,6 +317,9 @@ impl World {
     fn serve_deletion(&mut self, state: &mut State, request: &Request, fate: Fate) {
         let id = request.at.key.session().expect("only sessions are deleted");
         let is_own = matches!(request.operation, Operation::DeleteOwn);
+        if fate == Fate::RefuseDeletion {
+            return self.feed(state, request.at, Input::CloseByWrite);
+        }
         let is_applied = fate != Fate::Fail;
         if is_applied {
             self.milestones.note(!is_own && id.is_ticket(), Milestone::TicketRemoved);

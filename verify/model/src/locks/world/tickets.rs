@@ -4,7 +4,10 @@
 //! in the library's `driver/tickets.rs`, outside the state machine, and is restated here:
 //!
 //! - A ticket whose creation has taken half of its TTL is never used.
-//! - Its owner stops renewing it, and waits for a renewal in flight, before it deletes it.
+//! - Its owner goes by its short TTL until the store has acknowledged an extension.
+//! - Its owner stops renewing it, and waits for a renewal in flight, before it deletes it. If the
+//!   deletion is refused, the owner ends it by a write.
+//! - An operator who removes the last entry under it also ends and deletes it.
 //! - Any other process deletes it only after a read has shown that it has ended.
 //! - Even then a shared ticket stays, if the store takes the update of a missing object for a
 //!   creation.
@@ -15,7 +18,7 @@ use std::time::Duration;
 
 use leaselock::inspect::Owner;
 use leaselock::internals::id_at_token;
-use leaselock::internals::machine::{Response, Role, SessionState};
+use leaselock::internals::machine::{QueryResult, Response, SessionState};
 use leaselock::internals::protocol::admission::queue::{
     ListedTicket, Listing, MAX_OWN_LEASES, admit_waiters,
 };
@@ -25,6 +28,7 @@ use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
 
 use crate::locks::shared::Shared;
 use crate::locks::state::node::Input;
+use crate::locks::state::past::Note;
 use crate::locks::state::store::Operation;
 use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
 use crate::locks::state::{State, set};
@@ -51,7 +55,19 @@ impl World {
             ..TicketState::new(ticket.clone(), TicketStage::Opening(state.tick))
         };
         set(&mut state.tickets, id, new);
-        self.feed(state, Address::owner_of(id), Input::Acquire(id, Shared::new(Role::Single)));
+        self.feed(state, Address::owner_of(id), Input::OpenTicket(ticket.waiting_ttl()));
+    }
+
+    pub(super) fn extend_ticket(&mut self, state: &mut State, ticket: &Ticket) {
+        let at = Address::owner_of(AcquisitionId::of(ticket.id));
+        self.feed(state, at, Input::ExtendTicket(ticket.ttl));
+    }
+
+    pub(super) fn on_ticket_extended(&mut self, state: &mut State, id: AcquisitionId, is_ok: bool) {
+        let extended = state.ticket(id).filter(|_| is_ok).map(|own| own.ticket.id);
+        let result = extended.ok_or_else(|| Error::new(ErrorKind::Unavailable, ""));
+        let response = Response::Query(result.map(QueryResult::TicketExtended));
+        self.respond(state, Address::lock(id.process), response);
     }
 
     /// The machine of the session `id` has answered its creation.
@@ -62,7 +78,8 @@ impl World {
         let TicketStage::Opening(began) = own.stage else { unreachable!("is opened once") };
 
         let took = now.since(self.config.clock(id.process, began));
-        let is_in_time = took < own.ticket.ttl / 2 || self.config.has(Mutant::SlowCreationUsed);
+        let is_in_time =
+            took < own.ticket.waiting_ttl() / 2 || self.config.has(Mutant::SlowCreationUsed);
         self.milestones.note(!is_ok, Milestone::TicketFailed);
         self.milestones.note(is_ok && !is_in_time && own.has_ended, Milestone::TicketReopened);
 
@@ -139,12 +156,27 @@ impl World {
     }
 
     /// Deletes the session of a caller, if a contender's check has left it ended. A ticket stays
-    /// until the machine of the lock asks for its removal.
-    pub(super) fn on_checked_for_query(&mut self, state: &mut State, at: Address) {
+    /// until the machine of the lock asks for its removal, unless its owner has closed it.
+    pub(super) fn on_checked_for_query(
+        &mut self,
+        state: &mut State,
+        at: Address,
+        verdict: &Result<SessionState>,
+    ) {
         let has_ended = state.record(at.key).is_some_and(|record| record.holders.is_empty());
-        if has_ended && !at.key.is_ticket() {
+        if has_ended && (!at.key.is_ticket() || matches!(verdict, Ok(SessionState::Closed))) {
             self.delete_ended(state, at);
         }
+    }
+
+    /// An operator removes the ticket of a holder that is said to be dead, and has no entry any more.
+    pub(super) fn remove_vouched(&mut self, state: &mut State, id: AcquisitionId) {
+        let Some(session) = state.record(Key::Session(id)) else { return };
+        for entry in session.holders.iter().map(|entry| entry.id).collect::<Vec<_>>() {
+            state.past.add(Note::Overridden(entry));
+        }
+        self.milestones.note(true, Milestone::TicketBroken);
+        self.delete_ticket(state, id);
     }
 
     fn delete_ended(&mut self, state: &mut State, at: Address) {
@@ -172,6 +204,10 @@ impl World {
         let mut listing = Vec::new();
         for (id, known) in &state.tickets {
             let Some(object) = state.object(Key::Session(*id)) else { continue };
+            // The library tells by its size that the owner of a ticket has closed it.
+            if object.body.record.holders.is_empty() && object.body.record.history.is_empty() {
+                continue;
+            }
             let ticket = Ticket::clone(&known.ticket);
             // Only these worlds know when an object was written.
             let has_times = self.config.store_clock.is_some();
@@ -179,7 +215,10 @@ impl World {
             match fate {
                 Fate::Omit(omitted) if omitted == *id => {}
                 Fate::Backdate(backdated) if backdated == *id => {
-                    listing.push(ListedTicket { age: Some(takeover_delay(ticket.ttl)), ticket });
+                    listing.push(ListedTicket {
+                        age: Some(takeover_delay(ticket.waiting_ttl())),
+                        ticket,
+                    });
                 }
                 _ => listing.push(ListedTicket { ticket, age }),
             }
