@@ -1,7 +1,7 @@
 //! Many processes that want one lock on a high-latency store, in simulated time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -386,6 +386,32 @@ async fn waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place() {
     let after = only_ticket();
     assert_ne!(after.id, before.id);
     assert_eq!(after.since, before.since);
+}
+
+/// Others may have ended such a ticket before the last attempt to create it, and rely on that end.
+#[tokio::test]
+async fn ticket_whose_creation_was_slow_is_replaced() {
+    let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
+    let holder = clock.process(Arc::clone(&raw) as _).open().await.expect("opens");
+    let _held = holder.lock("x").fair().acquire().await.expect("acquires");
+    let objects = Bucket::new(Arc::clone(&raw) as _);
+    let slow_key = Arc::new(OnceLock::new());
+    let (first_key, frozen) = (Arc::clone(&slow_key), clock.clone());
+    objects.on_put(move |path, _, _| {
+        // As in a frozen virtual machine, only the wall clock shows that over half a TTL has passed.
+        if path.as_ref().ends_with(".session") && first_key.set(path.to_string()).is_ok() {
+            frozen.move_wall(16_000_000);
+        }
+    });
+    let waiter = clock.process(objects.as_store()).seed(1).open().await.expect("opens");
+
+    let _waiting = tokio::spawn(async move { waiter.lock("x").fair().acquire().await });
+    clock.pass(Duration::from_secs(3)).await;
+
+    let tickets = tickets_in(&raw);
+    assert_eq!(tickets.len(), 1, "{tickets:?}");
+    let slow_key = slow_key.get().expect("a ticket was created");
+    assert!(!slow_key.contains(&tickets[0].id.to_string()), "{slow_key}");
 }
 
 /// That renewal moves the entry out of its ticket, so contenders have to time the entry itself.

@@ -672,6 +672,125 @@ pub(crate) const ALL: &[Mutant] = &[
         )],
     ),
     tested(
+        "slow-creation-used",
+        "a waiter uses a ticket whose creation has taken half of its TTL",
+        "primitives::contention::ticket_whose_creation_was_slow_is_replaced",
+        &[edit("src/driver/tickets.rs", "if !is_in_time {", "if false && !is_in_time {")],
+    ),
+    tested(
+        "busy-record-never-listed",
+        "nobody looks for a waiter that is too slow to leave its sign",
+        "faults::distances::distant_waiter_is_served_beside_a_busy_neighbour",
+        &[edit(
+            "src/machine/acquire/decide/turn.rs",
+            "|turns| turns >= MAX_UNLISTED_TURNS",
+            "|turns| turns > MAX_UNLISTED_TURNS",
+        )],
+    ),
+    tested(
+        "priority-never-taken",
+        "a holder that keeps losing races asks nobody to pause",
+        "faults::distances::distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_its_turns",
+        &[edit(
+            "src/machine/queueing/priority.rs",
+            "|| !has_tried_enough {",
+            "|| !has_tried_enough || true {",
+        )],
+    ),
+    tested(
+        "last-attempt-repeated",
+        "a call whose wait is over writes again after each lost race",
+        "faults::distances::call_whose_wait_is_over_returns_after_a_few_round_trips",
+        &[edit(
+            "src/machine/acquire/pending.rs",
+            "self.is_beaten = true;",
+            "self.is_beaten = false;",
+        )],
+    ),
+    tested(
+        "only-first-waiter-takes-over",
+        "a waiter that is not the first leaves an expired entry alone",
+        "faults::distances::dead_holder_is_removed_although_newcomers_keep_going_first",
+        &[edit(
+            "src/machine/acquire/decide/watch.rs",
+            "in_its_way.and_then(",
+            "in_its_way.filter(|_| false).and_then(",
+        )],
+    ),
+    tested(
+        "dead-tickets-timed-in-turn",
+        "a waiter times only the ticket before its own, although listings have no times",
+        "faults::distances::dead_waiters_expire_side_by_side_where_listings_have_no_times",
+        &[edit(
+            "src/machine/acquire/decide/watch.rs",
+            "predecessor.age.is_none()",
+            "false && predecessor.age.is_none()",
+        )],
+    ),
+    tested(
+        "listing-awaited-for-ever",
+        "a fair waiter leaves a lock free until a listing has succeeded",
+        "faults::distances::fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings",
+        &[edit(
+            "src/machine/acquire/decide/turn.rs",
+            "if self.queue.poll_is_overdue(cx) { None }",
+            "if false && self.queue.poll_is_overdue(cx) { None }",
+        )],
+    ),
+    tested(
+        "ticket-before-the-listings",
+        "a waiter dates its ticket before the start of the listings",
+        "faults::distances::listings_start_behind_old_tickets_and_a_waiter_from_before_that_is_still_served",
+        &[
+            edit(
+                "src/machine/queueing/waiter.rs",
+                "|start| since.max(start)",
+                "|_| since",
+            ),
+            edit(
+                "src/machine/acquire/pending.rs",
+                "&& is_below_start(ticket, record)",
+                "&& false && is_below_start(ticket, record)",
+            ),
+        ],
+    ),
+    tested(
+        "guard-before-extension",
+        "a holder in a crowd relies on the short TTL of a waiting ticket",
+        "faults::dead_tickets::no_guard_is_made_before_the_extension_is_acknowledged",
+        &[edit(
+            "src/machine/queueing/tickets.rs",
+            "has_full_ttl: ticket.waiting_ttl() == ticket.ttl,",
+            "has_full_ttl: true,",
+        )],
+    ),
+    tested(
+        "extension-not-written",
+        "the owner of a ticket goes by a longer TTL than the ticket states",
+        "faults::dead_tickets::crowd_has_its_whole_ttl_without_writing_the_record",
+        &[edit("src/protocol/lock.rs", "entry.ttl = entry.ttl.max(ttl);", "let _ = ttl;")],
+    ),
+    tested(
+        "hedge-refusal-believed",
+        "a write counts as failed while its copy may still be applied",
+        "faults::hedging::h71_write_has_only_failed_if_its_copy_has_too",
+        &[edit(
+            "src/storage/transport/hedge.rs",
+            "copy.await.unwrap_or(result),",
+            "{ drop(copy); result }",
+        )],
+    ),
+    tested(
+        "ticket-hedged",
+        "a slow write of a ticket gets a copy, which can bring the deleted ticket back",
+        "faults::hedging::h71_tickets_and_sessions_are_not_written_twice",
+        &[edit(
+            "src/storage/hedged_write.rs",
+            "return Some(Hedge::Read);",
+            "return Some(if true { Hedge::Copy } else { Hedge::Read });",
+        )],
+    ),
+    tested(
         "limit-under-session-ignored",
         "a lease under a session stays on record after its own time limit",
         "faults::regressions::lock_under_a_session_is_released_at_its_maximum_hold",
