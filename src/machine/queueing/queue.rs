@@ -17,7 +17,7 @@ use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters, move_start};
-use crate::record::{Record, Ticket};
+use crate::record::{Mode, Record, Ticket};
 use crate::runtime::backoff::RETRYING;
 use crate::storage::{USUAL_REQUEST, is_transient};
 use crate::types::error::Error;
@@ -269,12 +269,31 @@ impl Queue {
         let shown = tickets.extract_if(.., is_still_suspected);
         self.suspected = shown.map(|listed| listed.ticket.id).collect();
 
+        // A holder may have died with a priority ticket. If we cannot tell its age, timing it only from
+        // now on would delay the takeover.
+        if self.has_silent_holder(snapshot, now) {
+            tickets.retain(|listed| !listed.ticket.has_priority() || listed.age.is_some());
+        }
+
         let mut listing = Listing::new(tickets, request.seen_token);
         if let Some(record) = snapshot.record() {
             listing.compare_with(record);
         }
         self.has_seen_waiters = !listing.waiting().is_empty();
         self.listed = Some(Box::new(Listed { listing, request, received: now, is_current: true }));
+    }
+
+    /// Whether a holder that has to renew its entry has not been seen to do so for a whole TTL.
+    fn has_silent_holder(&self, snapshot: &Snapshot, now: BootTime) -> bool {
+        snapshot.record().into_iter().flat_map(|record| &record.holders).any(|entry| {
+            // An exclusive holder leaves its ticket with its first renewal.
+            let since = if entry.mode == Mode::Exclusive && entry.ticket.is_some() {
+                Some(self.unmoved_since(now))
+            } else {
+                snapshot.unchanged_since(entry)
+            };
+            since.is_some_and(|since| now.since(since) >= entry.ttl)
+        })
     }
 
     /// Takes the failure of a listing. A release that has waited for it goes on without.
@@ -521,6 +540,21 @@ mod tests {
             let mut record = free();
             queue.admit(&mut record, None, &Context::new(later(age), &mut TestEnv::new()));
             assert_eq!(record.holders.len(), holders);
+        }
+    }
+
+    #[test]
+    fn priority_ticket_without_an_age_does_not_delay_a_takeover() {
+        let snapshot = snapshot_of(admitted(&free(), &[writer(2)]));
+        for (silence, waiting) in [(writer(2).ttl / 2, 1), (writer(2).ttl, 0)] {
+            let (mut queue, mut env, now) = (Queue::default(), TestEnv::new(), later(silence));
+            queue.on_snapshot(&snapshot, START.boot);
+            queue.list(&snapshot, TTL, &mut Outbox::default(), &mut Context::new(now, &mut env));
+
+            let ticket = Ticket::with_priority(START.wall, writer(1).id, TTL);
+            queue.on_listed(vec![ListedTicket { ticket, age: None }], &snapshot, now.boot);
+
+            assert_eq!(queue.listing().unwrap().waiting().len(), waiting);
         }
     }
 

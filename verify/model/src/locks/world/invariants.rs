@@ -6,7 +6,7 @@
 
 use leaselock::internals::record::{EndReason, Kind, Mode, Record, Ticket};
 
-use crate::locks::config::Listings;
+use crate::locks::config::{FAST_RATE, Listings};
 use crate::locks::state::State;
 use crate::locks::state::node::Guard;
 use crate::locks::state::past::Note;
@@ -175,12 +175,18 @@ impl World {
         {
             return;
         }
+        // The write for which a priority ticket was taken may admit waiters. And where listings have
+        // no ages, it does not hold up the takeover of a lease, which takes at least a TTL.
+        let elapsed = self.config.tick * u32::from(state.tick) * FAST_RATE / 1_000_000;
+        let may_go_on = |id: &AcquisitionId, ticket: &Ticket| {
+            let may_take_over = self.config.store_clock.is_none() && elapsed >= self.config.ttl;
+            ticket.has_priority() && (writer == Some(id.process) || may_take_over)
+        };
         let is_passed = |id: &AcquisitionId| {
             state.ticket(*id).is_some_and(|other| {
                 other.stage == TicketStage::Open
                     && !other.was_admitted
-                    // The write for which a priority ticket was taken may admit waiters.
-                    && !(other.ticket.has_priority() && writer == Some(id.process))
+                    && !may_go_on(id, &other.ticket)
                     && self.judge(state, id.process).holds_session(*id)
                     && !new.has_room(other.ticket.mode, other.ticket.permits)
             })
