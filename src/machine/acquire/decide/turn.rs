@@ -443,8 +443,10 @@ impl Decider<'_> {
 
     /// That count for the record in which this acquisition is a holder.
     pub(super) fn unlisted_turns_with_ours(&self, cx: &Context<'_>) -> u32 {
+        // A waiter's listing may be many turns old, and miss a ticket that has been passed since.
         let has_listed =
-            self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_some();
+            self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_some()
+                && !self.queue.has_moved(self.view.snapshot);
         match self.unlisted_turns(cx) {
             // If we cannot list, the count stays at its limit for the next process that can.
             Some(turns) if !has_listed => turns.saturating_add(1).min(MAX_UNLISTED_TURNS),
