@@ -448,6 +448,8 @@ impl Queue {
         self.has_seen_waiters = false;
         let Some(listing) = self.recent_listing(OpId::default(), cx.now.boot) else { return };
         admit_waiters(record, listing, unlisted, cx.now.wall);
+        // A priority ticket leaves no sign in the record, so our next acquisition would not look for it.
+        let is_paused = listing.waiting().first().is_some_and(|first| first.ticket.has_priority());
 
         // Only writers remove what has expired, or all waiters would try to remove the same
         // tickets. The newest go first, because some stores make us leave old ones where they are.
@@ -460,6 +462,7 @@ impl Queue {
             self.forget_listed(ticket.id);
             self.plan_removal(ticket);
         }
+        self.has_seen_waiters = is_paused;
     }
 
     /// Notes that the waiter or holder with this ticket has died, so that its object can go.
