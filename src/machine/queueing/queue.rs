@@ -143,6 +143,13 @@ impl Queue {
         delay < LISTING_LIFETIME.max(self.round_trip.saturating_mul(LISTING_LIFETIME_ROUND_TRIPS))
     }
 
+    /// When the latest listing arrived, if it does not tell the ages of its tickets.
+    pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
+        let listed = self.listed.as_ref()?;
+        let lacks_ages = listed.listing.all().any(|ticket| ticket.age.is_none());
+        lacks_ages.then_some(listed.received)
+    }
+
     /// Whether the record has changed since we last asked for a listing.
     pub(in crate::machine) fn has_record_changed(&self, snapshot: &Snapshot) -> bool {
         self.requested_at_version != snapshot.record().map(|record| record.nonce)

@@ -11,7 +11,7 @@ use super::{Decider, Earlier, Next};
 use crate::machine::batch::Mutation;
 use crate::machine::context::{Context, NEVER};
 use crate::machine::io::{Query, Role, SessionLiveness, SessionState};
-use crate::machine::queueing::{Outlook, Waiter, ticket_time};
+use crate::machine::queueing::{Outlook, Waiter, longest_pause_with, ticket_time};
 use crate::protocol::admission::queue::{
     CONFLICTS_BEFORE_PRIORITY, ListedTicket, MAX_OWN_LEASES, MAX_UNLISTED_TURNS, first_overtaken,
     hold_under, is_crowded, ticket_ttl, use_turn,
@@ -202,6 +202,15 @@ impl Decider<'_> {
             && let Some(next) = self.await_listing(cx)
         {
             return Some(next);
+        }
+
+        // A ticket that is created after ours can still go before it. On a store that dates its answers
+        // but not its objects, we have to time that ticket, and must not begin only when our turn is due.
+        if let Some(listed_at) = self.queue.listed_without_ages()
+            && snapshot.store_time().is_some()
+            && snapshot.last_seen().since(listed_at) >= longest_pause_with(ticket)
+        {
+            self.list(cx);
         }
 
         // The record says how far the queue has come. Listed tickets before that point have
