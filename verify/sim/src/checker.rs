@@ -14,11 +14,14 @@ mod ledger;
 mod local_handoff;
 mod multi_lock;
 mod once;
+mod priority;
+mod progress;
 mod pruning;
 mod queue;
 mod quorum;
 mod sessions;
 mod shards;
+mod succession;
 mod summary;
 mod table;
 mod writes;
@@ -79,8 +82,9 @@ pub(crate) struct Checker {
     table: Table,
     sessions: Sessions,
     tickets: Tickets,
-    /// Whether the run has no faults, and all its clocks agree.
+    /// Whether no request of the run has a fault, and all its clocks agree.
     is_calm: bool,
+    listings_tell_ages: bool,
     pub(crate) latches: Latches,
     shards: ShardGroup,
 }
@@ -114,6 +118,7 @@ impl Checker {
             sessions: Sessions::default(),
             tickets: Tickets::new(),
             is_calm: plan.is_calm,
+            listings_tell_ages: plan.store.dates_objects,
             latches: Latches::new(plan),
             shards: ShardGroup::default(),
         }

@@ -103,6 +103,9 @@ pub(crate) enum Check {
     Orphan { lock: usize, id: HolderId },
     /// A contender must have replaced the entry of a dead holder, or taken a free lock.
     Successor(Vacancy),
+    /// This call must have returned, because its wait is over, unless it may still pause for a
+    /// priority ticket.
+    Return { call: usize, may_pause: bool },
     /// No process may keep this ticket without need.
     Ticket(HolderId),
     /// Others must have taken the shards of this dead worker.
@@ -115,17 +118,8 @@ pub(crate) struct Vacancy {
     pub(crate) lock: usize,
     /// When its holder died or released it.
     pub(crate) since: Time,
-    /// The record's counter at that time. The next holder raises it.
-    pub(crate) token: u64,
-    /// The first entry of the dead holder, if there is one.
-    pub(crate) dead: Option<DeadEntry>,
+    /// Whether its holder has died.
+    pub(crate) is_takeover: bool,
     /// When it has to be taken, unless other waiters hold up the queue.
     pub(crate) due: Time,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DeadEntry {
-    pub(crate) id: HolderId,
-    pub(crate) renewals: u64,
-    pub(crate) ticket: Option<HolderId>,
 }

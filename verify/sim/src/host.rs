@@ -26,9 +26,15 @@ pub(crate) struct Host {
     pub(crate) late_until: Time,
     /// How long that lasts after such a request. "A request times out [...] after TTL/6 at the latest."
     pub(crate) recovery: Duration,
+    /// When a fault last hit one of its requests. A request that is only slow has none.
+    pub(crate) faulty_at: Option<Time>,
+    /// Its longest round trip without a fault.
+    pub(crate) round_trip: Duration,
     /// When it first began to check the store, and until when it may wait for a check.
     pub(crate) check_began: Option<Time>,
     pub(crate) checks_until: Time,
+    /// When it last took part in a check, or asked for the result of another process's.
+    pub(crate) asked_for_check: Option<Time>,
     /// The last pause, clock change or freeze.
     pub(crate) disturbed_at: Option<Time>,
     /// Whether the store has denied it a request other than a listing or a deletion.
@@ -70,6 +76,9 @@ impl Host {
             state: State::Dead,
             incarnation: 0,
             late_until: Duration::ZERO,
+            faulty_at: None,
+            round_trip: plan.latency_of(number).longest_round_trip(),
+            asked_for_check: None,
             check_began: None,
             checks_until: Duration::ZERO,
             recovery: plan

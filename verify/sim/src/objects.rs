@@ -92,7 +92,7 @@ impl Operation {
 
     /// Whether it concerns the folder of a queue.
     pub(crate) fn is_in_queue(&self) -> bool {
-        self.key().starts_with(".leaselock/queue/")
+        self.key().contains(".leaselock/queue/")
     }
 
     /// Whether it belongs to a check of the store.
@@ -183,8 +183,10 @@ impl Objects {
         self.writes += 1;
         let e_tag = self.e_tag(body);
         let made = self.objects.get(key.as_ref()).map_or(now, |object| object.made);
-        let (body, attributes, modified) =
-            (body.clone(), attributes.clone(), self.stamp(now, ahead));
+        let (body, attributes) = (body.clone(), attributes.clone());
+        // `object_store` reports a missing time as the year 1970.
+        let modified =
+            if self.plan.dates_objects { self.stamp(now, ahead) } else { DateTime::UNIX_EPOCH };
         let object = Object { body, attributes, e_tag: e_tag.clone(), modified, made };
         if operation.is_in_queue() {
             self.queue_changes.push((now, key.clone(), Some(meta(key.clone(), &object))));

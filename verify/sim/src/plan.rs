@@ -8,6 +8,7 @@ mod draw;
 pub(crate) mod faults;
 mod pruning;
 mod schedule;
+mod uneven;
 
 use std::time::Duration;
 
@@ -46,17 +47,51 @@ pub(crate) struct Plan {
     pub(crate) detaches: bool,
     /// Whether holders write a fenced table.
     pub(crate) table: bool,
-    /// Whether the run has no faults and exact clocks, so that the order of waiters can be checked.
+    /// Lets all processes contend for one lock, in a way that the usual users would hardly ever do.
+    pub(crate) scene: Option<Scene>,
+    /// Whether one request in a hundred takes 1 to 5 s longer.
+    pub(crate) has_stalls: bool,
+    /// Whether the clocks are exact and no request has a fault, so that the order of waiters can be
+    /// checked. The processes may still be at different distances, and a scene has crashes and breaks.
     pub(crate) is_calm: bool,
     /// The base TTL, from which other times derive.
     pub(crate) ttl: Duration,
     pub(crate) processes: Vec<ProcessPlan>,
     pub(crate) store: StorePlan,
+    /// The latency of all processes, or of the most distant one.
     pub(crate) latency: Latency,
     /// Time at which faults end. After it every user must get its locks.
     pub(crate) length: Duration,
     pub(crate) habits: Habits,
     pub(crate) faults: Vec<Fault>,
+}
+
+/// What happens to the one lock of a run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Scene {
+    pub(crate) kind: SceneKind,
+    pub(crate) lock: SessionLock,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SceneKind {
+    /// A process near the store takes and releases it without a rest.
+    SteadyTraffic,
+    /// Its holder and several waiters die together.
+    DeadWaiters,
+    /// Its holder dies, and newcomers keep going to the front of its queue.
+    Newcomers,
+}
+
+/// What the users of a process do in a scene.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// As in any other run.
+    Usual,
+    /// They hold the lock for a few milliseconds, again and again.
+    Busy,
+    /// They wait for less than a TTL.
+    Newcomer,
 }
 
 /// Work that runs once.
@@ -120,6 +155,11 @@ pub(crate) struct ProcessPlan {
     pub(crate) has_lease_store: bool,
     /// Longest delay of its timers.
     pub(crate) max_timer_delay: Duration,
+    /// Its own latency, on an uneven network.
+    pub(crate) latency: Option<Latency>,
+    pub(crate) part: Part,
+    /// Whether it stands for a stream of processes, because its users open a store for each round.
+    pub(crate) is_short_lived: bool,
 }
 
 /// The store.
@@ -130,6 +170,8 @@ pub(crate) struct StorePlan {
     /// The cloud whose dates and versions it has. Without one it stands for a user's own
     /// `ObjectStore`, whose answers have no dates.
     pub(crate) cloud: Option<Cloud>,
+    /// Whether its objects have the time of their last write.
+    pub(crate) dates_objects: bool,
     /// Whether its timestamps have whole seconds.
     pub(crate) whole_seconds: bool,
     /// Largest clock difference between its hosts.
@@ -161,6 +203,12 @@ impl Latency {
         let most = ttl / 60;
         Self { least: self.least.min(most), spread: self.spread.min(most), tail: 0 }
     }
+
+    /// The longest round trip without a fault.
+    pub(crate) fn longest_round_trip(self) -> Duration {
+        let spread = if self.tail > 0 { self.spread * 10 } else { self.spread };
+        (self.least + spread) * 2
+    }
 }
 
 /// Behaviour of the users. Plain numbers are percentages.
@@ -180,9 +228,28 @@ pub(crate) struct Habits {
 }
 
 impl Plan {
+    /// Makes all clocks agree and all requests quick.
+    fn calm_down(&mut self) {
+        self.is_calm = true;
+        self.latency = self.latency.calm(self.ttl);
+        self.store.rate = 1_000_000;
+        for process in &mut self.processes {
+            process.rate = 1_000_000;
+            process.wall_offset = self.store.wall_offset;
+        }
+    }
+
     /// Whether more than four users hold one lock at times.
     pub(crate) fn has_crowd(&self) -> bool {
         self.session_locks.is_some_and(|plan| plan.has_crowd)
+    }
+
+    pub(crate) fn has_steady_traffic(&self) -> bool {
+        self.scene.is_some_and(|scene| scene.kind == SceneKind::SteadyTraffic)
+    }
+
+    pub(crate) fn latency_of(&self, process: usize) -> Latency {
+        self.processes[process].latency.unwrap_or(self.latency)
     }
 
     /// Number of a lock under a session, among all locks.
@@ -195,6 +262,7 @@ impl Plan {
     pub(crate) fn participants(&self) -> Vec<String> {
         let mut participants =
             vec![format!("TTL {:?}, {:?}, {:?}", self.ttl, self.latency, self.habits)];
+        participants.extend(self.scene.map(|scene| format!("{scene:?}")));
         participants.push(format!("{:?}", self.store));
         participants.extend(
             self.processes.iter().enumerate().map(|(n, process)| format!("p{n} {process:?}")),
@@ -238,6 +306,9 @@ impl Plan {
 
     /// The locks under sessions, in the order in which users acquire several of them.
     pub(crate) fn all_session_locks(&self) -> &'static [SessionLock] {
+        if let Some(scene) = self.scene {
+            return scene.lock.alone();
+        }
         match self.session_locks {
             Some(plan) if plan.has_crowd => &SessionLock::SHARED,
             Some(_) => &SessionLock::ALL,
@@ -285,6 +356,15 @@ impl SessionLock {
     /// Those that can have several holders.
     pub(crate) const SHARED: [Self; 2] = [Self::RwLock, Self::Semaphore];
 
+    fn alone(self) -> &'static [Self] {
+        match self {
+            Self::Fair => &[Self::Fair],
+            Self::Plain => &[Self::Plain],
+            Self::RwLock => &[Self::RwLock],
+            Self::Semaphore => &[Self::Semaphore],
+        }
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Fair => "desk/queue",
@@ -307,6 +387,14 @@ impl StorePlan {
     /// The store's clock, which is never set.
     pub(crate) fn clock(&self) -> ClockControl {
         ClockControl::new(Duration::ZERO, self.rate, Duration::ZERO, EPOCH + self.wall_offset)
+    }
+
+    fn set_cloud(&mut self, cloud: Option<Cloud>) {
+        self.cloud = cloud;
+        if let Some(cloud) = cloud {
+            self.whole_seconds = true;
+            self.digests = cloud.has_digest_etags();
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use futures::task::AtomicWaker;
 use leaselock::internals::seeded_lease_store;
 use leaselock::lease_store::LeaseStore;
 use leaselock::quorum::Quorum;
-use leaselock::{Store, TaskRuntime as LibraryRuntime};
+use leaselock::{Store, StoreBuilder, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::plan::Plan;
@@ -84,7 +84,7 @@ impl Process {
             (0..handles).for_each(|handle| started.open_quorum(&plan, handle as u64));
         }
         if plan.processes[process].has_lease_store {
-            let objects = started.connect(Role::User);
+            let objects = connect(&started.clock, incarnation, Role::User);
             let seed = number(plan.seed, &[31, process as u64, incarnation.into()]);
             let leases = seeded_lease_store(objects, started.clock.shared(), seed);
             started.lease_store = Some(Arc::new(leases));
@@ -133,30 +133,12 @@ impl Process {
 
     fn open(&self, plan: &Plan, handle: u64, prefix: Option<&'static str>, role: Role) -> Store {
         let (process, incarnation) = (self.clock.process, self.incarnation);
-        let objects = self.connect(role);
         let numbers = [6, process as u64, incarnation.into(), handle];
-        let mut builder = Store::from_object_store(Arc::clone(&objects) as _)
-            .conditional_delete(objects)
-            .clock(self.clock.shared())
+        let builder = store_builder(plan, &self.clock, incarnation, role)
             .seed(number(plan.seed, &numbers))
             .check_preconditions(plan.store.checked && role != Role::Pruner)
-            .late_renewals(plan.processes[process].renews_late && role == Role::User)
-            .runtime(LibraryRuntime::Current)
             .prefix(prefix.unwrap_or_default());
-        if let Some(cloud) = plan.store.cloud {
-            builder = builder.simulate_cloud(cloud.has_digest_etags());
-        }
         self.runtime.block_on(builder.open()).expect("opening sends nothing and has valid options")
-    }
-
-    fn connect(&self, role: Role) -> Arc<SimStore> {
-        Arc::new(SimStore {
-            world: Arc::clone(&self.clock.world),
-            process: self.clock.process,
-            incarnation: self.incarnation,
-            role,
-            connector: Arc::default(),
-        })
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -171,6 +153,38 @@ impl Process {
             if self.idle.parked.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
         }));
     }
+}
+
+/// Opens a store for one round of a user. It stands for a new process on the same host, which would
+/// find the result of the store's check on record.
+pub(crate) async fn open_short_lived(clock: &SimClock, incarnation: u32, seed: u64) -> Store {
+    let plan = Arc::clone(&lock(&clock.world).plan);
+    let builder = store_builder(&plan, clock, incarnation, Role::User);
+    let opened = builder.seed(seed).check_preconditions(false).open().await;
+    opened.expect("opening sends nothing and has valid options")
+}
+
+fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) -> StoreBuilder {
+    let objects = connect(clock, incarnation, role);
+    let builder = Store::from_object_store(Arc::clone(&objects) as _)
+        .conditional_delete(objects)
+        .clock(clock.shared())
+        .late_renewals(plan.processes[clock.process].renews_late && role == Role::User)
+        .runtime(LibraryRuntime::Current);
+    match plan.store.cloud {
+        Some(cloud) => builder.simulate_cloud(cloud.has_digest_etags()),
+        None => builder,
+    }
+}
+
+fn connect(clock: &SimClock, incarnation: u32, role: Role) -> Arc<SimStore> {
+    Arc::new(SimStore {
+        world: Arc::clone(&clock.world),
+        process: clock.process,
+        incarnation,
+        role,
+        connector: Arc::default(),
+    })
 }
 
 /// A builder for a runtime whose own random choices follow from `seed`.

@@ -11,6 +11,7 @@ mod once;
 mod overdue;
 mod pruner;
 mod quorum;
+mod scenes;
 mod session_locks;
 mod shards;
 mod table;
@@ -30,9 +31,9 @@ use leaselock::{
 };
 use rand::rngs::SmallRng;
 
-use crate::checker::{HandoffGroup, Mode, Observer, Outcome};
+use crate::checker::{Claim, HandoffGroup, Mode, Observer, Outcome};
 use crate::clock::scaled;
-use crate::plan::{Habits, Plan};
+use crate::plan::{Habits, Part, Plan};
 use crate::process::SimClock;
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
@@ -50,6 +51,7 @@ pub(crate) struct User {
     lease_store: Option<Arc<LeaseStore>>,
     clock: SimClock,
     plan: Arc<Plan>,
+    habits: Habits,
     process: usize,
     incarnation: u32,
     /// Which store of its process it uses.
@@ -85,6 +87,7 @@ impl User {
             quorum,
             lease_store,
             clock,
+            habits: plan.habits_of(process),
             plan,
             process,
             incarnation,
@@ -100,7 +103,7 @@ impl User {
     /// Uses locks until faults end, and then acquires each lock once more.
     pub(crate) async fn run(mut self) {
         while !self.faults_ended() {
-            let rest = self.rng.up_to(self.habits().idle);
+            let rest = self.rng.up_to(self.habits.idle);
             self.pause(rest).await;
             self.sleep_through_lull().await;
             if self.faults_ended() || self.is_shut_down() {
@@ -110,7 +113,8 @@ impl User {
         }
         self.end_of_faults().await;
         if !self.is_shut_down() {
-            let plain_locks = if self.plan.has_crowd() { 0 } else { self.plan.locks };
+            let uses_plain_locks = !self.plan.has_crowd() && self.plan.scene.is_none();
+            let plain_locks = if uses_plain_locks { self.plan.locks } else { 0 };
             for number in 0..plain_locks {
                 self.final_lock(number).await;
             }
@@ -133,6 +137,9 @@ impl User {
     }
 
     async fn round(&mut self) {
+        if let Some(scene) = self.plan.scene {
+            return self.scene_round(scene).await;
+        }
         if let Some(leases) = self.lease_store.clone()
             && self.rng.chance(70)
         {
@@ -179,7 +186,7 @@ impl User {
         ]);
         let options = self.draw_options(which);
         if let Some(guard) = self.acquire(&options, which, mode).await {
-            let longest = self.habits().hold;
+            let longest = self.habits.hold;
             let time = self.rng.up_to(longest);
             // With writes at both ends of a hold, the next holder's claim can race with a row.
             let writes_table = self.plan.table && which == 0;
@@ -253,6 +260,7 @@ impl User {
             LockOrElection::Lock(options.lock.clone().owner(label))
         };
         let limit = self.draw_timeout();
+        self.with_world(|world| world.expect_return(call, mode, limit, Claim::ALONE));
         let clock = self.clock.clone();
         let result: Option<Result<AnyGuard>> = match mode {
             Mode::Forever => Some(wanted.acquire().await),
@@ -330,7 +338,7 @@ impl User {
             if self.faults_ended() || self.clock_now() >= until {
                 break;
             }
-            let longest = self.habits().check_interval;
+            let longest = self.habits.check_interval;
             let pause = self.rng.up_to(longest);
             let lost = held.guard.lost();
             let clock = self.clock.clone();
@@ -502,7 +510,7 @@ impl User {
     }
 
     fn draw_options(&mut self, which: usize) -> AcquireOptions {
-        let habits = *self.habits();
+        let habits = self.habits;
         let ttl = self.ttl();
         let manual = self.rng.chance(habits.manual);
         let mut limited = false;
@@ -535,6 +543,9 @@ impl User {
 
     /// Draws a timeout. It often ends while the write is in flight.
     fn draw_timeout(&mut self) -> Duration {
+        if self.plan.processes[self.process].part == Part::Newcomer {
+            return self.rng.between(self.plan.ttl * 2 / 5, self.plan.ttl * 4 / 5);
+        }
         let longest = match self.rng.below(4) {
             0 => Duration::ZERO,
             1 | 2 => self.plan.round_trip(),
@@ -568,10 +579,6 @@ impl User {
             let faults_ended = lock(&world).await_end_of_faults(user, context.waker());
             if faults_ended { Poll::Ready(()) } else { Poll::Pending }
         })
-    }
-
-    fn habits(&self) -> &Habits {
-        &self.plan.habits
     }
 
     fn faults_ended(&self) -> bool {
@@ -618,8 +625,10 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
         Break::expecting(holder.token)
     };
     let order = if crate::plan::faults::breaks_now(clock.process) { order.now() } else { order };
+    let began = lock(&clock.world).now;
     let result = lock_.break_lease(order.reason("the simulation").by("an operator")).await;
     let mut world = lock(&clock.world);
+    world.update_ends(clock.process, began, "a break", &result);
     match result {
         Ok(_) => world.count("breaks"),
         Err(error) => world.judge_error(clock.process, "a break", error.kind()),

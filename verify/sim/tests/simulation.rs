@@ -12,8 +12,14 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// 63,011,619: a throttled renewal before a release was repeated without a pause. 63,003,991 and
 /// 63,013,944: a `LeaseStore` used an id again whose entry had dropped out of the history. 63,007,858 and
 /// 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned. 63,038,936: a ticket
-/// whose deletion was denied held up the queue until it expired.
+/// whose deletion was denied held up the queue until it expired. 12 and 126: an old listing reset the count of
+/// unlisted turns. 505: a release made its process forget a priority ticket. 1,609: without times, a dead ticket
+/// that had gone ahead of a waiter was timed too late.
 const REGRESSIONS: &[u64] = &[
+    12,
+    126,
+    505,
+    1_609,
     2_369,
     63_011_619,
     63_003_991,

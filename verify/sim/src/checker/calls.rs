@@ -1,13 +1,11 @@
 //! Follows each call that tries to acquire a lock, from its start to its result.
 //!
-//! The checker verifies three things here. An error must be explained by something that happened in
-//! the run. An undisturbed waiter must replace a dead holder, or take a free lock, in time. And a
-//! call that failed or was dropped must not leave its entry in the record. The last two have
-//! deadlines, so they are scheduled as events and checked when their time has come.
+//! The checker verifies two things here. An error must be explained by something that happened in
+//! the run. And a call that failed or was dropped must not leave its entry in the record. That has
+//! a deadline, so it is scheduled as an event and checked when its time has come.
 
 use std::time::Duration;
 
-use leaselock::internals::record::Kind;
 use leaselock::{ErrorKind, HolderId};
 
 use super::Checker;
@@ -15,9 +13,9 @@ use super::ledger::grants::LEASE_STORE_CALL;
 use super::ledger::history::UserEvent;
 use super::ledger::locks::{Acquisition, QuorumRole};
 use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
-use super::queue::{BENEFIT_OF_DOUBT, Obstacles, POLL};
+use super::queue::POLL;
 use crate::clock::Time;
-use crate::events::{Check, DeadEntry, Event, Events, Vacancy};
+use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
 
 impl Checker {
@@ -159,121 +157,18 @@ impl Checker {
         }
     }
 
-    /// Schedules a check that a waiter replaces the dead holders of this process in time.
-    pub(crate) fn expect_successors(&mut self, now: Time, process: usize, events: &mut Events) {
-        self.expect_shards_to_move(now, process, events);
-        for (lock, tracked) in self.locks.iter().enumerate() {
-            let Some(record) = &tracked.record else { continue };
-            let Some(lease) = record.holders.first() else { continue };
-            // With a live holder beside it, the dead one may be in nobody's way.
-            let is_its = |lease| self.process_of_entry(lease) == Some(process);
-            if tracked.quorum_role == QuorumRole::Member || !record.holders.iter().all(is_its) {
-                continue;
-            }
-            // A session may have been renewed after the first poll. The waiter then watches it once
-            // more.
-            let watches = if record.holders.iter().any(|it| it.session.is_some()) { 2 } else { 1 };
-            let ttl = record.holders.iter().map(|it| it.ttl).max().unwrap_or_default();
-            let wait = (ttl.mul_f64(1.02) + Duration::from_millis(50)) * watches;
-
-            let dead =
-                DeadEntry { id: lease.id, renewals: lease.renewals, ticket: lease.ticket_id() };
-            self.expect_successor(now, lock, Some(dead), wait, events);
-        }
-    }
-
-    /// Schedules a check that a waiter takes the lock in time, if the last write has left it free.
-    pub(super) fn expect_taker(&self, now: Time, lock: usize, events: &mut Events) {
-        let tracked = &self.locks[lock];
-        let is_free = tracked.record.as_ref().is_some_and(|record| record.holders.is_empty());
-        if is_free && tracked.kind != Kind::Once && tracked.quorum_role == QuorumRole::None {
-            // A process that has handed the lock on among its tasks leaves it to others for a poll.
-            self.expect_successor(now, lock, None, POLL + BENEFIT_OF_DOUBT, events);
-        }
-    }
-
-    fn expect_successor(
-        &self,
-        now: Time,
-        lock: usize,
-        dead: Option<DeadEntry>,
-        wait: Duration,
-        events: &mut Events,
-    ) {
-        // The 100 ms allow for late timers.
-        let bound = (wait + POLL + Duration::from_millis(100)).mul_f64(self.slow_second);
-        // A waiter with a ticket also has to list the queue.
-        let due = now + bound + self.round_trip * 5;
-        let vacancy = Vacancy { lock, since: now, token: self.locks[lock].highest, dead, due };
-        events.add(due, Event::Check(Check::Successor(vacancy)));
-    }
-
     pub(crate) fn check(&mut self, now: Time, check: Check, hosts: &[Host], events: &mut Events) {
         match check {
             Check::Orphan { lock, id } => self.check_orphan(now, lock, id, hosts, events),
             Check::Successor(vacancy) => self.check_successor(now, vacancy, hosts, events),
+            Check::Return { call, may_pause } => {
+                self.check_return(now, (call, may_pause), hosts, events)
+            }
             Check::Ticket(id) => self.check_ticket(now, id, hosts, events),
             Check::Shards { member, died } => {
                 self.check_shards_moved(now, (member, died), hosts, events);
             }
         }
-    }
-
-    fn check_successor(
-        &mut self,
-        now: Time,
-        vacancy: Vacancy,
-        hosts: &[Host],
-        events: &mut Events,
-    ) {
-        let Vacancy { lock, since: died, dead, .. } = vacancy;
-        let tracked = &self.locks[lock];
-        let is_vacant = tracked.highest == vacancy.token
-            && tracked.record.as_ref().is_some_and(|record| match dead {
-                Some(dead) => record.entry(dead.id).is_some_and(|it| it.renewals == dead.renewals),
-                None => record.holders.is_empty(),
-            });
-        if dead.is_none() && !is_vacant {
-            return;
-        }
-
-        let waiter = self.calls.iter().find(|call| {
-            let host = &hosts[call.process];
-            // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
-            // not put the check off until the lease has ended.
-            let is_checking = host.checks_until > died
-                && host.check_began.is_some_and(|began| began <= died + self.grace());
-            call.lock == lock
-                && call.mode == Mode::Forever
-                && call.with.is_none()
-                && call.state == CallState::Pending
-                && call.began < died
-                && call.incarnation == host.incarnation
-                && host.state == State::Running
-                && host.late_until <= died
-                && !is_checking
-                && host.disturbed_at.is_none_or(|at| at <= died)
-        });
-        let Some(process) = waiter.map(|waiter| waiter.process) else { return };
-        self.counts.add("successions checked");
-        if !is_vacant {
-            return;
-        }
-
-        let Obstacles::Cost(cost) =
-            self.obstacles(lock, died, dead.and_then(|it| it.ticket), hosts)
-        else {
-            return;
-        };
-        if now < vacancy.due + cost {
-            return events.add(vacancy.due + cost, Event::Check(Check::Successor(vacancy)));
-        }
-        let promise =
-            if dead.is_some() { "every lease ends" } else { "a waiter takes a free lock" };
-        let key = self.locks[lock].key.clone();
-        self.violate(now, promise, || {
-            format!("nobody has used {key} since {:.3} s, and p{process} waits", died.as_secs_f64())
-        });
     }
 
     /// Schedules a check whether an abandoned acquisition is still in the record.

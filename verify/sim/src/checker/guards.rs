@@ -158,7 +158,7 @@ impl Checker {
     ) {
         self.guard_ends(now, number, hosts);
         self.handoff_holder_left(now, number, Some(reason));
-        self.judge_loss(now, number, reason);
+        self.judge_loss(now, number, reason, hosts);
     }
 
     /// A detached lease was resumed.
@@ -238,6 +238,7 @@ impl Checker {
         match release {
             Some(Ok(ReleaseOutcome::Released)) => {
                 self.counts.add("releases");
+                self.judge_release(now, number, true, hosts);
                 self.check_quorum_release(now, number);
                 let record = self.locks[lock].record.as_ref();
                 let there = record.and_then(|record| record.entry(id));
@@ -252,8 +253,11 @@ impl Checker {
                 }
             }
             Some(_) => match loss {
-                Some(reason) => self.judge_loss(now, number, reason),
-                None => self.counts.add("releases unconfirmed"),
+                Some(reason) => self.judge_loss(now, number, reason, hosts),
+                None => {
+                    self.counts.add("releases unconfirmed");
+                    self.judge_release(now, number, false, hosts);
+                }
             },
             None => self.counts.add("releases dropped"),
         }
@@ -360,7 +364,12 @@ impl Checker {
         }
     }
 
-    fn judge_loss(&mut self, now: Time, number: usize, reason: &LossReason) {
+    fn judge_loss(&mut self, now: Time, number: usize, reason: &LossReason, hosts: &[Host]) {
+        if let LossReason::Expired | LossReason::Unreachable { .. } | LossReason::TakenOver { .. } =
+            reason
+        {
+            self.judge_expiry(now, number, &reason.to_string(), hosts);
+        }
         let guard = &self.guards[number];
         let (lock, id, process) = (guard.lock, guard.id, guard.process);
         let tracked = &self.locks[lock];

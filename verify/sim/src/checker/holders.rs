@@ -54,6 +54,10 @@ impl Checker {
     ) {
         let tracked = &mut self.locks[lock];
         tracked.largest_limit = tracked.largest_limit.max(after.limit);
+        let is_free = before.is_some_and(|before| before.holders.is_empty());
+        if writer.operator && is_free {
+            tracked.emptied_until = after.queue_from;
+        }
         for session in after.holders.iter().filter_map(|lease| lease.session) {
             self.sessions.mark_named(session);
         }
@@ -64,6 +68,16 @@ impl Checker {
         self.judge_turns(now, lock, &change.entered);
         self.judge_leavers(now, lock, writer, after, &change);
         self.count_turns(writer, holders_before, after, &change);
+        if !writer.operator
+            && change.entered.iter().all(|it| self.process_of_entry(it) != Some(writer.process))
+        {
+            let has_expired = |lease: &&HolderEntry| {
+                after.history_entry(lease.id).is_some_and(|past| past.ended == EndReason::Expired)
+            };
+            if change.left.iter().any(has_expired) {
+                self.counts.add("expired entries removed for another waiter");
+            }
+        }
         self.count_crowd(after, &change);
         if before.is_some_and(|before| before.limit != after.limit) {
             self.counts.add("resizes");

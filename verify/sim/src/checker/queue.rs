@@ -2,8 +2,8 @@
 //!
 //! A ticket is a session, so `sessions` checks who renews, ends and deletes it. This module checks
 //! what only holds for tickets. A process must not keep one that it no longer needs, nor leave one
-//! behind when it shuts down. And in a run without faults, nobody may pass a waiter whose ticket has
-//! been in the queue for some time.
+//! behind when it shuts down. And in a calm run, a waiter with a ticket may be passed only a few times,
+//! and not at all once its ticket has been in the queue for some time.
 
 use std::time::Duration;
 
@@ -19,24 +19,24 @@ use crate::clock::Time;
 use crate::events::{Check, Event, Events};
 use crate::host::Host;
 
-/// The longest pause between two polls of a waiter: 5 s, or 7.5 s after many polls.
-pub(super) const POLL: Duration = Duration::from_millis(7500);
+/// The longest pause between two polls of a waiter.
+pub(super) const POLL: Duration = Duration::from_secs(5);
 
 /// For how long waiters assume that one who could have the lock is about to take it.
 pub(super) const BENEFIT_OF_DOUBT: Duration = Duration::from_secs(1);
 
-/// The tickets that may have held up a waiter.
-pub(super) enum Obstacles {
-    /// One belongs to a process that lives but was disturbed, so there is no bound.
-    Unbounded,
-    /// Those of dead waiters and of waiters that have left may have cost this much time.
-    Cost(Duration),
-}
+/// How many writes may let later callers pass a ticket in a calm run. Others "see its ticket within
+/// eight turns".
+const MOST_PASSES: u32 = 8;
+
+const LONGEST_WAITING_TTL: Duration = Duration::from_secs(60);
 
 /// The key of the lock, and the ticket, if `key` is in the folder of a queue.
-pub(super) fn ticket_at(key: &str) -> Option<(&str, Ticket)> {
-    let (lock, name) = key.strip_prefix(".leaselock/queue/")?.rsplit_once('/')?;
-    Some((lock, Ticket::from_name(name.strip_suffix(".session")?)?))
+pub(super) fn ticket_at(key: &str) -> Option<(String, Ticket)> {
+    // The stores of a quorum have prefixes.
+    let (prefix, rest) = key.split_once(".leaselock/queue/")?;
+    let (lock, name) = rest.rsplit_once('/')?;
+    Some((format!("{prefix}{lock}"), Ticket::from_name(name.strip_suffix(".session")?)?))
 }
 
 impl Checker {
@@ -50,8 +50,19 @@ impl Checker {
         events: &mut Events,
     ) {
         let id = ticket.id;
+        let is_served = self.tickets.get(&id).is_some_and(|tracked| tracked.served.is_some());
+        if self.sessions.ttl(id) > LONGEST_WAITING_TTL {
+            self.counts.add("writes of an extended ticket");
+            if !is_served {
+                let name = ticket.name().to_owned();
+                self.violate(now, "a ticket that waits has a TTL of at most 60 s", || name);
+            }
+        }
         if self.tickets.contains_key(&id) {
             return;
+        }
+        if ticket.has_priority() {
+            self.judge_new_priority(now, lock, writer.process);
         }
         let tracked = TrackedTicket {
             call: self.call_on(lock, &ticket.owner()),
@@ -59,9 +70,11 @@ impl Checker {
             lock,
             process: writer.process,
             incarnation: writer.incarnation,
+            is_operators: writer.operator,
             sent: writer.sent,
             created: now,
-            is_served: false,
+            served: None,
+            passes: 0,
             unneeded_since: None,
         };
         self.tickets.insert(id, tracked);
@@ -74,7 +87,7 @@ impl Checker {
         let Some(tracked) = self.tickets.get(&id) else { return };
         if tracked.process != process {
             self.counts.add("dead tickets removed");
-        } else if !tracked.is_served {
+        } else if tracked.served.is_none() {
             self.counts.add("tickets withdrawn");
         }
     }
@@ -83,12 +96,19 @@ impl Checker {
     pub(super) fn judge_turns(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         for lease in entered {
             if let Some(tracked) = self.tickets.get_mut(&id_at_token(lease.id, lease.token)) {
-                let was_served = std::mem::replace(&mut tracked.is_served, true);
+                let was_served = tracked.served.is_some();
+                tracked.served.get_or_insert(now);
+                let has_priority = tracked.ticket.has_priority();
                 self.counts.add(if was_served {
                     "second turns of a ticket"
                 } else {
                     "turns of a queue"
                 });
+                if has_priority {
+                    self.violate(now, "a priority ticket is never admitted", || {
+                        lease.id.to_string()
+                    });
+                }
             }
             if let Some(ticket) = lease.ticket_id()
                 && self.tickets.get(&ticket).is_none_or(|tracked| tracked.lock != lock)
@@ -98,36 +118,47 @@ impl Checker {
                 });
             }
         }
-        if !self.is_calm {
-            return;
+        if self.is_calm {
+            self.judge_order(now, lock, entered);
         }
+    }
+
+    /// Checks the waiters that one write has passed, by letting in callers that began after their
+    /// tickets were in the queue. That may happen only a few times, and only to a young ticket.
+    fn judge_order(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
+        let calls = entered.iter().filter_map(|lease| self.call_on(lock, &lease.owner));
+        // "A `LeaseStore` ignores the queue of a lock, so it can overtake waiters."
+        let Some(latest) = calls.filter(|call| !self.calls[*call].uses_lease_store).max() else {
+            return;
+        };
+        let began = self.calls[latest].began;
+        self.counts.add("turns whose order was checked");
 
         // A newcomer learns of the queue from the record, so the first waiter needs time to mark that.
         // It may learn only from its next poll that it has become the first.
         let notice = POLL + (BENEFIT_OF_DOUBT + self.round_trip * 8) * 2;
-        for lease in entered {
-            let Some(call) = self.call_on(lock, &lease.owner) else { continue };
-            // "A `LeaseStore` ignores the queue of a lock, so it can overtake waiters."
-            if self.calls[call].uses_lease_store {
+        let mut broken = None;
+        for (id, other) in &mut self.tickets {
+            let waits = other.served.is_none()
+                && other.call.is_some_and(|call| self.calls[call].state == CallState::Pending)
+                && !self.sessions.is_over(*id)
+                && Some(other.ticket.since) >= self.locks[lock].emptied_until;
+            if other.lock != lock || other.created >= began || !waits {
                 continue;
             }
-            let began = self.calls[call].began;
-            let mut earlier = self
-                .tickets
-                .values()
-                .filter(|other| other.lock == lock && other.created + notice < began)
-                .filter(|other| other.created < now && other.call != Some(call))
-                .filter(|other| {
-                    other.call.is_some_and(|it| self.calls[it].state == CallState::Pending)
-                });
-            let passed = earlier.find(|other| !other.is_served).map(|it| it.ticket.owner().label);
-
-            self.counts.add("turns whose order was checked");
-            if let Some(passed) = passed {
-                self.violate(now, "without faults no holder passes an earlier waiter", || {
-                    format!("{} entered past {passed}", lease.owner.label)
-                });
+            other.passes += 1;
+            self.counts.add("waiters passed");
+            if other.passes == MOST_PASSES / 2 {
+                self.counts.add("waiters passed several times");
             }
+            if other.created + notice < began {
+                broken = Some(("without faults no holder passes an earlier waiter", other.call));
+            } else if other.passes > MOST_PASSES {
+                broken = Some(("a waiter with a ticket is passed only a few times", other.call));
+            }
+        }
+        if let Some((promise, Some(passed))) = broken {
+            self.violate(now, promise, || format!("c{latest} entered past c{passed}"));
         }
     }
 
@@ -142,56 +173,9 @@ impl Checker {
         let has_old_ticket = self.tickets.values().filter(|ticket| ticket.call == call).count() > 1;
         self.tickets.values().any(|other| {
             let is_of_another = other.call.is_none() || other.call != call || has_old_ticket;
-            other.lock == lock && other.ticket.since == since && is_of_another
+            let is_sign = other.ticket.since == since && !other.ticket.has_priority();
+            other.lock == lock && is_sign && is_of_another
         })
-    }
-
-    /// The tickets of `lock` that existed at some time after `since`, apart from `except`.
-    pub(super) fn obstacles(
-        &self,
-        lock: usize,
-        since: Time,
-        except: Option<HolderId>,
-        hosts: &[Host],
-    ) -> Obstacles {
-        let mut cost = Duration::ZERO;
-        for (id, tracked) in &self.tickets {
-            // A listing is used for 2 s, so a ticket that has gone may still get a turn.
-            let deleted = self.sessions.deleted_at(*id);
-            let is_long_gone = deleted.is_some_and(|at| at + self.grace() < since);
-            if tracked.lock != lock || Some(*id) == except || is_long_gone {
-                continue;
-            }
-            let host = &hosts[tracked.process];
-            let is_dead = tracked.has_lost_its_process(host);
-            if !is_dead && host.troubled_until() > since {
-                return Obstacles::Unbounded;
-            }
-
-            // A newcomer whose clock is behind goes before earlier waiters, and starts its own timer. The
-            // holder's TTL is at most twice the usual one.
-            let is_new = |id| self.sessions.origin(id).is_some_and(|(_, opened)| opened > since);
-            let has_overtaken = self.tickets.iter().any(|(other, earlier)| {
-                earlier.lock == lock
-                    && !is_new(*other)
-                    && tracked.ticket.since < earlier.ticket.since
-            });
-            if is_new(*id) && has_overtaken {
-                cost += self.ttl.mul_f64(2.04) + POLL;
-            }
-
-            // Its owner may have given it up, and have been denied the deletion.
-            let is_stale = self.sessions.last_renewal(*id).sent + tracked.ticket.ttl < since;
-            let is_unused =
-                is_stale || tracked.unneeded_since.is_some() || self.sessions.is_copy(*id);
-            if is_dead || is_unused || self.sessions.is_over(*id) {
-                cost += POLL + BENEFIT_OF_DOUBT + self.round_trip * 4;
-            }
-            if is_dead || is_unused || self.sessions.has_expired(*id) {
-                cost += (tracked.ticket.ttl.mul_f64(1.02) + Duration::from_millis(50)) * 2;
-            }
-        }
-        Obstacles::Cost(cost.mul_f64(self.slow_second))
     }
 
     /// Checks that a ticket is still needed, and schedules the next check.
@@ -202,15 +186,19 @@ impl Checker {
         hosts: &[Host],
         events: &mut Events,
     ) {
-        let tracked = &self.tickets[&id];
+        let tracked = &self.tickets[&id].clone();
         let host = &hosts[tracked.process];
         if self.sessions.is_over(id) || tracked.has_lost_its_process(host) {
             return;
         }
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
 
+        if tracked.ticket.has_priority() {
+            self.check_priority_age(now, tracked, hosts);
+        }
+
         let unneeded_since = tracked.unneeded_since.unwrap_or(now);
-        let is_needed = self.is_needed(tracked);
+        let is_needed = self.is_needed(now, tracked);
         let settled = unneeded_since.max(host.troubled_until()) + self.grace();
         let is_renewed = self.sessions.last_renewal(id).sent > settled;
         let is_left = now >= settled && self.must_be_deleted(tracked, host);
@@ -226,8 +214,9 @@ impl Checker {
     /// Checks that a process which has shut down has left no ticket.
     pub(crate) fn process_shut_down(&mut self, now: Time, process: usize, hosts: &[Host]) {
         let host = &hosts[process];
-        let is_its =
-            |it: &&TrackedTicket| it.process == process && it.incarnation == host.incarnation;
+        let is_its = |it: &&TrackedTicket| {
+            it.process == process && it.incarnation == host.incarnation && !it.is_operators
+        };
         let left = self.tickets.values().filter(is_its).find(|tracked| {
             !self.sessions.is_over(tracked.ticket.id) && self.must_be_deleted(tracked, host)
         });
@@ -240,7 +229,7 @@ impl Checker {
     pub(crate) fn count_waiting_process(&mut self, process: usize, event: &str) {
         let waits = |tracked: &TrackedTicket| {
             tracked.process == process
-                && !tracked.is_served
+                && tracked.served.is_none()
                 && tracked.call.is_some_and(|call| self.calls[call].state == CallState::Pending)
                 && !self.sessions.is_over(tracked.ticket.id)
         };
@@ -250,7 +239,10 @@ impl Checker {
     }
 
     /// Whether an entry is under the ticket, or a call may still use it.
-    fn is_needed(&self, tracked: &TrackedTicket) -> bool {
+    fn is_needed(&self, now: Time, tracked: &TrackedTicket) -> bool {
+        if tracked.ticket.has_priority() {
+            return self.needs_priority(now, tracked);
+        }
         let mut holders = self.locks[tracked.lock].record.iter().flat_map(|record| &record.holders);
         if holders.any(|lease| lease.session == Some(tracked.ticket.id)) {
             return true;

@@ -42,10 +42,16 @@ impl Checker {
             return;
         };
         self.judge_session_write(now, writer, ticket.id, body);
+        if self.sessions.is_over(ticket.id)
+            && self.sessions.was_deleted(ticket.id)
+            && !self.sessions.is_copy(ticket.id)
+        {
+            self.counts.add("tickets closed by a write");
+        }
         if lock == ShardGroup::KEY {
             return;
         }
-        let Some(lock) = self.lock_of(lock) else {
+        let Some(lock) = self.lock_of(&lock) else {
             return self.violate(now, "a ticket is in the queue of a lock", || key.to_owned());
         };
         self.ticket_applied(now, lock, writer, ticket, events);
@@ -65,12 +71,15 @@ impl Checker {
         self.request_poll_of_shards();
         self.sessions.note_marks(writer, &record);
         let is_open = !record.holders.is_empty();
+        let ttl = record.holders.first().map(|lease| lease.ttl).unwrap_or_default();
         let Some(tracked) = self.sessions.all.get_mut(&session) else {
             let tracked = TrackedSession {
                 process,
+                is_operators: operator,
                 opened: sent,
                 is_open,
                 lease: record.holders.first().cloned(),
+                ttl,
                 renewed: now,
                 last_renewal: Renewal { sent, applied: now },
                 named: false,
@@ -84,8 +93,9 @@ impl Checker {
         };
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, is_open), tracked.process);
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
+        tracked.ttl = tracked.ttl.max(ttl);
         tracked.is_copy |= deleted;
-        let is_copy = tracked.is_copy;
+        let (is_copy, is_operators) = (tracked.is_copy, tracked.is_operators);
         let is_expiry = record.history.last().is_some_and(|past| past.ended == EndReason::Expired);
         if was_open && !is_open {
             tracked.ended_at = Some(now);
@@ -106,6 +116,8 @@ impl Checker {
             tracked.last_renewal = Renewal { sent, applied: now };
         }
         match (was_open, is_open) {
+            // An operator renews its priority ticket.
+            (true, true) if operator && is_operators && owner == process => {}
             (true, true) if operator && is_same => self.counts.add("sessions told of a break"),
             (true, false) if !is_expiry && owner == process => self.counts.add("sessions released"),
             (true, false) => self.counts.add("sessions ended by contenders"),
@@ -250,7 +262,9 @@ impl Checker {
         for (number, status) in answers {
             self.update_guard_status(now, number, status);
             // With late renewals, "`lost()` then waits for the store's answer".
-            if !is_overdue(&self.guards[number].status) {
+            if is_overdue(&self.guards[number].status) {
+                self.judge_expiry(now, number, "it is overdue", hosts);
+            } else {
                 self.check_session_loss_reported(now, number, hosts);
             }
         }

@@ -68,17 +68,37 @@ impl Checker {
         self.judge_results(now, lock, process, &record);
         let previous = self.locks[lock].record.take();
         self.judge_holders(now, lock, writer, previous.as_ref(), &record);
+        if self.shows_life(previous.as_ref(), &record, hosts) {
+            self.locks[lock].used = now;
+        }
         self.locks[lock].record = previous;
         let entered = self.admit(now, lock, writer, &record, events);
         self.retire(now, lock, writer, &record);
         self.locks[lock].record = Some(record);
         self.locks[lock].written = now;
         self.note_reserved(lock);
-        self.expect_taker(now, lock, events);
+        self.expect_taker(now, lock, hosts, events);
         self.check_trust(now, lock, hosts);
         if entered && !self.locks[lock].is_polled {
             self.check_losses_reported(now, lock, hosts);
         }
+    }
+
+    /// Whether a write does more than remove expired entries, or admit waiters that are gone.
+    fn shows_life(&self, before: Option<&Record>, after: &Record, hosts: &[Host]) -> bool {
+        let Some(before) = before else { return true };
+        let is_new_or_renewed = |lease: &HolderEntry| match before.entry(lease.id) {
+            Some(old) => old.renewals != lease.renewals || old.released_at != lease.released_at,
+            None => !self.is_under_lost_ticket(lease, hosts),
+        };
+        let is_given_back = |lease: &HolderEntry| {
+            let has_expired =
+                after.history_entry(lease.id).is_some_and(|past| past.ended == EndReason::Expired);
+            after.entry(lease.id).is_none()
+                && !has_expired
+                && !self.is_under_lost_ticket(lease, hosts)
+        };
+        after.holders.iter().any(is_new_or_renewed) || before.holders.iter().any(is_given_back)
     }
 
     /// Registers the holders in the record. Returns whether one is new.

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
+use super::faults::FaultKind;
+use super::uneven::Uneven;
 use super::{
-    Habits, HandoffPlan, Latency, OncePlan, Plan, ProcessPlan, SessionLocksPlan, StorePlan,
+    Habits, HandoffPlan, Latency, OncePlan, Part, Plan, ProcessPlan, SessionLocksPlan, StorePlan,
     schedule,
 };
 use crate::clock::Rate;
@@ -27,6 +29,8 @@ impl Plan {
     pub(crate) fn of_seed(seed: u64, options: &Options) -> Self {
         let mut rng = stream(seed, &[1]);
         let seconds = rng.one_of(&[1, 2, 3, 5, 10, 10, 10, 20, 20, 30, 30, 60]);
+        let uneven = Uneven::draw(seed);
+        let seconds = uneven.as_ref().and_then(|uneven| uneven.ttl).unwrap_or(seconds);
         let ttl = Duration::from_secs(seconds);
         let exact = rng.chance(5);
         let rates = Rates::draw(&mut rng, options.rates_beyond, exact);
@@ -50,6 +54,8 @@ impl Plan {
             pruning: None,
             detaches: stream(seed, &[19]).chance(30),
             table: stream(seed, &[9]).chance(30),
+            scene: None,
+            has_stalls: false,
             is_calm: false,
             ttl,
             processes,
@@ -70,19 +76,37 @@ impl Plan {
         plan.add_lease_stores();
 
         let calm_runs = if plan.session_locks.is_some() { 12 } else { 2 };
-        if stream(seed, &[23]).chance(calm_runs) {
-            plan.calm_down();
-            return plan;
+        match uneven {
+            Some(uneven) => {
+                if uneven.apply(&mut plan) {
+                    plan.add_faults();
+                }
+            }
+            None if stream(seed, &[23]).chance(calm_runs) => plan.calm_down(),
+            None => plan.add_faults(),
         }
-        plan.faults = schedule::schedule(&plan, &mut stream(seed, &[2]));
-        plan.faults.extend(schedule::session_lock_breaks(&plan, &mut stream(seed, &[11])));
-        plan.faults.extend(schedule::quorum_outages(&plan, &mut stream(seed, &[13])));
-        plan.faults.extend(schedule::slow_reader(&plan, &mut stream(seed, &[18])));
-        plan.faults.extend(schedule::queue_faults(&plan, &mut stream(seed, &[24])));
-        plan.faults.extend(schedule::crowd_faults(&plan, &mut stream(seed, &[25])));
-        plan.faults.extend(schedule::slow_table(&plan, &mut stream(seed, &[26])));
-        plan.add_pruning(&mut stream(seed, &[27]));
         plan
+    }
+
+    fn add_faults(&mut self) {
+        let rng = |purpose| stream(self.seed, &[purpose]);
+        let mut faults = schedule::schedule(self, &mut rng(2));
+        faults.extend(schedule::session_lock_breaks(self, &mut rng(11)));
+        faults.extend(schedule::quorum_outages(self, &mut rng(13)));
+        faults.extend(schedule::slow_reader(self, &mut rng(18)));
+        faults.extend(schedule::queue_faults(self, &mut rng(24)));
+        faults.extend(schedule::crowd_faults(self, &mut rng(25)));
+        faults.extend(schedule::slow_table(self, &mut rng(26)));
+        // Short-lived users shut their own stores down.
+        faults.retain(|fault| match fault.kind {
+            FaultKind::ShutDown { process, .. } => !self.processes[process].is_short_lived,
+            _ => true,
+        });
+        self.faults.extend(faults);
+
+        if self.scene.is_none() {
+            self.add_pruning(&mut stream(self.seed, &[27]));
+        }
     }
 
     /// Gives a crowd its users. They make many requests, so the run is shorter and has no quorum.
@@ -120,17 +144,6 @@ impl Plan {
         let certain = rng.below(self.processes.len());
         for (index, process) in self.processes.iter_mut().enumerate() {
             process.has_lease_store = index == certain || rng.chance(50);
-        }
-    }
-
-    /// Makes all clocks agree and all requests quick.
-    fn calm_down(&mut self) {
-        self.is_calm = true;
-        self.latency = self.latency.calm(self.ttl);
-        self.store.rate = 1_000_000;
-        for process in &mut self.processes {
-            process.rate = 1_000_000;
-            process.wall_offset = self.store.wall_offset;
         }
     }
 
@@ -238,6 +251,9 @@ fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPla
             renews_late: false,
             has_lease_store: false,
             max_timer_delay: rng.one_of(&[Duration::ZERO, Duration::from_millis(3)]),
+            latency: None,
+            part: Part::Usual,
+            is_short_lived: false,
         })
         .collect()
 }
@@ -256,6 +272,7 @@ fn store(rng: &mut SmallRng, rates: &Rates) -> StorePlan {
         rate: rates.one(rng),
         wall_offset: rng.up_to(Duration::from_secs(2)).as_micros() as i64,
         cloud: None,
+        dates_objects: true,
         whole_seconds: rng.chance(60),
         skew: if rng.chance(30) { Duration::from_secs(1) } else { Duration::ZERO },
         digests: rng.chance(50),
@@ -267,11 +284,12 @@ fn store(rng: &mut SmallRng, rates: &Rates) -> StorePlan {
 
 impl StorePlan {
     fn choose_cloud(&mut self, rng: &mut SmallRng) {
-        self.cloud = rng.one_of(&[Some(Cloud::S3), Some(Cloud::Azure), Some(Cloud::Google), None]);
-        if let Some(cloud) = self.cloud {
-            self.whole_seconds = true;
-            self.digests = cloud.has_digest_etags();
-        }
+        self.set_cloud(rng.one_of(&[
+            Some(Cloud::S3),
+            Some(Cloud::Azure),
+            Some(Cloud::Google),
+            None,
+        ]));
     }
 }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
+use super::Plan;
 use super::faults::{
     Failure, Fault, FaultKind, FaultTime, ListingFault, NetworkFaults, RequestFault, Target,
 };
-use super::{Plan, SessionLock};
 use crate::rng::Draw;
 
 /// Draws the faults of a run.
@@ -106,7 +106,7 @@ pub(crate) fn crowd_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
         let kind = if rng.chance(50) {
             FaultKind::Pause { process, length: length(plan, rng) }
         } else {
-            let lock = plan.number_of(rng.one_of(&SessionLock::SHARED));
+            let lock = plan.number_of(rng.one_of(plan.all_session_locks()));
             FaultKind::Break { process, lock, force: rng.chance(40) }
         };
         Fault { time: FaultTime::At(rng.up_to(plan.length)), kind }

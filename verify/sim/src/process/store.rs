@@ -4,6 +4,7 @@
 //! and waits for the answer, which may never come.
 
 use std::fmt;
+use std::future::ready;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -162,6 +163,16 @@ impl ObjectStore for SimStore {
         })
         .try_flatten()
         .boxed()
+    }
+
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        lock(&self.world).count("listings with an offset");
+        let offset = offset.clone();
+        self.list(prefix).try_filter(move |object| ready(object.location > offset)).boxed()
     }
 
     async fn list_with_delimiter(&self, _prefix: Option<&Path>) -> Result<ListResult> {

@@ -34,7 +34,7 @@ impl User {
 
     async fn resume(&mut self, number: usize, lock: &Lock, holder: HolderId) -> Option<Held> {
         let tries = if self.rng.chance(20) { 0 } else { TRIES };
-        let longest = self.habits().idle.min(self.ttl() * 2);
+        let longest = self.habits.idle.min(self.ttl() * 2);
         let rest = self.rng.up_to(longest);
         self.pause(rest).await;
         for _ in 0..tries {

@@ -28,7 +28,7 @@ impl User {
             };
             let options = self.handoff_options(which);
             let Some(held) = self.acquire(&options, which, mode).await else { continue };
-            let longest = if self.rng.chance(90) { plan.usual_hold } else { self.habits().hold };
+            let longest = if self.rng.chance(90) { plan.usual_hold } else { self.habits.hold };
             let time = self.rng.up_to(longest);
             self.hold_briefly(held, time).await;
         }
@@ -38,7 +38,7 @@ impl User {
 
     /// Options that all users of a group share. Otherwise they could not share a lease.
     pub(super) fn handoff_options(&mut self, which: usize) -> AcquireOptions {
-        let habits = *self.habits();
+        let habits = self.habits;
         let lock = self.lock(which).store_clock(self.rng.chance(habits.store_clock));
         let group = HandoffGroup {
             process: self.process,

@@ -22,7 +22,7 @@ struct LockPair {
 impl User {
     /// Acquires both locks and holds them for a while.
     pub(super) async fn multi_lock_round(&mut self) {
-        let (habits, ttl) = (*self.habits(), self.ttl());
+        let (habits, ttl) = (self.habits, self.ttl());
         let mode = self.rng.one_of(&[
             Mode::Forever,
             Mode::Forever,
@@ -132,7 +132,7 @@ impl User {
             if self.faults_ended() || self.clock_now() >= until {
                 break;
             }
-            let longest = self.habits().check_interval;
+            let longest = self.habits.check_interval;
             let pause = self.rng.up_to(longest);
             let (lost, clock, faults_ended) =
                 (both.guard.lost(), self.clock.clone(), self.end_of_faults());

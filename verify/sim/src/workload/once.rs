@@ -24,7 +24,7 @@ impl User {
             Mode::Dropped,
         ]);
         if let Some((run, number, result)) = self.start_run(mode).await {
-            let longest = self.habits().hold;
+            let longest = self.habits.hold;
             let time = self.rng.up_to(longest);
             self.run_and_record(run, number, result, time).await;
         }
@@ -93,7 +93,7 @@ impl User {
             if self.faults_ended() || self.clock_now() >= until {
                 break;
             }
-            let longest = self.habits().check_interval;
+            let longest = self.habits.check_interval;
             let pause = self.rng.up_to(longest);
             let (lost, clock, faults_ended) =
                 (run.guard().lost(), self.clock.clone(), self.end_of_faults());

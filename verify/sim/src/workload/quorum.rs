@@ -14,7 +14,7 @@ impl User {
     pub(super) async fn quorum_round(&mut self) {
         let Some(quorum) = self.quorum.clone() else { return };
         let mode = self.draw_mode();
-        let (habits, ttl) = (*self.habits(), self.ttl());
+        let (habits, ttl) = (self.habits, self.ttl());
         let options = LockOptions::new().ttl(ttl).store_clock(self.rng.chance(habits.store_clock));
         let limited = self.rng.chance(habits.max_hold);
         let limit = self.rng.between(ttl / 10, ttl * 2);

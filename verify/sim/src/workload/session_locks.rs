@@ -46,10 +46,11 @@ impl User {
     /// Acquires one of the locks, or several under an explicit session.
     pub(super) async fn session_lock_round(&mut self) {
         let Some(plan) = self.plan.session_locks else { return };
-        if self.rng.chance(if plan.has_crowd { 1 } else { 4 }) {
+        let has_semaphore = self.plan.all_session_locks().contains(&SessionLock::Semaphore);
+        if self.rng.chance(if plan.has_crowd { 1 } else { 4 }) && has_semaphore {
             self.resize().await;
         }
-        let longest = self.habits().hold;
+        let longest = self.habits.hold;
         let time = self.rng.up_to(longest);
         if self.rng.chance(plan.sessions) {
             return self.session_round(time).await;
@@ -61,6 +62,10 @@ impl User {
             if plan.has_crowd && self.rng.chance(90) { favourite } else { self.rng.one_of(locks) };
         let mode = self.draw_mode();
         let (request, limited) = self.draw_request(lock, None);
+        // A long hold of the whole lock would stop the traffic.
+        let is_brief = self.plan.has_steady_traffic()
+            && (request.claim().mode == LockMode::Exclusive || self.rng.chance(50));
+        let time = if is_brief { time / 50 } else { time };
         if let Ok(Some(held)) =
             self.acquire_watched(&request, self.plan.number_of(lock), (mode, limited), &[]).await
         {
@@ -159,7 +164,7 @@ impl User {
         lock: SessionLock,
         session: Option<&Session>,
     ) -> (LockRequest, bool) {
-        let habits = *self.habits();
+        let habits = self.habits;
         let (ttl, name) = (self.ttl(), lock.name());
         let limit = self.rng.between(ttl / 10, ttl * 2);
         let limited = self.rng.chance(habits.max_hold);
@@ -199,7 +204,8 @@ impl User {
             }
             SessionLock::Semaphore => {
                 let semaphore = self.semaphore(session);
-                let takes_one = self.plan.has_crowd() && self.rng.chance(90);
+                let is_busy = self.plan.has_crowd() || self.plan.has_steady_traffic();
+                let takes_one = is_busy && self.rng.chance(90);
                 let most = if takes_one { 1 } else { self.permits };
                 let permits = 1 + self.rng.below(most as usize) as u32;
                 (LockRequest::Permits(limit_hold(semaphore.permits(permits)), permits), limited)
@@ -207,7 +213,7 @@ impl User {
         }
     }
 
-    fn semaphore(&self, session: Option<&Session>) -> Semaphore {
+    pub(super) fn semaphore(&self, session: Option<&Session>) -> Semaphore {
         let name = SessionLock::Semaphore.name();
         match session {
             Some(session) => session.semaphore(name, self.permits),
@@ -218,7 +224,10 @@ impl User {
     async fn resize(&mut self) {
         let wanted =
             if self.permits.is_multiple_of(2) { self.permits + 1 } else { self.permits - 1 };
-        match self.semaphore(None).resize(wanted).await {
+        let began = self.with_world(|world| world.now);
+        let resized = self.semaphore(None).resize(wanted).await;
+        self.with_world(|world| world.update_ends(self.process, began, "a resize", &resized));
+        match resized {
             Ok(resized) => self.permits = resized.limit(),
             Err(error) => self.report_semaphore_error("a resize", &error),
         }
@@ -242,6 +251,7 @@ impl User {
     ) -> std::result::Result<Option<WatchedGuard>, Loss> {
         let call = self.begin_call(which, mode, limited);
         let limit = self.draw_timeout();
+        self.with_world(|world| world.expect_return(call, mode, limit, request.claim()));
         let clock = self.clock.clone();
         let acquiring = request.clone().owned_by(format!("c{call}")).acquire(mode, limit);
         let mut loss = None;
@@ -318,7 +328,10 @@ impl User {
             if guards.is_empty() || self.faults_ended() || self.clock_now() >= until {
                 break;
             }
-            let longest = self.habits().check_interval;
+            let longest = match self.plan.scene {
+                Some(_) => self.habits.check_interval.min(time * 2),
+                None => self.habits.check_interval,
+            };
             let pause = self.rng.up_to(longest);
             let (clock, faults_ended) = (self.clock.clone(), self.end_of_faults());
             tokio::select! {
@@ -347,6 +360,7 @@ impl User {
         // The result of the downgrade also reports a loss.
         self.with_world(|world| world.checker.guard_is_busy(number, true));
         // Unless the downgrade succeeds, the user drops the guard.
+        let began = self.with_world(|world| world.now);
         let downgrading = async move { guard.downgrade().await.map(|()| guard) };
         let downgraded = tokio::select! {
             biased;
@@ -357,6 +371,9 @@ impl User {
             downgraded = downgrading => Some(downgraded),
         };
         self.with_world(|world| world.checker.guard_is_busy(number, false));
+        if let Some(result) = &downgraded {
+            self.with_world(|world| world.update_ends(self.process, began, "a downgrade", result));
+        }
         match downgraded {
             Some(Ok(reader)) => {
                 self.with_world(|world| world.checker.downgraded(world.now, number));

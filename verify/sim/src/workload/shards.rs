@@ -73,7 +73,7 @@ impl User {
     /// whether that came before the worker lost its lease.
     async fn work(&mut self, worker: ShardWorker, until: Option<BootTime>) -> bool {
         let mut held: Vec<HeldShard> = Vec::new();
-        let longest = self.habits().check_interval / 2;
+        let longest = self.habits.check_interval / 2;
         let is_done = loop {
             if !worker.is_member() {
                 self.sit_out_pause(worker.watch()).await;

@@ -11,7 +11,7 @@ use leaselock::latch::LatchInfo;
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 
 use super::World;
-use crate::checker::{LatchCall, Observer, Outcome};
+use crate::checker::{Claim, LatchCall, Mode, Observer, Outcome};
 use crate::clock::Time;
 use crate::events::{Check, Event};
 use crate::plan::Plan;
@@ -37,6 +37,29 @@ impl World {
             self.checker.judge_denial(self.now, call, &self.hosts);
         }
         self.checker.call_ends(self.now, call, outcome, shut_down, &mut self.events);
+    }
+
+    /// Expects a call in this `mode` to return in time, if it does not wait, or only for `limit`.
+    pub(crate) fn expect_return(&mut self, call: usize, mode: Mode, limit: Duration, claim: Claim) {
+        let limit = match mode {
+            Mode::Once => Duration::ZERO,
+            Mode::Until => limit,
+            Mode::Forever | Mode::Dropped => return,
+        };
+        let (now, hosts) = (self.now, &self.hosts);
+        self.checker.expect_return(now, call, (limit, claim.mode), hosts, &mut self.events);
+    }
+
+    /// A break, a resize or a downgrade that `began` then has returned.
+    pub(crate) fn update_ends<T>(
+        &mut self,
+        process: usize,
+        began: Time,
+        what: &str,
+        result: &leaselock::Result<T>,
+    ) {
+        let error = result.as_ref().err().map(leaselock::Error::kind);
+        self.checker.judge_update(self.now, (process, began), what, error, &self.hosts);
     }
 
     pub(crate) fn judge_error(&mut self, process: usize, what: &str, kind: ErrorKind) {
@@ -172,7 +195,7 @@ impl World {
     }
 
     pub(crate) fn expect_successors(&mut self, process: usize) {
-        self.checker.expect_successors(self.now, process, &mut self.events);
+        self.checker.expect_successors(self.now, process, &self.hosts, &mut self.events);
     }
 
     /// A person deletes a record, but not in its first seconds. Tokens start from the store's time,

@@ -93,6 +93,14 @@ impl Route {
         self
     }
 
+    /// The same route if the request or its answer takes 1 to 5 s longer, as some do on a healthy
+    /// store.
+    pub(crate) fn with_stall(self, rng: &mut SmallRng) -> Self {
+        let by = rng.between(Duration::from_secs(1), Duration::from_secs(5));
+        let stall = rng.one_of(&[RequestFault::Late(by), RequestFault::SlowAnswer(by)]);
+        Self { plain: true, ..self.with_fault(stall) }
+    }
+
     /// The same route for a client that reports a failure after `limit` without an answer.
     pub(crate) fn with_client_timeout(mut self, limit: Duration) -> Self {
         if self.response == Response::Missing {

@@ -74,6 +74,9 @@ impl World {
             self.events.add(self.now + after, Event::Answer { request: number, reply });
         }
         self.count_route(&route);
+        if let Operation::Put { key, .. } = &operation {
+            self.checker.write_sent(self.now, process, key.as_ref());
+        }
         let request = Request {
             process,
             incarnation,
@@ -108,6 +111,9 @@ impl World {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
         }
+        if operation.key().contains(".leaselock/check") {
+            host.asked_for_check = Some(self.now);
+        }
         let mut nth = 0;
         if operation.is_of_interest() {
             let count = if writes { &mut host.writes } else { &mut host.reads };
@@ -115,13 +121,18 @@ impl World {
             *count += 1;
         }
         let mut rng = stream(plan.seed, &[3, process as u64, writes.into(), nth, self.sent]);
+        let latency = plan.latency_of(process);
         if self.faults_ended() {
-            return (plain(&plan.latency.calm(plan.ttl), &mut rng), nth);
+            return (plain(&latency.calm(plan.ttl), &mut rng), nth);
         }
-        let mut route = plain(&plan.latency, &mut rng);
+        let mut route = plain(&latency, &mut rng);
+        if plan.has_stalls && rng.chance(1) {
+            self.counts.add("requests stalled");
+            route = route.with_stall(&mut rng);
+        }
         let windows = self.fault_windows.iter();
         for window in windows.filter(|window| window.hits(self.now, process, operation)) {
-            route = route.with_network_faults(window.network_faults, &plan.latency, &mut rng);
+            route = route.with_network_faults(window.network_faults, &latency, &mut rng);
             match (window.target, route.response) {
                 (Target::WritesOf(_), Response::Failed { .. }) => {
                     self.counts.add("writes throttled")
@@ -159,6 +170,9 @@ impl World {
             && matches!(operation, Operation::List { .. } | Operation::Delete { .. });
         if matches!(route.response, Response::Failed { failure: Failure::Denied, .. }) {
             self.hosts[process].was_denied |= !is_optional;
+        }
+        if !route.plain {
+            self.hosts[process].faulty_at = Some(self.now);
         }
         if !route.plain || is_slow(&route, plan.ttl) {
             let host = &mut self.hosts[process];
@@ -307,6 +321,8 @@ impl World {
                 request.applied = true;
                 if given_up {
                     self.counts.add("late writes that were applied");
+                } else if request.route.plain {
+                    self.checker.write_won(request.process, operation.key());
                 }
             }
             (Err(_), true) => self.counts.add("duplicates refused after their own commit"),
@@ -353,6 +369,7 @@ impl World {
         if self.fault_windows.iter().any(muted) && !self.faults_ended() {
             self.counts.add("answers lost");
             let host = &mut self.hosts[process];
+            host.faulty_at = Some(self.now);
             host.late_until = host.late_until.max(self.now + host.recovery);
             if request.operation.is_check() {
                 host.checks_until = self.now + UNANSWERED_CHECK;

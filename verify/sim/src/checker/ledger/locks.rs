@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leaselock::HolderId;
+use leaselock::clock::WallTime;
 use leaselock::internals::record::{EndReason, Kind, Record};
 
 use super::history::Recording;
@@ -18,6 +19,8 @@ pub(crate) struct TrackedLock {
     pub(crate) record: Option<Record>,
     /// When the last write of its record was applied.
     pub(crate) written: Time,
+    /// When a write last showed a sign of life: an acquisition, a renewal or a release.
+    pub(crate) used: Time,
     /// Every acquisition that was ever in the record.
     pub(crate) acquisitions: BTreeMap<HolderId, Acquisition>,
     pub(crate) highest: u64,
@@ -39,6 +42,19 @@ pub(crate) struct TrackedLock {
     /// The largest limit that its record has had.
     pub(crate) largest_limit: u32,
     pub(crate) quorum_role: QuorumRole,
+    /// Where an operator has let its queue start, which puts earlier tickets out of it.
+    pub(crate) emptied_until: Option<WallTime>,
+    /// By process.
+    pub(crate) races: BTreeMap<usize, Races>,
+}
+
+/// The writes of one process for the record of one lock.
+#[derive(Debug, Default)]
+pub(crate) struct Races {
+    /// How many have been refused, have had a fault, or are on their way.
+    pub(crate) not_won: u32,
+    pub(crate) last_sent: Time,
+    pub(crate) priority_tickets: u32,
 }
 
 impl TrackedLock {
@@ -48,6 +64,7 @@ impl TrackedLock {
             key,
             record: None,
             written: Time::ZERO,
+            used: Time::ZERO,
             acquisitions: BTreeMap::new(),
             highest: 0,
             highest_trusted: 0,
@@ -60,6 +77,8 @@ impl TrackedLock {
             is_polled: false,
             largest_limit: 0,
             quorum_role: QuorumRole::None,
+            emptied_until: None,
+            races: BTreeMap::new(),
         }
     }
 }

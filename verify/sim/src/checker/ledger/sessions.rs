@@ -1,6 +1,7 @@
 //! The sessions and tickets on the store, and who has written them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use leaselock::HolderId;
 use leaselock::internals::record::{EndReason, HolderEntry, Record, Ticket};
@@ -30,12 +31,16 @@ pub(crate) struct Renewal {
 pub(crate) struct TrackedSession {
     /// The process that owns it.
     pub(crate) process: usize,
+    /// Whether it is the priority ticket of an operator in that process.
+    pub(crate) is_operators: bool,
     /// When that process sent its creation.
     pub(crate) opened: Time,
     /// Whether its lease is in the record.
     pub(crate) is_open: bool,
     /// Its lease, as it was last in the record.
     pub(crate) lease: Option<HolderEntry>,
+    /// The longest TTL of that lease.
+    pub(crate) ttl: Duration,
     /// Time of its owner's last write.
     pub(crate) renewed: Time,
     pub(crate) last_renewal: Renewal,
@@ -108,6 +113,11 @@ impl Sessions {
         self.all.get(&session).map(|tracked| tracked.last_renewal).unwrap_or_default()
     }
 
+    /// The longest TTL with which a session was opened or renewed.
+    pub(crate) fn ttl(&self, session: HolderId) -> Duration {
+        self.all.get(&session).map(|tracked| tracked.ttl).unwrap_or_default()
+    }
+
     pub(crate) fn note_marks(&mut self, writer: Writer, record: &Record) {
         if writer.operator {
             let ended = record.history.iter().filter(|past| past.ended == EndReason::Broken);
@@ -131,19 +141,24 @@ impl Sessions {
 /// All tickets of the run, by their ids.
 pub(crate) type Tickets = BTreeMap<HolderId, TrackedTicket>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TrackedTicket {
     pub(crate) ticket: Ticket,
     pub(crate) lock: usize,
     pub(crate) process: usize,
     pub(crate) incarnation: u32,
-    /// The call that took it. `None` for a call of a group that shares its leases.
+    /// Whether an operator took it, whose store is never shut down.
+    pub(crate) is_operators: bool,
+    /// The call that took it. `None` for a priority ticket, and for a call of a group that shares
+    /// its leases.
     pub(crate) call: Option<usize>,
     /// When its creation was sent, and when that was applied.
     pub(crate) sent: Time,
     pub(crate) created: Time,
-    /// Whether it has had a turn.
-    pub(crate) is_served: bool,
+    /// When it had its first turn.
+    pub(crate) served: Option<Time>,
+    /// How many writes have let later callers go first.
+    pub(crate) passes: u32,
     /// The first of the checks in a row at which nothing needed it.
     pub(crate) unneeded_since: Option<Time>,
 }

@@ -1,0 +1,72 @@
+//! Checks priority tickets, by which a process that keeps losing races asks all others to pause.
+//!
+//! Everybody waits for such a ticket. So a process may take one only after conflicts, and has to
+//! delete it soon. It is never admitted.
+
+use std::time::Duration;
+
+use super::Checker;
+use super::ledger::sessions::TrackedTicket;
+use crate::clock::Time;
+use crate::host::Host;
+
+/// The conflicts that each priority ticket has to be paid for with.
+const CONFLICTS: u32 = 2;
+
+impl Checker {
+    /// `process` sends a write of the object at `key`.
+    pub(crate) fn write_sent(&mut self, now: Time, process: usize, key: &str) {
+        let Some(lock) = self.lock_of(key) else { return };
+        let races = self.locks[lock].races.entry(process).or_default();
+        races.not_won += 1;
+        races.last_sent = now;
+    }
+
+    /// The store has applied that write, and nothing keeps its sender from learning that.
+    pub(crate) fn write_won(&mut self, process: usize, key: &str) {
+        let Some(lock) = self.lock_of(key) else { return };
+        let races = self.locks[lock].races.entry(process).or_default();
+        races.not_won = races.not_won.saturating_sub(1);
+    }
+
+    /// `process` has created a priority ticket for `lock`.
+    pub(super) fn judge_new_priority(&mut self, now: Time, lock: usize, process: usize) {
+        self.counts.add("priority tickets");
+        let races = self.locks[lock].races.entry(process).or_default();
+        races.priority_tickets += 1;
+        if races.not_won < races.priority_tickets * CONFLICTS {
+            let what = format!("p{process}: {races:?}");
+            self.violate(now, "a priority ticket is only taken after conflicts", || what);
+        }
+    }
+
+    /// Whether the owner of a priority ticket may still be trying to write.
+    pub(super) fn needs_priority(&self, now: Time, tracked: &TrackedTicket) -> bool {
+        let races = self.locks[tracked.lock].races.get(&tracked.process);
+        races.is_some_and(|races| now < races.last_sent + self.grace())
+    }
+
+    /// Checks a priority ticket that is still open. On a healthy store it has had its effect within
+    /// the time that a holder's TTL must allow for a renewal.
+    pub(super) fn check_priority_age(
+        &mut self,
+        now: Time,
+        tracked: &TrackedTicket,
+        hosts: &[Host],
+    ) {
+        let longest = (self.round_trip * 40 + Duration::from_secs(4)).mul_f64(self.slow_second);
+        if now > tracked.created + longest && self.is_healthy(tracked.process, tracked.sent, hosts)
+        {
+            let name = tracked.ticket.name().to_owned();
+            self.violate(now, "a priority ticket is gone soon on a healthy store", || name);
+        }
+    }
+
+    /// Whether a priority ticket has been in the queue of `lock` at some time `since` then.
+    pub(super) fn was_paused(&self, lock: usize, since: Time) -> bool {
+        self.tickets.values().any(|tracked| {
+            let is_gone = self.sessions.deleted_at(tracked.ticket.id).is_some_and(|at| at < since);
+            tracked.lock == lock && tracked.ticket.has_priority() && !is_gone
+        })
+    }
+}

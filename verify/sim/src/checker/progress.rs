@@ -1,0 +1,171 @@
+//! Checks that nothing depends on winning a race while the store is healthy.
+//!
+//! However busy others keep the record, a holder keeps its lease and its release is confirmed, an
+//! operator gets its write through, and a call that may not wait any longer returns. Distance from
+//! the store excuses none of this. Only a fault does, or a TTL that is too short for the distance.
+
+use std::time::Duration;
+
+use leaselock::ErrorKind;
+use leaselock::internals::record::Mode;
+
+use super::Checker;
+use super::ledger::locks::QuorumRole;
+use super::ledger::users::{CallState, TrackedCall};
+use crate::clock::Time;
+use crate::events::{Check, Event, Events};
+use crate::host::{Host, State};
+
+/// After its listings have failed, a process does without the queue for a minute, and so overlooks
+/// the tickets of others.
+const WITHOUT_QUEUE: Duration = Duration::from_secs(60);
+
+/// The longest pause of a process that waits for another's check of the store.
+const CHECK_POLL: Duration = Duration::from_secs(3);
+
+/// A hold during which others have acquired the lock this often was on a busy record.
+const BUSY: u64 = 20;
+
+impl Checker {
+    /// Whether `process` has run undisturbed `since` then, and no request of anybody had a fault.
+    /// A stall of another process is none.
+    pub(super) fn is_healthy(&self, process: usize, since: Time, hosts: &[Host]) -> bool {
+        let host = &hosts[process];
+        // A faulty request can arrive three TTLs late.
+        let aftermath = (WITHOUT_QUEUE + self.ttl * 3).mul_f64(self.slow_second);
+        let is_recovered = |host: &Host| host.faulty_at.is_none_or(|at| at + aftermath < since);
+        host.state == State::Running
+            && !host.shutting_down
+            && host.troubled_until() <= since
+            && hosts.iter().all(is_recovered)
+    }
+
+    /// Whether the holder of this guard is promised to keep its lease, and to get its release
+    /// through. That takes a TTL of 40 of its round trips, and 4 s more.
+    fn must_keep_lease(&self, number: usize, hosts: &[Host]) -> bool {
+        let guard = &self.guards[number];
+        let tracked = &self.locks[guard.lock];
+        let Some(acquisition) = tracked.acquisitions.get(&guard.id) else { return false };
+        let Some(call) = acquisition.call.map(|call| &self.calls[call]) else { return false };
+
+        // The users of the other locks may renew by hand, or not at all.
+        let is_renewed = tracked.is_polled && tracked.quorum_role == QuorumRole::None;
+        let is_near_enough =
+            guard.ttl >= hosts[guard.process].round_trip * 40 + Duration::from_secs(4);
+        // Its session may be older than the call.
+        let since = call.began.saturating_sub(guard.ttl);
+        is_renewed
+            && is_near_enough
+            && !self.sessions.is_marked(guard.id)
+            && self.is_healthy(guard.process, since, hosts)
+    }
+
+    /// The lease of a guard has run out, as `how` says.
+    pub(super) fn judge_expiry(&mut self, now: Time, number: usize, how: &str, hosts: &[Host]) {
+        if self.must_keep_lease(number, hosts) {
+            let guard = &self.guards[number];
+            let what = format!("p{}'s {}: {how}", guard.process, guard.id);
+            self.violate(now, "a holder keeps its lease on a healthy store", || what);
+        }
+    }
+
+    /// A release has returned, and has not found the lease lost.
+    pub(super) fn judge_release(
+        &mut self,
+        now: Time,
+        number: usize,
+        is_confirmed: bool,
+        hosts: &[Host],
+    ) {
+        if !self.must_keep_lease(number, hosts) {
+            return;
+        }
+        let guard = &self.guards[number];
+        let (id, process, ttl) = (guard.id, guard.process, guard.ttl);
+        if !is_confirmed {
+            let what = || format!("p{process}'s {id}");
+            return self.violate(now, "a release is confirmed on a healthy store", what);
+        }
+
+        let tracked = &self.locks[guard.lock];
+        let acquisition = &tracked.acquisitions[&id];
+        if tracked.highest.saturating_sub(acquisition.token) >= BUSY {
+            self.counts.add("releases confirmed on a busy record");
+            if now > acquisition.applied + ttl {
+                self.counts.add("leases kept on a busy record");
+            }
+        }
+    }
+
+    /// A break, a resize or a downgrade that `began` then has returned, perhaps with an `error`.
+    pub(crate) fn judge_update(
+        &mut self,
+        now: Time,
+        (process, began): (usize, Time),
+        what: &str,
+        error: Option<ErrorKind>,
+        hosts: &[Host],
+    ) {
+        let is_near_enough = self.ttl >= hosts[process].round_trip * 40 + Duration::from_secs(4);
+        if !is_near_enough || !self.is_healthy(process, began, hosts) {
+            return;
+        }
+        self.counts.add("updates on a healthy store");
+        if let Some(kind @ (ErrorKind::Unavailable | ErrorKind::Conflict)) = error {
+            self.violate(now, "an update is carried through on a healthy store", || {
+                format!("p{process}: {what} ended with {kind:?}")
+            });
+        }
+    }
+
+    /// Schedules a check that a call returns which may wait for `limit`, and asks for this `mode`.
+    pub(crate) fn expect_return(
+        &self,
+        now: Time,
+        call: usize,
+        (limit, mode): (Duration, Mode),
+        hosts: &[Host],
+        events: &mut Events,
+    ) {
+        let TrackedCall { lock, process, .. } = self.calls[call];
+        if self.locks[lock].quorum_role != QuorumRole::None {
+            return;
+        }
+        // A lost race tells an exclusive caller that the lock was busy. A shared one may still have
+        // room, so it tries a few more times, with pauses.
+        let (round_trips, pauses) = match mode {
+            Mode::Exclusive => (16, Duration::from_millis(250)),
+            Mode::Shared => (32, Duration::from_secs(2)),
+        };
+        let due =
+            (limit + pauses).mul_f64(self.slow_second) + hosts[process].round_trip * round_trips;
+        events.add(now + due, Event::Check(Check::Return { call, may_pause: true }));
+    }
+
+    pub(super) fn check_return(
+        &mut self,
+        now: Time,
+        (call, may_pause): (usize, bool),
+        hosts: &[Host],
+        events: &mut Events,
+    ) {
+        let TrackedCall { lock, process, began, state, mode, .. } = self.calls[call];
+        // "The first use of a new store can take longer than the timeout."
+        let host = &hosts[process];
+        let is_checking = host.asked_for_check.is_some_and(|at| at + CHECK_POLL >= began);
+        if is_checking || !self.is_healthy(process, began, hosts) {
+            return;
+        }
+        // It pauses for a priority ticket before it says "busy".
+        if state == CallState::Pending && may_pause && self.was_paused(lock, began) {
+            let pause = Duration::from_secs(2).max(host.round_trip * 10).mul_f64(self.slow_second);
+            return events.add(now + pause, Event::Check(Check::Return { call, may_pause: false }));
+        }
+        self.counts.add("calls whose return was checked");
+        if state == CallState::Pending {
+            self.violate(now, "a call returns soon after its wait is over", || {
+                format!("p{process}'s c{call}, {mode:?}, began at {:.3} s", began.as_secs_f64())
+            });
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Checks that an undisturbed waiter gets a lock which nobody uses, in time.
+//!
+//! A lock is *vacant* while it is free, or all its holders are dead or have left. It stays vacant
+//! if a dead waiter is admitted, or an expired entry is removed. Dead holders and dead waiters
+//! expire side by side, so the deadline is that of the last to expire, however many they are.
+
+use std::time::Duration;
+
+use leaselock::internals::record::{HolderEntry, Kind};
+
+use super::Checker;
+use super::ledger::locks::QuorumRole;
+use super::ledger::sessions::TrackedTicket;
+use super::ledger::users::{CallState, HandoffGroup, Mode, call_of};
+use super::queue::{BENEFIT_OF_DOUBT, POLL};
+use crate::clock::Time;
+use crate::events::{Check, Event, Events, Vacancy};
+use crate::host::{Host, State};
+
+/// By how much the store's times may understate the age of an object.
+const MARGIN: Duration = Duration::from_secs(5);
+
+/// The timer that a waiter starts when it sees a renewal.
+fn takeover_delay(ttl: Duration) -> Duration {
+    ttl.mul_f64(1.02) + Duration::from_millis(50)
+}
+
+/// How long after its last renewal a session has to be found expired. A waiter reads it only once
+/// in each interval between renewals, so its timer may start that much later.
+fn session_delay(ttl: Duration) -> Duration {
+    ttl * 2 / 5 + takeover_delay(ttl)
+}
+
+impl Checker {
+    /// Schedules a check that a waiter replaces the holders in time, if all are dead now that
+    /// `process` dies.
+    pub(crate) fn expect_successors(
+        &mut self,
+        now: Time,
+        process: usize,
+        hosts: &[Host],
+        events: &mut Events,
+    ) {
+        self.expect_shards_to_move(now, process, events);
+        for (lock, tracked) in self.locks.iter().enumerate() {
+            let Some(record) = &tracked.record else { continue };
+            let is_its = |lease: &HolderEntry| self.process_of_entry(lease) == Some(process);
+            // With a live holder beside it, the dead one may be in nobody's way.
+            let is_vacant = record.holders.iter().any(is_its)
+                && record.holders.iter().all(|it| is_its(it) || self.is_of_the_dead(it, hosts));
+            if tracked.quorum_role == QuorumRole::Member || !is_vacant {
+                continue;
+            }
+            let delays = record.holders.iter().map(|lease| match lease.session {
+                Some(_) => session_delay(lease.ttl),
+                None => takeover_delay(lease.ttl),
+            });
+            self.expect_successor(now, lock, true, delays.max().unwrap_or_default(), events);
+        }
+    }
+
+    /// Schedules a check that a waiter takes the lock in time, if the last write has left it free,
+    /// or has given it only to waiters that are gone.
+    pub(super) fn expect_taker(&self, now: Time, lock: usize, hosts: &[Host], events: &mut Events) {
+        let tracked = &self.locks[lock];
+        let Some(record) = &tracked.record else { return };
+        let is_vacant = record.holders.iter().all(|lease| self.is_under_lost_ticket(lease, hosts));
+        if is_vacant && tracked.kind != Kind::Once && tracked.quorum_role == QuorumRole::None {
+            // A process that has handed the lock on among its tasks leaves it to others for a poll.
+            self.expect_successor(now, lock, false, POLL + BENEFIT_OF_DOUBT, events);
+        }
+    }
+
+    fn expect_successor(
+        &self,
+        now: Time,
+        lock: usize,
+        is_takeover: bool,
+        wait: Duration,
+        events: &mut Events,
+    ) {
+        // The 100 ms allow for late timers.
+        let bound = (wait + POLL + Duration::from_millis(100)).mul_f64(self.slow_second);
+        // A waiter with a ticket also has to list the queue.
+        let due = now + bound + self.round_trip * 5;
+        let vacancy = Vacancy { lock, since: now, is_takeover, due };
+        events.add(due, Event::Check(Check::Successor(vacancy)));
+    }
+
+    /// Whether the process for which the entry was made has died.
+    fn is_of_the_dead(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
+        let call = call_of(&lease.owner).map(|call| &self.calls[call]);
+        let owner = match (call, HandoffGroup::of(&lease.owner)) {
+            (Some(call), _) => (call.process, call.incarnation),
+            (None, Some(group)) => (group.process, group.incarnation),
+            (None, None) => return false,
+        };
+        let (process, incarnation) = owner;
+        hosts[process].incarnation != incarnation || hosts[process].state == State::Dead
+    }
+
+    /// Whether the entry is under a ticket that has ended, or whose process has died.
+    pub(super) fn is_under_lost_ticket(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
+        let Some(ticket) = lease.ticket_id() else { return false };
+        self.sessions.is_over(ticket) || self.is_of_the_dead(lease, hosts)
+    }
+
+    pub(super) fn check_successor(
+        &mut self,
+        now: Time,
+        vacancy: Vacancy,
+        hosts: &[Host],
+        events: &mut Events,
+    ) {
+        let Vacancy { lock, since, is_takeover, .. } = vacancy;
+        let tracked = &self.locks[lock];
+        let is_vacant = tracked.record.is_some() && tracked.used <= since;
+        if !is_vacant {
+            if is_takeover {
+                self.count_takeover(vacancy, hosts);
+            }
+            return;
+        }
+
+        let waiter = self.calls.iter().find(|call| {
+            let host = &hosts[call.process];
+            // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
+            // not put the check off until the lease has ended.
+            let is_checking = host.checks_until > since
+                && host.check_began.is_some_and(|began| began <= since + self.grace());
+            call.lock == lock
+                && call.mode == Mode::Forever
+                && call.with.is_none()
+                && call.state == CallState::Pending
+                && call.began < since
+                && call.incarnation == host.incarnation
+                && host.state == State::Running
+                && host.late_until <= since
+                && !is_checking
+                && host.disturbed_at.is_none_or(|at| at <= since)
+        });
+        let Some(process) = waiter.map(|waiter| waiter.process) else { return };
+        let Some(due) = self.due_behind_tickets(vacancy, hosts) else { return };
+        if now < due {
+            return events.add(due, Event::Check(Check::Successor(vacancy)));
+        }
+        let promise = if is_takeover { "every lease ends" } else { "a waiter takes a free lock" };
+        let key = self.locks[lock].key.clone();
+        self.violate(now, promise, || {
+            format!(
+                "nobody has used {key} since {:.3} s, and p{process} waits",
+                since.as_secs_f64()
+            )
+        });
+    }
+
+    /// The tickets that may have held up a waiter during the vacancy.
+    fn tickets_during(&self, vacancy: Vacancy) -> impl Iterator<Item = &TrackedTicket> {
+        self.tickets.values().filter(move |tracked| {
+            // A listing is used for 2 s, so a ticket that has gone may still get a turn.
+            let deleted = self.sessions.deleted_at(tracked.ticket.id);
+            let is_long_gone = deleted.is_some_and(|at| at + self.grace() < vacancy.since);
+            tracked.lock == vacancy.lock && !is_long_gone
+        })
+    }
+
+    /// Whether the ticket has gone ahead of one that was there before the vacancy.
+    fn has_overtaken(&self, newcomer: &TrackedTicket, vacancy: Vacancy) -> bool {
+        newcomer.created > vacancy.since
+            && self.tickets_during(vacancy).any(|earlier| {
+                earlier.created <= vacancy.since && newcomer.ticket.since < earlier.ticket.since
+            })
+    }
+
+    /// When the vacancy has to end, given the tickets in the queue. `None` if there is no bound,
+    /// because one belongs to a process that lives but was disturbed.
+    fn due_behind_tickets(&self, vacancy: Vacancy, hosts: &[Host]) -> Option<Time> {
+        let slow = |time: Duration| time.mul_f64(self.slow_second);
+        // A waiter gives the one before it some time, and finds out at its next poll.
+        let step = slow(POLL + BENEFIT_OF_DOUBT) + self.round_trip * 4;
+
+        let mut due = vacancy.due;
+        let mut requests = Duration::ZERO;
+        for tracked in self.tickets_during(vacancy) {
+            let (id, host) = (tracked.ticket.id, &hosts[tracked.process]);
+            let is_dead = tracked.has_lost_its_process(host);
+            if !is_dead && host.troubled_until() > vacancy.since {
+                return None;
+            }
+
+            // The first waiter has only begun its timer, so another one removes the expired entry.
+            if self.has_overtaken(tracked, vacancy) {
+                due = due.max(vacancy.due + step * 2);
+            }
+
+            // Its owner may have given it up, and have failed to delete or close it.
+            let renewal = self.sessions.last_renewal(id);
+            let ttl = self.sessions.ttl(id);
+            let is_unused = renewal.sent + ttl < vacancy.since
+                || tracked.unneeded_since.is_some()
+                || self.sessions.is_copy(id);
+            let has_left = self.sessions.is_over(id);
+            if is_dead || is_unused || has_left {
+                due = due.max(vacancy.due + step);
+            }
+
+            if is_dead || is_unused || self.sessions.has_expired(id) {
+                // While listings tell its age, nobody need watch it until it has been admitted.
+                let looks_alive_until = renewal.applied + slow(takeover_delay(ttl) + MARGIN) + step;
+                let admitted = tracked.served.filter(|at| *at <= looks_alive_until);
+                let mut watched_from = renewal.applied.max(vacancy.since);
+                if self.listings_tell_ages
+                    && let Some(admitted) = admitted
+                {
+                    watched_from = watched_from.max(admitted);
+                }
+                due = due.max(watched_from + slow(session_delay(ttl) + POLL) + step);
+                requests += self.round_trip * 2;
+            }
+        }
+        Some(due + requests)
+    }
+
+    /// Counts what stood in the way of a takeover that came in time.
+    fn count_takeover(&mut self, vacancy: Vacancy, hosts: &[Host]) {
+        let is_dead = |it: &&TrackedTicket| it.has_lost_its_process(&hosts[it.process]);
+        let dead = self.tickets_during(vacancy).filter(is_dead).count();
+        let is_overtaken = self.tickets_during(vacancy).any(|it| self.has_overtaken(it, vacancy));
+
+        self.counts.add("successions checked");
+        if dead >= 3 {
+            self.counts.add(match self.listings_tell_ages {
+                true => "takeovers past several dead waiters",
+                false => "takeovers past several dead waiters, without times",
+            });
+        }
+        if is_overtaken {
+            self.counts.add("takeovers beside newcomers whose clocks are behind");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Runs on an uneven network, where one process is up to forty times as far from the store as
+//! another, and some requests stall.
+//!
+//! A distant process loses every race for a record against a near one. That only shows while the
+//! near one is busy, and the usual users rest too much for that. So most of these runs have a
+//! [`Scene`], in which all processes contend for one lock.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+
+use super::faults::{Fault, FaultKind, FaultTime};
+use super::{Habits, Latency, Part, Plan, Scene, SceneKind, SessionLock, SessionLocksPlan};
+use crate::cloud::Cloud;
+use crate::rng::{Draw, number, stream};
+
+const NEAREST: Duration = Duration::from_millis(10);
+const HOUR: i64 = 3_600_000_000;
+
+/// What has to be known of an uneven run before the rest of its plan is drawn.
+pub(super) struct Uneven {
+    scene: Option<Scene>,
+    /// Replaces the usual TTL, in seconds.
+    pub(super) ttl: Option<u64>,
+    rng: SmallRng,
+}
+
+impl Uneven {
+    /// One run in four is uneven.
+    pub(super) fn draw(seed: u64) -> Option<Self> {
+        // With this stream, the seeds that showed faults on an even network keep their plans.
+        if !number(seed, &[132_792]).is_multiple_of(4) {
+            return None;
+        }
+        let mut rng = stream(seed, &[43]);
+        let (kind, ttl) = match rng.below(25) {
+            0..=9 => (Some(SceneKind::SteadyTraffic), Some(rng.one_of(&[8, 10, 10, 20, 30]))),
+            10..=13 => (Some(SceneKind::DeadWaiters), Some(rng.one_of(&[8, 10, 30, 30, 90]))),
+            14..=15 => (Some(SceneKind::Newcomers), Some(rng.one_of(&[10, 30]))),
+            // A lease may be longer than the 60 s of a ticket.
+            _ => (None, rng.chance(15).then_some(90)),
+        };
+        let scene = kind.map(|kind| Scene { kind, lock: rng.one_of(&SessionLock::ALL) });
+        Some(Self { scene, ttl, rng })
+    }
+
+    /// Changes a plan that has no faults yet. Returns whether it is to get the usual ones.
+    pub(super) fn apply(mut self, plan: &mut Plan) -> bool {
+        let rng = &mut self.rng;
+        if let Some(scene) = self.scene {
+            plan.set_scene(scene, rng);
+        }
+        let is_calm = rng.chance(if self.scene.is_some() { 50 } else { 25 });
+        if is_calm {
+            plan.calm_down();
+        }
+        plan.has_stalls = !is_calm && rng.chance(60);
+        plan.spread_out(rng);
+
+        match self.scene.map(|scene| scene.kind) {
+            Some(SceneKind::SteadyTraffic) => plan.add_steady_traffic(rng),
+            Some(SceneKind::DeadWaiters) => plan.add_dead_waiters(rng),
+            Some(SceneKind::Newcomers) => plan.add_newcomers(rng),
+            None => {}
+        }
+        // Other faults would hide what the stalls alone do.
+        let has_only_stalls = plan.has_stalls && rng.chance(50);
+        !is_calm && !has_only_stalls
+    }
+}
+
+impl Plan {
+    /// Leaves the scene's lock as the only one in use.
+    fn set_scene(&mut self, scene: Scene, rng: &mut SmallRng) {
+        let has_crowd = SessionLock::SHARED.contains(&scene.lock) && rng.chance(25);
+        self.scene = Some(scene);
+        self.session_locks = Some(SessionLocksPlan {
+            permits: if has_crowd { 6 } else { 4 },
+            sessions: rng.one_of(&[0, 0, 20]),
+            has_crowd,
+        });
+        self.locks = 1;
+        self.once = None;
+        self.quorum = false;
+        self.multi_lock = false;
+        self.local_handoff = None;
+        self.latches = None;
+        self.shards = None;
+        self.habits.idle = self.ttl / 10;
+        self.habits.check_interval = self.ttl / 4;
+
+        let count = match scene.kind {
+            SceneKind::SteadyTraffic => rng.one_of(&[2, 3, 3, 4]),
+            SceneKind::DeadWaiters => rng.one_of(&[4, 5, 7]),
+            SceneKind::Newcomers => 3,
+        };
+        self.processes = self.processes.iter().cycle().take(count).cloned().collect();
+        for process in &mut self.processes {
+            process.has_lease_store = false;
+            process.handles = 1;
+            process.users = if has_crowd { rng.one_of(&[1, 2, 3]) } else { 1 };
+        }
+
+        // Only the dates of its answers let such a store issue a first token.
+        if rng.chance(if scene.kind == SceneKind::DeadWaiters { 50 } else { 10 }) {
+            self.store.dates_objects = false;
+            self.store.set_cloud(Some(self.store.cloud.unwrap_or(Cloud::Google)));
+        }
+    }
+
+    /// Puts the first process near the store, the last one far from it, and the others anywhere.
+    fn spread_out(&mut self, rng: &mut SmallRng) {
+        // A scene keeps to the distances at which a holder is promised to keep its lease.
+        let limit = match self.scene {
+            Some(_) => (self.ttl - Duration::from_secs(4)) / 40,
+            None => self.ttl / 16,
+        };
+        let farthest = Duration::from_millis(rng.one_of(&[100, 200, 400, 400])).min(limit);
+        // The cost of steady traffic grows with the number of round trips in a TTL.
+        let nearest = match self.scene {
+            Some(Scene { kind: SceneKind::SteadyTraffic, .. }) => NEAREST.max(self.ttl / 500),
+            _ => NEAREST,
+        };
+
+        let last = self.processes.len() - 1;
+        for (number, process) in self.processes.iter_mut().enumerate() {
+            let between = rng.between(nearest, farthest);
+            let round_trip = match number {
+                0 => nearest,
+                _ if number == last => farthest,
+                _ => rng.one_of(&[nearest, between, farthest]),
+            };
+            process.latency = Some(Latency::of_round_trip(round_trip));
+        }
+        self.latency = Latency::of_round_trip(farthest.max(nearest));
+    }
+
+    /// Lets the near process use the lock without a rest, and distant operators break it.
+    fn add_steady_traffic(&mut self, rng: &mut SmallRng) {
+        self.length = self.ttl * 2;
+        self.habits.hold = self.ttl * 2;
+
+        let near = &mut self.processes[0];
+        near.part = Part::Busy;
+        near.is_short_lived = rng.chance(30);
+        near.users = rng.one_of(&[1, 1, 1, 2, 3]);
+        if self.processes.len() > 2 && rng.chance(25) {
+            self.processes[1].part = Part::Busy;
+        }
+
+        let (process, lock) = (self.processes.len() - 1, self.first_session_lock());
+        for _ in 0..rng.one_of(&[0, 0, 1, 2]) {
+            let kind = FaultKind::Break { process, lock, force: rng.chance(70) };
+            self.faults.push(Fault { time: FaultTime::At(rng.up_to(self.length)), kind });
+        }
+    }
+
+    /// Lets all processes but one die together, while one of them holds the lock and the others wait.
+    fn add_dead_waiters(&mut self, rng: &mut SmallRng) {
+        self.leave_time_for_a_takeover();
+        let at = rng.between(self.ttl / 2, self.ttl * 3 / 2);
+        let survivor = rng.below(self.processes.len());
+        for process in (0..self.processes.len()).filter(|process| *process != survivor) {
+            let kind = FaultKind::Crash { process, restart: None };
+            self.faults.push(Fault { time: FaultTime::At(at), kind });
+        }
+    }
+
+    /// Lets a holder die while newcomers keep going to the front of the queue, because their clocks
+    /// are an hour behind. None of them stays for long enough to see the lease expire.
+    fn add_newcomers(&mut self, rng: &mut SmallRng) {
+        self.leave_time_for_a_takeover();
+        self.is_calm = false;
+        // The dates of a cloud's answers let the newcomers correct their clocks.
+        if self.store.dates_objects && rng.chance(70) {
+            self.store.cloud = None;
+        }
+
+        let newcomers = &mut self.processes[0];
+        newcomers.part = Part::Newcomer;
+        newcomers.is_short_lived = true;
+        newcomers.users = 3;
+        newcomers.wall_offset = self.store.wall_offset - HOUR;
+
+        let kind = FaultKind::Crash { process: 1 + rng.below(2), restart: None };
+        let at = rng.between(self.ttl / 2, self.ttl * 3 / 2);
+        self.faults.push(Fault { time: FaultTime::At(at), kind });
+    }
+
+    /// Makes holds long, so that a queue forms, and the run long enough for a late takeover to show.
+    fn leave_time_for_a_takeover(&mut self) {
+        self.habits.hold = self.ttl * 2;
+        self.length = self.ttl * 7 / 2 + Duration::from_secs(30);
+    }
+
+    /// The habits of the users of `process`.
+    pub(crate) fn habits_of(&self, process: usize) -> Habits {
+        let hold = Duration::from_millis(5);
+        let brief = Habits { hold, check_interval: hold, min_hold: 0, max_hold: 0, ..self.habits };
+        match self.processes[process].part {
+            Part::Usual => self.habits,
+            Part::Busy => Habits { idle: Duration::ZERO, ..brief },
+            Part::Newcomer => brief,
+        }
+    }
+}
+
+impl Latency {
+    /// A round trip of at most this time, and of at least nine tenths of it.
+    fn of_round_trip(round_trip: Duration) -> Self {
+        Self { least: round_trip * 9 / 20, spread: round_trip / 20, tail: 0 }
+    }
+}

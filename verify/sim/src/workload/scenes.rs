@@ -1,0 +1,55 @@
+//! The users of a scene, who all contend for one lock.
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::User;
+use super::session_locks::LockRequest;
+use crate::checker::Mode;
+use crate::plan::{Part, Scene, SessionLock};
+use crate::process::open_short_lived;
+use crate::rng::Draw;
+
+impl User {
+    /// Plays its part once. A short-lived user opens a store for that, which knows nothing yet.
+    pub(super) async fn scene_round(&mut self, scene: Scene) {
+        if !self.plan.processes[self.process].is_short_lived {
+            return self.play_part(scene).await;
+        }
+        let fresh = open_short_lived(&self.clock, self.incarnation, self.rng.random()).await;
+        let own = std::mem::replace(&mut self.store, fresh);
+        self.play_part(scene).await;
+        std::mem::replace(&mut self.store, own).shutdown().await;
+        self.with_world(|world| world.count("short-lived users"));
+    }
+
+    async fn play_part(&mut self, scene: Scene) {
+        let mode = match self.plan.processes[self.process].part {
+            Part::Usual => return self.session_lock_round().await,
+            Part::Busy => Mode::Forever,
+            Part::Newcomer => Mode::Until,
+        };
+        let request = self.smallest_request(scene.lock);
+        let which = self.plan.number_of(scene.lock);
+        match self.acquire_watched(&request, which, (mode, false), &[]).await {
+            Ok(Some(held)) => {
+                let time = self.rng.up_to(self.habits.hold);
+                self.hold_all(vec![held], None, time).await;
+            }
+            // A call that fails without a request would otherwise be repeated in the same instant.
+            _ => self.pause(Duration::from_millis(10)).await,
+        }
+    }
+
+    /// Asks for as little of `lock` as there is, so that others can hold it too.
+    fn smallest_request(&self, lock: SessionLock) -> LockRequest {
+        let (name, ttl) = (lock.name(), self.ttl());
+        match lock {
+            SessionLock::Fair => LockRequest::Lock(self.store.lock(name).fair().ttl(ttl)),
+            SessionLock::Plain => LockRequest::Lock(self.store.lock(name).ttl(ttl)),
+            SessionLock::RwLock => LockRequest::Read(self.store.rwlock(name).reader().ttl(ttl)),
+            SessionLock::Semaphore => LockRequest::Permits(self.semaphore(None).permits(1), 1),
+        }
+    }
+}
