@@ -198,14 +198,20 @@ async fn crowd_has_its_whole_ttl_without_writing_the_record() {
     // The readers are cut off for much longer than a waiting ticket lasts.
     readers.iter().for_each(Process::crash);
     let next = world.process().await;
+    let reads = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&reads);
+    next.objects.on_request(move |request| {
+        counter.fetch_add(is_for_ticket(request, Verb::Get).into(), SeqCst);
+        Fate::Plain
+    });
     let wait = next.writer().ttl(HOUR);
     assert!(world.within(6 * MINUTE, wait.acquire_timeout(5 * MINUTE)).await.is_busy());
     assert!(guards.iter().all(LockGuard::is_held));
     assert!(guards.iter().all(|guard| guard.remaining() > HOUR / 2));
 
     // It has told them from dead waiters by a read or two, and not by one at each poll.
-    let reads = next.objects.counts().reads();
-    assert!(reads < 250, "{reads} reads");
+    let reads = reads.load(SeqCst) as usize;
+    assert!((1..=CROWD * 3).contains(&reads), "{reads} reads");
 }
 
 #[tokio::test]
