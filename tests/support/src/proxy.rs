@@ -618,7 +618,10 @@ async fn serve_connection(
             shared.copies.fetch_add(1, Ordering::SeqCst);
             if !shared.serves_copies.load(Ordering::SeqCst) {
                 // This status tells the library that the copy certainly has no effect.
-                let response = synthetic_response(400, None, "").bytes(&request.method);
+                let mut response = synthetic_response(400, None, "");
+                // Our date could contradict those that the test's plan gives to other responses.
+                response.headers.retain(|(name, _)| name != "Date");
+                let response = response.bytes(&request.method);
                 if client.get_mut().write_all(&response).await.is_err() {
                     return;
                 }
