@@ -203,6 +203,11 @@ impl Queue {
         in_flight.is_none()
     }
 
+    /// Whether the listing that we have asked for has failed at least once.
+    pub(in crate::machine) fn has_listing_failed(&self) -> bool {
+        self.retries > 0
+    }
+
     /// Whether tickets and listings have not been failing. See [`MAX_FAILURES`].
     pub(in crate::machine) fn is_usable(&self, now: BootTime) -> bool {
         now >= self.unusable_until
@@ -261,6 +266,7 @@ impl Queue {
         let Some(request) = self.in_flight.take() else { return };
         self.failures = 0;
         self.overdue_at = None;
+        self.retries = 0;
 
         // We need to remember an ended ticket only for as long as listings still show it.
         let ended = std::mem::take(&mut self.ended);

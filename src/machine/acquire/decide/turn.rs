@@ -314,15 +314,21 @@ impl Decider<'_> {
 
         let expects_waiters = self.acquire.waiter().has_joined()
             || self.queue.has_seen_waiters()
-            || self.unlisted_turns(cx).is_some_and(|turns| turns >= MAX_UNLISTED_TURNS)
             || snapshot.record().is_some_and(|before| {
                 self.shows_queue(before) || self.must_queue_for_crowd(before, cx)
             });
-        if !expects_waiters {
+        let is_listing_due =
+            self.unlisted_turns(cx).is_some_and(|turns| turns >= MAX_UNLISTED_TURNS);
+        if !expects_waiters && !is_listing_due {
             return None;
         }
         let Some(listing) = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot)
         else {
+            // Without any sign of a waiter, the retries of a listing are not worth a delay.
+            if !expects_waiters && self.queue.has_listing_failed() {
+                self.list(cx);
+                return None;
+            }
             return self.await_listing(cx);
         };
 
