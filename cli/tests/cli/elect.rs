@@ -291,7 +291,9 @@ fn standby_on_ministack_only_reads_the_record_and_ever_more_rarely() {
 
     let log = proxy.log();
     let is_poll = |entry: &Entry| entry.method == "GET" && entry.path.ends_with("/a.lock");
-    assert!(log.iter().all(is_poll), "{log:?}");
+    // It looks at the queue once, for the message that says why it waits.
+    let others: Vec<_> = log.iter().filter(|entry| !is_poll(entry)).collect();
+    assert!(others.len() <= 1 && others.iter().all(|entry| entry.method == "GET"), "{log:?}");
     // It has waited for 1.5 s or more, and each pause adds at least 3/64 to that.
     assert!(began.elapsed() >= Duration::from_millis(1500), "{:?}", began.elapsed());
 }

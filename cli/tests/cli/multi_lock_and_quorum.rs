@@ -85,7 +85,8 @@ fn several_locks_are_taken_together(backend: Backend) {
     assert!(stderr(&busy).contains("b is held by other ("), "{}", stderr(&busy));
     assert_eq!(site.show("a")["state"], "free", "`a` was taken and released");
     assert_eq!(site.show("a")["history"].as_array().unwrap().len(), 1);
-    assert_eq!(site.show("c")["state"], "absent", "`c` comes after the busy `b`");
+    assert_eq!(site.show("c")["state"], "free", "`c` was tried together with the busy `b`");
+    assert_eq!(site.show("c")["history"][0]["ended"], "abandoned");
     let late = site.run(&["--wait", "400ms", "a", "b"], "touch ran").output();
     assert_code(&late, 75);
     assert_eq!(report(&late)["outcome"], "timed_out");

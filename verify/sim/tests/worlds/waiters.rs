@@ -198,7 +198,7 @@ pub(crate) fn acquisition_that_was_given_up_sets_no_waiter_hint() -> Verdict {
             (0, Verb::Put, Object::Record) if lost.try_send(()).is_ok() => Fate::Lost,
             _ => Fate::Plain,
         });
-        let lock = world.process().await.lock("x");
+        let lock = world.process_without_hedging().await.lock("x");
         assert!(world.within(seconds(12), lock.acquire()).await.is_none());
         let _held = world.process().await.lock("x").acquire().await.expect("acquires");
         world.pass(seconds(20)).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
-use leaselock::{Lock, LockGuard, Store, TaskRuntime};
+use leaselock::{Lock, LockGuard, Store, StoreBuilder, TaskRuntime};
 use leaselock_test_support::bucket::{Bucket, Dates};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -119,17 +119,25 @@ impl World {
 
     /// A process whose wall clock is `ahead` by a number of seconds.
     pub(crate) async fn process_ahead(&self, ahead: i64) -> Store {
+        self.builder(ahead).open().await.expect("opens")
+    }
+
+    /// A process that sends no copies of slow requests, for a network that counts them.
+    pub(crate) async fn process_without_hedging(&self) -> Store {
+        self.builder(0).without_hedging().open().await.expect("opens")
+    }
+
+    fn builder(&self, ahead: i64) -> StoreBuilder {
         let (process, seed) = {
             let mut state = self.state();
             state.processes += 1;
             (state.processes - 1, state.seed * 1000 + state.processes as u64)
         };
-        let builder = Store::from_object_store(self.connect(process).as_store())
+        Store::from_object_store(self.connect(process).as_store())
             .clock(Arc::new(Clocks { world: self.clone(), owner: Owner::Host { ahead } }))
             .seed(seed)
             .check_preconditions(false)
-            .runtime(TaskRuntime::Current);
-        builder.open().await.expect("opens")
+            .runtime(TaskRuntime::Current)
     }
 
     pub(crate) fn kill(&self, process: usize) {
