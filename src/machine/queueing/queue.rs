@@ -143,6 +143,11 @@ impl Queue {
         delay < LISTING_LIFETIME.max(self.round_trip.saturating_mul(LISTING_LIFETIME_ROUND_TRIPS))
     }
 
+    /// When the latest listing arrived.
+    pub(in crate::machine) fn listed_at(&self) -> Option<BootTime> {
+        Some(self.listed.as_ref()?.received)
+    }
+
     /// When the latest listing arrived, if it does not tell the ages of its tickets.
     pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
         let listed = self.listed.as_ref()?;

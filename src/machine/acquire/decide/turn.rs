@@ -598,7 +598,7 @@ impl Decider<'_> {
     }
 
     /// Asks for a listing, without waiting for it.
-    fn list(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn list(&mut self, cx: &mut Context<'_>) {
         let patience = self.acquire.request().config.request_allowance();
         self.queue.list(self.view.snapshot, patience, self.outbox, cx);
     }

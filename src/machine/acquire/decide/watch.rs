@@ -85,6 +85,9 @@ impl Decider<'_> {
         let mut watched: Vec<_> = tickets.map(|it| (it.address(), it.ttl)).collect();
         let shortest_ttl = watched.iter().map(|(_, ttl)| *ttl).min()?.min(Ticket::MAX_WAITING_TTL);
 
+        let listed_for = cx.now.boot.since(self.queue.listed_at()?);
+        let may_look_expired = predecessor.time_left().is_some_and(|left| listed_for >= left);
+
         let patience = match in_its_way {
             // Its owner needs only a few round trips, and the whole queue waits for that.
             _ if predecessor.ticket.has_priority() => grace(cx) / 8,
@@ -109,6 +112,12 @@ impl Decider<'_> {
             return None;
         }
         waiter.on_watch_begun(cx.now.boot);
+
+        // If we may not go by the store's clock, it takes a whole TTL to end a ticket that we have only
+        // begun to watch. To pass it over, its age in a listing is enough.
+        if in_its_way.is_none() && may_look_expired {
+            self.list(cx);
+        }
         Some(self.query_sessions(watched))
     }
 
