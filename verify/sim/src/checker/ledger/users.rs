@@ -154,7 +154,9 @@ impl Writer {
     /// Whether it may remove this entry while its holder trusts it. The guarantees do not promise "exclusion after a
     /// break that frees the lock at once", which is one with `--now` or "of a lease that nothing renews".
     pub(crate) fn may_free(self, lease: &HolderEntry) -> bool {
-        let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || lease.renewals > 0;
+        // The write by which a waiter leaves its ticket comes before its hold.
+        let has_renewed = lease.renewals > lease.first_renewals.unwrap_or(0);
+        let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || has_renewed;
         self.operator && (breaks_now(self.process) || !is_renewed)
     }
 }
