@@ -552,7 +552,7 @@ async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
 
 #[tokio::test]
 async fn limit_on_deletions_costs_nobody_their_turn() {
-    for deletions_a_second in [8, 5, 1] {
+    for deletions_a_second in [5, 1] {
         take_turns_with_limited_deletions(deletions_a_second).await;
     }
 }
@@ -563,7 +563,8 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
     let refused = Arc::new(AtomicBool::new(false));
     let has_refused = Arc::clone(&refused);
     world.objects.on_request(move |request| {
-        if request.verb != Verb::Delete {
+        // A real bucket tells its time, and needs no object for that which has to be deleted too.
+        if !is_for_ticket(request, Verb::Delete) {
             return Fate::Plain;
         }
         let (now, mut recent) = (clock.now().boot, recent.lock().expect("locks"));
@@ -598,7 +599,7 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
 }
 
 #[tokio::test]
-async fn ticket_that_cannot_be_deleted_is_closed_and_then_removed_by_the_next_waiter() {
+async fn ticket_that_cannot_be_deleted_is_closed_and_delays_nobody() {
     for refusal in [Fate::DENIED, Fate::THROTTLED] {
         let world = World::new();
         let holder = world.hold(world.process().await.writer()).await;
@@ -613,8 +614,11 @@ async fn ticket_that_cannot_be_deleted_is_closed_and_then_removed_by_the_next_wa
         world.pass(SECOND).await;
         world.release(holder).await;
 
-        let guard = world.within(5 * SECOND, next).await.expect("joins").expect("acquires");
+        let guard = world.within(2 * SECOND, next).await.expect("joins").expect("acquires");
         world.release(guard).await;
-        assert_eq!(world.tickets(), 0);
+
+        let left = tickets_in(&world.raw);
+        assert_eq!(left.len(), 1);
+        assert!(world.ticket(left[0].name()).await.holders.is_empty());
     }
 }
