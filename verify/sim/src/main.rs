@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink, table};
 
+/// The check of a history recurses once for each event, and steady traffic has thousands in a row.
+const STACK_SIZE: usize = 256 << 20;
+
 /// Simulates the library in virtual time, with faults, and checks its promises
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -188,7 +191,8 @@ fn run_all(arguments: &Arguments, options: &Options) -> Sum {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         for _ in 0..arguments.jobs.max(1) {
-            scope.spawn(|| {
+            let worker = thread::Builder::new().stack_size(STACK_SIZE);
+            let started = worker.spawn_scoped(scope, || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= end || stop.load(Ordering::Relaxed) {
@@ -214,6 +218,7 @@ fn run_all(arguments: &Arguments, options: &Options) -> Sum {
                     }
                 }
             });
+            started.expect("starts a thread");
         }
     });
     sum.into_inner().unwrap_or_else(PoisonError::into_inner)
