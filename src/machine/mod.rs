@@ -766,6 +766,11 @@ impl RecordMachine {
         self.snapshot.discard_initial_token();
 
         let writer = self.writer_of(&write);
+        if let WriteOutcome::Conflict(read) = &outcome
+            && let Some(winner) = &read.record
+        {
+            self.acquirers.on_lost_race(&self.snapshot, winner, cx.now.boot);
+        }
 
         // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a
         // lease would not recognise its own renewal in it, or would take its own release for a
@@ -917,16 +922,9 @@ impl RecordMachine {
 
         match outcome {
             WriteOutcome::Applied(_) => self.acquirers.on_write_applied(write, &mut self.outbox),
-            WriteOutcome::Conflict(read) => {
+            WriteOutcome::Conflict(_) => {
                 self.queue.on_poll();
-                let winner = read.record.as_deref();
-                self.acquirers.on_write_conflict(
-                    write,
-                    &self.snapshot,
-                    winner,
-                    &mut self.outbox,
-                    cx,
-                );
+                self.acquirers.on_write_conflict(write, &mut self.outbox, cx);
             }
             WriteOutcome::Failed(error) => {
                 // If one acquisition of several may be at fault, each now tries alone and nobody
@@ -1049,6 +1047,10 @@ impl RecordMachine {
                 // Its id is of no more use: it has lost or given up its ticket, or its entry
                 // was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
+                Resolution::Beaten => {
+                    let busy = Reply::Busy(self.snapshot.clone().into(), Some(cx.now.boot));
+                    self.finish_acquisition(index, Ok(busy), cx);
+                }
                 // The caller's own session is no longer held, or a request hangs for too long.
                 Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),
             }

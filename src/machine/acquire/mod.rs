@@ -45,6 +45,10 @@ use crate::types::error::Error;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 
+/// The longest backoff after a conflict if somebody's wait is about to be over, unless two round trips
+/// take longer. That caller expects its answer within moments.
+const BRIEF_BACKOFF: Duration = Duration::from_millis(250);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Acquirers {
     /// In the order of their operation ids.
@@ -456,23 +460,22 @@ impl Acquirers {
         }
     }
 
-    /// Takes a write over `snapshot` that has lost a race. `winner` is the record that has won, unless
-    /// that is absent or corrupt.
+    /// Takes any write of this process over `snapshot` that has lost against `winner`.
+    pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
+        for acquire in &mut self.pending {
+            acquire.on_lost_race(snapshot, winner, now);
+        }
+    }
+
+    /// Takes a write of theirs that has lost a race against another process.
     pub(super) fn on_write_conflict(
         &mut self,
         write: &PendingWrite,
-        snapshot: &Snapshot,
-        winner: Option<&Record>,
         outbox: &mut Outbox,
         cx: &Context<'_>,
     ) {
         for acquire in &mut self.pending {
             acquire.on_store_answered();
-            if let Some(winner) = winner
-                && write.mutation_for(acquire.id()) == Some(Mutation::Acquire)
-            {
-                acquire.on_lost_race(snapshot, winner, cx.now.boot);
-            }
         }
         self.join_queue_after(write);
 
@@ -481,7 +484,11 @@ impl Acquirers {
         // conflict on they back off for a random time, and then read again.
         let conflicts = self.retry.on_conflict();
         if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::is_beaten) {
-            self.retry.back_off(RETRYING.pause(conflicts - 2, cx.env.rng()), cx);
+            let pause = RETRYING.pause(conflicts - 2, cx.env.rng());
+            let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * 2);
+            let is_too_long = |it: &PendingAcquire| it.request().wait.is_over(cx.after(pause));
+            let is_hurried = pause > brief && self.pending.iter().any(is_too_long);
+            self.retry.back_off(if is_hurried { cx.env.rng().up_to(brief) } else { pause }, cx);
             self.require_read(outbox);
         }
     }

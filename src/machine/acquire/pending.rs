@@ -60,7 +60,7 @@ pub(in crate::machine) struct PendingAcquire {
     /// The time to its first renewal. It is drawn once, so that every attempt announces the same.
     renews_in: Option<Duration>,
     failures: Option<FailureStreak>,
-    /// How many of its writes have conflicted.
+    /// How many writes of this process have conflicted since it began.
     lost_races: u32,
     /// Whether it has lost a race after which it must not write again, because its wait is over.
     is_beaten: bool,
@@ -84,6 +84,8 @@ pub(in crate::machine) enum Resolution<'r> {
     Granted(OwnEntryInRecord<'r>),
     /// It has to give up its id, and start again under a new one.
     Restart,
+    /// Its wait is over, and it has lost its last race.
+    Beaten,
     Failed(Error),
 }
 
@@ -231,7 +233,8 @@ impl PendingAcquire {
         self.is_beaten
     }
 
-    /// Counts a write of its entry over `snapshot` that has lost against `winner`.
+    /// Counts a write over `snapshot` that has lost against `winner`. It may be that of another task,
+    /// which has kept this one from writing.
     ///
     /// A caller whose wait is over gets one attempt, and a distant one could repeat that for ever. If
     /// another process has had the lock during the call, "busy" is true for an exclusive caller. A
@@ -399,6 +402,21 @@ impl PendingAcquire {
             {
                 return Resolution::Granted(own);
             }
+        }
+
+        // It could say so at its next decision, but that may come only after other tasks have won races
+        // of their own. A result or an error is still for that decision to report, and so is the time of
+        // the next expiry, which a quorum needs.
+        let has_nothing_to_report = |record: &Record| {
+            let is_as_expected =
+                record.kind == self.request.kind && record.limit == self.request.access.limit;
+            is_as_expected && record.done.is_none() && record.entry(self.id()).is_none()
+        };
+        if self.is_beaten
+            && self.request.role == Role::Single
+            && record.is_some_and(has_nothing_to_report)
+        {
+            return Resolution::Beaten;
         }
 
         if self.poll_is_stalled(in_flight, cx) {
