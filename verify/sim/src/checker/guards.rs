@@ -467,5 +467,6 @@ pub(super) fn is_trusted(process: usize, status: &LeaseStatus, now: Time, hosts:
     host.state == State::Running
         && is_held(status)
         && reading.boot.since_origin() < status.boot_deadline
-        && reading.wall < WallTime::from(status.wall_deadline)
+        // A status rounds this deadline down to a microsecond.
+        && reading.wall <= WallTime::from(status.wall_deadline)
 }
