@@ -159,7 +159,11 @@ impl Waiter {
         since: BootTime,
         cx: &mut Context<'_>,
     ) -> bool {
-        self.watched_at >= Some(since) && self.watched_until.is_some_and(|at| cx.poll_deadline(at))
+        self.has_watched_since(since) && self.watched_until.is_some_and(|at| cx.poll_deadline(at))
+    }
+
+    pub(in crate::machine) fn has_watched_since(&self, time: BootTime) -> bool {
+        self.watched_at >= Some(time)
     }
 
     pub(in crate::machine) fn on_watch_begun(&mut self, now: BootTime) {

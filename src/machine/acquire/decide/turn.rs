@@ -139,7 +139,7 @@ impl Decider<'_> {
     }
 
     /// The exclusive holder, if it is under the ticket of another process.
-    fn holder_from_queue<'r>(&self, record: &'r Record) -> Option<&'r HolderEntry> {
+    pub(super) fn holder_from_queue<'r>(&self, record: &'r Record) -> Option<&'r HolderEntry> {
         let holder = record.holders.first()?;
         let is_ours = self.tickets.contains(holder.ticket_id()?);
         if holder.mode == Mode::Exclusive && !is_ours { Some(holder) } else { None }

@@ -91,7 +91,10 @@ impl Decider<'_> {
         let patience = match in_its_way {
             // Its owner needs only a few round trips, and the whole queue waits for that.
             _ if predecessor.ticket.has_priority() => grace(cx) / 8,
-            Some(_) => predecessor.ticket.waiting_ttl() / 3,
+            Some(record) => {
+                let usual = predecessor.ticket.waiting_ttl() / 3;
+                self.until_first_watch(record, cx).map_or(usual, |time| time.min(usual))
+            }
             None => grace(cx),
         };
         watched.extend(in_its_way.map(|record| self.sessions_of(record, cx)).unwrap_or_default());
@@ -119,6 +122,18 @@ impl Decider<'_> {
             self.list(cx);
         }
         Some(self.query_sessions(watched))
+    }
+
+    /// How long after the last move we first look, if the holder in `record` has been admitted and may
+    /// have left before that. The waiters that we believe to be ahead may have left too, and nobody would
+    /// notice. The fewer they are, the likelier that is.
+    fn until_first_watch(&self, record: &Record, cx: &Context<'_>) -> Option<Duration> {
+        self.holder_from_queue(record)?;
+        let waiter = self.acquire.waiter();
+        if waiter.has_watched_since(self.queue.unmoved_since(cx.now.boot)) {
+            return None;
+        }
+        Some(grace(cx).saturating_mul(waiter.outlook()?.ahead.max(1)))
     }
 
     /// The sessions of the oldest holders in other processes that may be alive, each with its TTL. A
