@@ -93,7 +93,8 @@
 //!
 //! # Features
 //!
-//! `aws`, `azure` and `gcp` add the cloud stores. None is on by default. The library always emits
+//! `aws`, `azure` and `gcp` add the cloud stores, and `schedule` adds work that runs once in each
+//! period, with cron expressions and time zones. None is on by default. The library always emits
 //! `tracing` events and `metrics` counters, which `docs/GUARANTEES.md` lists.
 //!
 //! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
@@ -135,6 +136,8 @@ mod protocol;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod record;
 mod runtime;
+#[cfg(feature = "schedule")]
+pub mod schedule;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod storage;
 mod store;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use leaselock_test_support::imports::Imports;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 19] = [
     "internals",
     "blocking",
     "testing",     // a fake store for the tests of users
@@ -22,6 +22,7 @@ const LAYERS: [&str; 18] = [
     "storage",     // everything that is sent to a store
     "protocol",    // decisions, as pure functions
     "record",      // the format of records
+    "schedule",    // cron expressions, time zones and periods
     "runtime",     // clocks, random numbers, tasks, metrics
     "types",       // tokens, identities, errors
     "platform",    // what differs between Unix and Windows

@@ -1,0 +1,278 @@
+//! Schedules, which divide time into periods. They need the feature `schedule`.
+//!
+//! A [`Schedule`] is a cron expression or a duration, in a time zone. A [`Period`] lasts from one
+//! of its firing times to the next. A schedule starts nothing: it only tells a job that cron or
+//! Kubernetes has started which period it is in.
+//!
+//! ```
+//! use std::time::{Duration, UNIX_EPOCH};
+//!
+//! use leaselock::schedule::Schedule;
+//!
+//! let nightly = Schedule::parse("30 2 * * *", Some("Europe/Berlin"))?;
+//! let noon = UNIX_EPOCH + Duration::from_secs(1_774_699_200); // 2026-03-28T12:00:00Z
+//!
+//! let period = nightly.period_at(noon)?;
+//! assert_eq!(period.start_text(), "2026-03-28T02:30:00+01:00");
+//! // That night has no 02:30, because the clocks jump from 02:00 to 03:00.
+//! assert_eq!(period.end_text(), "2026-03-29T03:00:00+02:00");
+//! # Ok::<(), leaselock::Error>(())
+//! ```
+//!
+//! # When the clocks change
+//!
+//! Schedulers disagree about the hour that is missing or repeated. Our rules give each firing that
+//! a user expects a period of its own, whichever scheduler makes it:
+//!
+//! - A **missing** time starts its period when the clocks jump. Only a schedule that fires in
+//!   every hour just goes on.
+//! - A **repeated** time starts a period both times if the schedule fires in every hour, if its
+//!   minute or hour begins with `*`, or if it is a duration below a day. A fixed time such as
+//!   `30 2 * * *` starts only one, so a scheduler that fires twice does not run the job twice.
+//!
+//! `docs/reference/schedules.md` has the expressions, and what the real schedulers do.
+
+// `Pattern` finds times on a wall clock, and knows no zones. `Zone` divides time into stretches in
+// which that clock runs evenly. The two searches below walk through these stretches and apply the
+// same two rules to each, so they agree on the firing times, and periods have no gaps or overlaps.
+// All times are whole seconds since 1970.
+
+mod pattern;
+#[cfg(test)]
+mod tests;
+mod zone;
+
+use std::fmt;
+use std::ops::Range;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::Timestamp;
+
+use self::pattern::Pattern;
+use self::zone::{Stretch, Zone};
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// The years 1970 to 3999. croner does not search beyond the year 5000.
+const SUPPORTED_TIMES: Range<i64> = 0..64_060_588_800;
+
+/// A cron expression or a duration in a time zone, which divides time into [periods](Period).
+///
+/// It is displayed as its expression, followed by its zone unless that is UTC:
+/// `30 1 * * * (Europe/Berlin)`. Two schedules are equal if they are displayed alike.
+#[derive(Clone)]
+pub struct Schedule {
+    expression: String,
+    pattern: Pattern,
+    zone: Zone,
+}
+
+impl Schedule {
+    /// The most that [`periods_between`](Self::periods_between) counts.
+    pub const MAX_COUNT: u64 = 10_000;
+
+    /// Reads a schedule, which is one of these:
+    ///
+    /// - A cron expression of five fields, such as `30 1 * * MON-FRI`.
+    /// - `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` or `@annually`.
+    /// - A duration of whole seconds, such as `10m`, `1h30m` or `1d`. Periods start at its
+    ///   multiples on the zone's clock, counted from the start of 1970. So `1d` is `@daily`, and
+    ///   `6h` is `0 */6 * * *`.
+    ///
+    /// `zone` is a name such as `Europe/Berlin`. The default is UTC and not the host's zone, because
+    /// all hosts have to agree on the periods. The zone's rules are read now, from the host's
+    /// database, or from a built-in copy if the host lacks them.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidOptions`] if the text is none of these, if it never fires, or if the
+    /// zone is unknown.
+    pub fn parse(text: &str, zone: Option<&str>) -> Result<Self> {
+        let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let pattern = Pattern::parse(&expression)?;
+        let zone = zone.map_or(Ok(Zone::UTC), Zone::find)?;
+        Ok(Self { expression, pattern, zone })
+    }
+
+    /// The text that was parsed, with single blanks between its fields.
+    pub fn expression(&self) -> &str {
+        &self.expression
+    }
+
+    /// The name of the time zone, such as `Europe/Berlin` or `UTC`.
+    pub fn zone(&self) -> &str {
+        self.zone.name()
+    }
+
+    /// The period that contains `time`. A firing time belongs to the period that it starts.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidOptions`] if `time` is not in the years 1970 to 3999.
+    pub fn period_at(&self, time: SystemTime) -> Result<Period> {
+        let since_epoch = time.duration_since(UNIX_EPOCH).ok();
+        let second = since_epoch.and_then(|since| i64::try_from(since.as_secs()).ok());
+        second.and_then(|second| self.period_at_second(second)).ok_or_else(|| {
+            let message =
+                format!("the schedule {self} has no periods outside the years 1970 to 3999");
+            Error::new(ErrorKind::InvalidOptions, message).with_hint("check the host's clock")
+        })
+    }
+
+    /// How many periods start at or after `from`, and before `to`. It stops counting at
+    /// [`MAX_COUNT`](Self::MAX_COUNT), and leaves out what is not in the years 1970 to 3999.
+    pub fn periods_between(&self, from: SystemTime, to: SystemTime) -> u64 {
+        let mut next = round_up(from);
+        let end = round_up(to);
+        let mut count = 0;
+        while count < Self::MAX_COUNT {
+            match self.firing_at_or_after(next) {
+                Some(start) if start < end => next = start + 1,
+                _ => break,
+            }
+            count += 1;
+        }
+        count
+    }
+
+    fn period_at_second(&self, second: i64) -> Option<Period> {
+        if !SUPPORTED_TIMES.contains(&second) {
+            return None;
+        }
+        let start = self.boundary(self.firing_at_or_before(second)?)?;
+        let end = self.boundary(self.firing_at_or_after(second + 1)?)?;
+        Some(Period { start, end })
+    }
+
+    fn boundary(&self, second: i64) -> Option<Boundary> {
+        let time = Timestamp::from_second(second).ok()?;
+        let text = time.display_with_offset(self.zone.offset_at(time)).to_string();
+        Some(Boundary { time: time.try_into().ok()?, text })
+    }
+
+    fn firing_at_or_after(&self, mut time: i64) -> Option<i64> {
+        loop {
+            let stretch = self.zone.stretch_at(time)?;
+            if time == stretch.start && self.fires_at_jump(&stretch) {
+                return Some(time);
+            }
+            let from = time.max(self.earliest_firing(&stretch));
+            let firing = self.pattern.at_or_after(from + stretch.offset)? - stretch.offset;
+            if firing < stretch.end {
+                return Some(firing);
+            }
+            time = stretch.end;
+        }
+    }
+
+    fn firing_at_or_before(&self, mut time: i64) -> Option<i64> {
+        loop {
+            let stretch = self.zone.stretch_at(time)?;
+            let firing = self.pattern.at_or_before(time + stretch.offset)? - stretch.offset;
+            if firing >= self.earliest_firing(&stretch) {
+                return Some(firing);
+            }
+            if self.fires_at_jump(&stretch) {
+                return Some(stretch.start);
+            }
+            time = stretch.start - 1;
+        }
+    }
+
+    /// The rule for missing times: whether the stretch begins with a firing that makes up for one.
+    fn fires_at_jump(&self, stretch: &Stretch) -> bool {
+        if stretch.jump <= 0 || !self.pattern.makes_up_for_missing_times() {
+            return false;
+        }
+        let after_jump = stretch.start + stretch.offset;
+        self.pattern.at_or_after(after_jump - stretch.jump).is_some_and(|time| time < after_jump)
+    }
+
+    /// The rule for repeated times: from when on the times of the stretch count.
+    fn earliest_firing(&self, stretch: &Stretch) -> i64 {
+        if stretch.jump < 0 && !self.pattern.fires_again_at_repeated_times() {
+            stretch.start + stretch.jump.abs()
+        } else {
+            stretch.start
+        }
+    }
+}
+
+/// The first whole second at or after `time`, or else the nearest end of the supported times.
+fn round_up(time: SystemTime) -> i64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let second = since_epoch.as_nanos().div_ceil(1_000_000_000);
+    i64::try_from(second).unwrap_or(i64::MAX).min(SUPPORTED_TIMES.end)
+}
+
+impl PartialEq for Schedule {
+    fn eq(&self, other: &Self) -> bool {
+        self.expression == other.expression && self.zone() == other.zone()
+    }
+}
+
+impl Eq for Schedule {}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.zone() {
+            "UTC" => f.write_str(&self.expression),
+            zone => write!(f, "{} ({zone})", self.expression),
+        }
+    }
+}
+
+impl fmt::Debug for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Schedule").field(&self.expression).field(&self.zone()).finish()
+    }
+}
+
+/// The time from one firing of a [`Schedule`] to the next. It is displayed as its
+/// [start](Self::start_text).
+#[derive(Clone, PartialEq, Eq)]
+pub struct Period {
+    start: Boundary,
+    end: Boundary,
+}
+
+impl Period {
+    /// The first instant of the period, which is a whole second.
+    pub fn start(&self) -> SystemTime {
+        self.start.time
+    }
+
+    /// The first instant after the period, and the start of the next one.
+    pub fn end(&self) -> SystemTime {
+        self.end.time
+    }
+
+    /// The start in RFC 3339, as the zone's clock shows it: `2026-03-29T01:30:00+01:00`. The offset
+    /// of UTC is `+00:00`.
+    pub fn start_text(&self) -> String {
+        self.start.text.clone()
+    }
+
+    /// The end, in the form of [`start_text`](Self::start_text).
+    pub fn end_text(&self) -> String {
+        self.end.text.clone()
+    }
+}
+
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.start.text)
+    }
+}
+
+impl fmt::Debug for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Period({}..{})", self.start.text, self.end.text)
+    }
+}
+
+/// A firing time, and its text in the schedule's zone.
+#[derive(Clone, PartialEq, Eq)]
+struct Boundary {
+    time: SystemTime,
+    text: String,
+}

@@ -1,0 +1,168 @@
+//! The times that a schedule names on a wall clock.
+//!
+//! A time is the seconds since that clock showed the start of 1970, as if it had never been changed.
+//! croner could search in a zone too, but we need other rules for the missing and the repeated hour,
+//! and the same ones for durations.
+
+use croner::Cron;
+use croner::parser::CronParser;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{Span, SpanRelativeTo, Timestamp};
+
+use crate::types::error::{Error, ErrorKind, Result};
+
+const HOUR: i64 = 3600;
+const DAY: i64 = 24 * HOUR;
+/// Ten years. Without a limit, the first period could end after the last year that has a name.
+const MAX_DURATION: i64 = 3660 * DAY;
+
+const EXAMPLES: &str = "use five fields such as '30 1 * * *' (minute, hour, day of the month, month, \
+                        day of the week), a name such as @daily, or a duration such as 10m";
+
+#[derive(Clone)]
+pub(super) enum Pattern {
+    Cron(Box<Cron>),
+    /// The multiples of so many seconds.
+    Every(i64),
+}
+
+impl Pattern {
+    /// Reads an expression whose fields have single blanks between them.
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        let fields = text.split_whitespace().count();
+        if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
+            Err(invalid(text, "it contains a time zone", "give the zone as an option of its own"))
+        } else if text.starts_with('@') {
+            Self::parse_name(text)
+        } else if fields == 5 {
+            Self::parse_cron(text)
+        } else if let Ok(span) = text.parse() {
+            Self::from_duration(text, span)
+        } else if fields > 1 {
+            // A sixth field is the second in some schedulers and the year in others, and they do
+            // not agree on its place either.
+            Err(invalid(text, &format!("it has {fields} fields, and cron has 5"), EXAMPLES))
+        } else {
+            Err(invalid(text, "it is neither a cron expression nor a duration", EXAMPLES))
+        }
+    }
+
+    fn parse_name(text: &str) -> Result<Self> {
+        let hint =
+            "use @hourly, @daily, @weekly, @monthly or @yearly, or a duration alone, such as 10m";
+        if text.eq_ignore_ascii_case("@reboot") {
+            return Err(invalid(text, "it is an event, and has no periods", hint));
+        }
+        Self::parse_cron(text).map_err(|_| invalid(text, "there is no such name", hint))
+    }
+
+    fn parse_cron(text: &str) -> Result<Self> {
+        // Kubernetes and croniter accept steps such as `5/15`, which croner calls sloppy.
+        let parser = CronParser::builder().sloppy_ranges(true).build();
+        let Ok(cron) = parser.parse(text) else {
+            return Err(invalid_field(text, &parser));
+        };
+
+        let pattern = Self::Cron(Box::new(cron));
+        if pattern.at_or_after(0).is_none() {
+            return Err(invalid(text, "it never fires", "choose a day that these months have"));
+        }
+        Ok(pattern)
+    }
+
+    fn from_duration(text: &str, span: Span) -> Result<Self> {
+        // jiff takes `01:30:00` for 90 minutes, but its writer most likely meant every night.
+        if text.contains(':') {
+            return Err(invalid(text, "it looks like a time of day", EXAMPLES));
+        }
+        let Ok(duration) = span.to_duration(SpanRelativeTo::days_are_24_hours()) else {
+            let hint = "use @monthly, @yearly or a cron expression such as '0 0 1 */3 *'";
+            return Err(invalid(text, "months and years have no fixed length", hint));
+        };
+        if duration.subsec_nanos() != 0 || !(1..=MAX_DURATION).contains(&duration.as_secs()) {
+            let reason = "a duration must be whole seconds, from 1s to 3660d";
+            return Err(invalid(text, reason, EXAMPLES));
+        }
+        Ok(Self::Every(duration.as_secs()))
+    }
+
+    /// The first of its times that is not before `time`.
+    pub(super) fn at_or_after(&self, time: i64) -> Option<i64> {
+        match self {
+            Self::Cron(cron) => to_seconds(cron.find_next_occurrence(&to_civil(time)?, true).ok()?),
+            Self::Every(length) => Some(time + (-time).rem_euclid(*length)),
+        }
+    }
+
+    /// The last of its times that is not after `time`.
+    pub(super) fn at_or_before(&self, time: i64) -> Option<i64> {
+        match self {
+            Self::Cron(cron) => {
+                to_seconds(cron.find_previous_occurrence(&to_civil(time)?, true).ok()?)
+            }
+            Self::Every(length) => Some(time - time.rem_euclid(*length)),
+        }
+    }
+
+    /// Whether it fires when the clocks jump over one of its times. An hourly job misses nothing
+    /// then, so an extra period would only be reported as skipped.
+    pub(super) fn makes_up_for_missing_times(&self) -> bool {
+        !self.fires_in_every_hour()
+    }
+
+    /// Whether it describes a rhythm, which goes on when the clocks are put back, and not a time
+    /// of day, which comes once. The test for `*` is that of Debian's cron.
+    pub(super) fn fires_again_at_repeated_times(&self) -> bool {
+        match self {
+            Self::Cron(cron) => {
+                let mut minute_and_hour = cron.as_str().split(' ').take(2);
+                self.fires_in_every_hour() || minute_and_hour.any(|field| field.starts_with('*'))
+            }
+            Self::Every(length) => *length < DAY,
+        }
+    }
+
+    fn fires_in_every_hour(&self) -> bool {
+        match self {
+            Self::Cron(cron) => cron.pattern.hours.values().len() == 24,
+            Self::Every(length) => *length <= HOUR,
+        }
+    }
+}
+
+fn to_civil(seconds: i64) -> Option<DateTime> {
+    Some(Offset::UTC.to_datetime(Timestamp::from_second(seconds).ok()?))
+}
+
+fn to_seconds(time: DateTime) -> Option<i64> {
+    Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
+}
+
+fn invalid(text: &str, reason: &str, hint: &str) -> Error {
+    Error::new(ErrorKind::InvalidOptions, format!("{text:?} is not a schedule: {reason}"))
+        .with_hint(hint)
+}
+
+/// The error for an expression that croner refuses. Its own, such as "Number out of bounds", does
+/// not say where, so we give it one field at a time.
+fn invalid_field(text: &str, parser: &CronParser) -> Error {
+    const FIELDS: [(&str, &str); 5] = [
+        ("minute", "0 to 59"),
+        ("hour", "0 to 23"),
+        ("day of the month", "1 to 31"),
+        ("month", "1 to 12 or JAN to DEC"),
+        ("day of the week", "0 to 7 or SUN to SAT"),
+    ];
+    for (index, (field, (name, values))) in text.split(' ').zip(FIELDS).enumerate() {
+        let mut alone = ["*"; 5];
+        alone[index] = field;
+        if parser.parse(&alone.join(" ")).is_err() {
+            let hint = format!(
+                "the {name} is {values}, or *, a list (1,3), a rising range (1-5) or a step (*/2)"
+            );
+            return invalid(text, &format!("its {name} cannot be {field:?}"), &hint);
+        }
+    }
+    invalid(text, "it is not a cron expression", EXAMPLES)
+}

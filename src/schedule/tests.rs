@@ -1,0 +1,351 @@
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::*;
+
+const BERLIN: &str = "Europe/Berlin";
+const NEW_YORK: &str = "America/New_York";
+/// Its clocks change by 30 minutes.
+const LORD_HOWE: &str = "Australia/Lord_Howe";
+/// Its clocks change at midnight.
+const SANTIAGO: &str = "America/Santiago";
+
+const MICROSECOND: Duration = Duration::from_micros(1);
+
+fn schedule(text: &str, zone: &str) -> Schedule {
+    Schedule::parse(text, Some(zone)).unwrap()
+}
+
+fn at(text: &str) -> SystemTime {
+    text.parse::<Timestamp>().unwrap().try_into().unwrap()
+}
+
+/// The periods from the one that contains `from`.
+fn periods(schedule: &Schedule, from: SystemTime) -> impl Iterator<Item = Period> {
+    let first = schedule.period_at(from).unwrap();
+    std::iter::successors(Some(first), |period| Some(schedule.period_at(period.end()).unwrap()))
+}
+
+/// Checks the starts that follow `from`, given as their times of day with the offset.
+#[track_caller]
+fn assert_starts(text: &str, zone: &str, from: &str, expected: &[&str]) {
+    let starts: Vec<_> = periods(&schedule(text, zone), at(from))
+        .take(expected.len())
+        .map(|period| period.end_text())
+        .map(|end| format!("{} {}{}", &end[8..10], &end[11..16], &end[19..]))
+        .collect();
+    assert_eq!(starts, expected, "{text} in {zone}");
+}
+
+/// Checks the days of the first periods that start in 2024, whose first day is a Monday.
+#[track_caller]
+fn assert_days(text: &str, expected: &[&str]) {
+    let days: Vec<_> = periods(&schedule(text, "UTC"), at("2023-12-31T23:59:59Z"))
+        .take(expected.len())
+        .map(|period| period.end_text()[..10].to_owned())
+        .collect();
+    assert_eq!(days, expected, "{text}");
+}
+
+/// A schedule whose times are multiples of 15 minutes, with what the rules say about it.
+struct Case {
+    text: &'static str,
+    matches: fn(DateTime) -> bool,
+    makes_up: bool,
+    repeats: bool,
+}
+
+const fn fixed(text: &'static str, matches: fn(DateTime) -> bool) -> Case {
+    Case { text, matches, makes_up: true, repeats: false }
+}
+
+const fn rhythm(text: &'static str, matches: fn(DateTime) -> bool) -> Case {
+    Case { text, matches, makes_up: true, repeats: true }
+}
+
+const fn hourly(text: &'static str, matches: fn(DateTime) -> bool) -> Case {
+    Case { text, matches, makes_up: false, repeats: true }
+}
+
+const CASES: [Case; 12] = [
+    fixed("@daily", |t| (t.hour(), t.minute()) == (0, 0)),
+    fixed("1d", |t| (t.hour(), t.minute()) == (0, 0)),
+    fixed("30 1 * * *", |t| (t.hour(), t.minute()) == (1, 30)),
+    fixed("15 2 * * *", |t| (t.hour(), t.minute()) == (2, 15)),
+    fixed("30 23 * * *", |t| (t.hour(), t.minute()) == (23, 30)),
+    fixed("0,45 0-3 * * *", |t| t.hour() <= 3 && [0, 45].contains(&t.minute())),
+    fixed("0 2 * * SUN", |t| {
+        (t.weekday().to_sunday_zero_offset(), t.hour(), t.minute()) == (0, 2, 0)
+    }),
+    rhythm("0 */2 * * *", |t| t.hour() % 2 == 0 && t.minute() == 0),
+    rhythm("2h", |t| t.hour() % 2 == 0 && t.minute() == 0),
+    rhythm("*/30 2,23 * * *", |t| [2, 23].contains(&t.hour()) && t.minute() % 30 == 0),
+    hourly("45 * * * *", |t| t.minute() == 45),
+    hourly("1h", |t| t.minute() == 0),
+];
+
+/// Finds the firing times as a daemon would, which looks at the clock every 15 minutes.
+fn watch_the_clock(
+    case: &Case,
+    zone: &TimeZone,
+    from: SystemTime,
+    to: SystemTime,
+) -> Vec<SystemTime> {
+    let tick = Duration::from_secs(15 * 60);
+    let clock = |time: SystemTime| zone.to_datetime(Timestamp::try_from(time).unwrap());
+
+    let mut firings = Vec::new();
+    let mut first_unseen = clock(from);
+    let mut time = from;
+    while time < to {
+        let shown = clock(time);
+        let mut fires = (case.matches)(shown) && (case.repeats || shown >= first_unseen);
+        while first_unseen <= shown {
+            fires |= case.makes_up && (case.matches)(first_unseen);
+            first_unseen = first_unseen.checked_add(tick).unwrap();
+        }
+        if fires {
+            firings.push(time);
+        }
+        time += tick;
+    }
+    firings
+}
+
+fn assert_periods_tile(zone: &str, year: i32) {
+    let from = at(&format!("{year}-01-01T00:00:00Z"));
+    let to = at(&format!("{}-01-01T00:00:00Z", year + 1));
+    for case in &CASES {
+        let schedule = schedule(case.text, zone);
+        let rules = TimeZone::get(zone).ok().or_else(|| zone::built_in(zone)).unwrap();
+        let firings = watch_the_clock(case, &rules, from, to);
+        assert!(firings.len() >= 52, "{schedule}");
+        assert_eq!(schedule.periods_between(from, to), firings.len() as u64, "{schedule}");
+
+        for pair in firings.windows(2) {
+            let (start, end) = (pair[0], pair[1]);
+            let middle = start + end.duration_since(start).unwrap() / 2;
+            for time in [start, middle, end - MICROSECOND] {
+                let period = schedule.period_at(time).unwrap();
+                assert_eq!((period.start(), period.end()), (start, end), "{schedule}: {period:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn periods_tile_a_year_in_berlin() {
+    assert_periods_tile(BERLIN, 2024);
+}
+
+#[test]
+fn periods_tile_a_year_in_new_york() {
+    // The files of the database list no changes after 2037, but give a rule for them.
+    assert_periods_tile(NEW_YORK, 2038);
+}
+
+#[test]
+fn periods_tile_a_year_on_lord_howe() {
+    assert_periods_tile(LORD_HOWE, 2024);
+}
+
+#[test]
+fn periods_tile_a_year_in_santiago() {
+    assert_periods_tile(SANTIAGO, 2024);
+}
+
+#[test]
+fn periods_tile_the_year_in_which_samoa_left_out_a_day() {
+    assert_periods_tile("Pacific/Apia", 2011);
+}
+
+#[test]
+fn every_instant_around_a_change_is_in_the_period_that_it_is_given() {
+    for zone in [BERLIN, NEW_YORK, LORD_HOWE, SANTIAGO] {
+        let rules = zone::built_in(zone).unwrap();
+        for change in rules.following("2024-01-01T00:00:00Z".parse().unwrap()).take(2) {
+            let from = at(&change.timestamp().to_string()) - Duration::from_secs(2 * 3600);
+            for text in CASES.iter().map(|case| case.text).chain(["7m", "100m", "* * * * *"]) {
+                let schedule = schedule(text, zone);
+                let mut period = schedule.period_at(from).unwrap();
+                for minute in 0..4 * 60 {
+                    let time = from + Duration::from_secs(60 * minute);
+                    let found = schedule.period_at(time).unwrap();
+                    if time == period.end() {
+                        assert_eq!(found.start(), time, "{schedule}: {found:?}");
+                        period = found.clone();
+                    }
+                    assert_eq!(found, period, "{schedule}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn missing_time_starts_its_period_when_the_clocks_jump() {
+    let spring = "2024-03-30T23:30:00Z";
+    assert_starts("30 2 * * *", BERLIN, spring, &["31 03:00+02:00", "01 02:30+02:00"]);
+    assert_starts("30 2,3 * * *", BERLIN, spring, &["31 03:00+02:00", "31 03:30+02:00"]);
+    assert_starts("0 */2 * * *", BERLIN, spring, &["31 03:00+02:00", "31 04:00+02:00"]);
+    assert_starts("15 2 * * *", LORD_HOWE, "2024-10-05T12:00:00Z", &["06 02:30+11:00"]);
+    assert_starts(
+        "@daily",
+        SANTIAGO,
+        "2024-09-07T12:00:00Z",
+        &["08 01:00-03:00", "09 00:00-03:00"],
+    );
+}
+
+#[test]
+fn hourly_schedule_goes_on_through_both_changes() {
+    for text in ["30 * * * *", "30 0-23 * * *"] {
+        assert_starts(text, BERLIN, "2024-03-31T00:00:00Z", &["31 01:30+01:00", "31 03:30+02:00"]);
+        assert_starts(text, BERLIN, "2024-10-27T00:00:00Z", &["27 02:30+02:00", "27 02:30+01:00"]);
+    }
+    assert_starts(
+        "@hourly",
+        NEW_YORK,
+        "2024-11-03T04:30:00Z",
+        &["03 01:00-04:00", "03 01:00-05:00"],
+    );
+}
+
+#[test]
+fn fixed_time_that_is_repeated_starts_one_period() {
+    assert_starts(
+        "30 2 * * *",
+        BERLIN,
+        "2024-10-27T00:00:00Z",
+        &["27 02:30+02:00", "28 02:30+01:00"],
+    );
+    assert_starts(
+        "45 1 * * *",
+        LORD_HOWE,
+        "2024-04-06T12:00:00Z",
+        &["07 01:45+11:00", "08 01:45+10:30"],
+    );
+    assert_starts(
+        "30 23 * * *",
+        SANTIAGO,
+        "2024-04-06T12:00:00Z",
+        &["06 23:30-03:00", "07 23:30-04:00"],
+    );
+}
+
+#[test]
+fn either_day_field_is_enough_if_both_are_restricted() {
+    assert_days("0 0 3 * MON", &["2024-01-01", "2024-01-03", "2024-01-08"]);
+    assert_days("0 0 */10 * FRI", &["2024-01-01", "2024-01-05", "2024-01-11"]);
+    assert_days("0 0 13 * +FRI", &["2024-09-13", "2024-12-13"]);
+    assert_days("0 0 3 * *", &["2024-01-03", "2024-02-03"]);
+    assert_days("0 0 ? * tue", &["2024-01-02", "2024-01-09"]);
+}
+
+#[test]
+fn days_have_their_usual_names_and_numbers() {
+    for sunday in ["@weekly", "0 0 * * 0", "0 0 * * 7", "0 0 * * Sun"] {
+        assert_days(sunday, &["2024-01-07", "2024-01-14"]);
+    }
+    assert_days("0 0 * * SAT-SUN", &["2024-01-06", "2024-01-07", "2024-01-13"]);
+    assert_days("0 0 31 * *", &["2024-01-31", "2024-03-31"]);
+    assert_days("0 0 L * *", &["2024-01-31", "2024-02-29"]);
+    assert_days("0 0 6W * *", &["2024-01-05", "2024-02-06"]);
+    assert_days("0 0 * * FRI#2", &["2024-01-12", "2024-02-09"]);
+    assert_days("0 0 * * 5L", &["2024-01-26", "2024-02-23"]);
+    assert_days("0 0 5/15 * *", &["2024-01-05", "2024-01-20", "2024-02-05"]);
+    assert_days("0 0 29 FEB *", &["2024-02-29", "2028-02-29"]);
+    assert_days("@monthly", &["2024-01-01", "2024-02-01"]);
+    assert_days("@YEARLY", &["2024-01-01", "2025-01-01"]);
+}
+
+#[test]
+fn durations_count_from_1970_on_the_clock_of_the_zone() {
+    let noon = "2024-06-01T12:04:00Z";
+    assert_starts("10m", "UTC", noon, &["01 12:10+00:00", "01 12:20+00:00"]);
+    for text in ["1h30m", "1h 30m", "90min", "5400s", "PT90M"] {
+        assert_starts(text, "UTC", noon, &["01 13:30+00:00", "01 15:00+00:00"]);
+    }
+    assert_starts("1h", "Asia/Kolkata", noon, &["01 18:00+05:30"]);
+    assert_starts("24h", BERLIN, noon, &["02 00:00+02:00"]);
+    assert_days("1w", &["2024-01-04", "2024-01-11"]);
+}
+
+#[test]
+fn periods_are_counted_from_the_first_time_to_just_before_the_second() {
+    let hourly = schedule("@hourly", "UTC");
+    let (one, four) = (at("2024-06-01T01:00:00Z"), at("2024-06-01T04:00:00Z"));
+
+    assert_eq!(hourly.periods_between(one, four), 3);
+    assert_eq!(hourly.periods_between(one + MICROSECOND, four), 2);
+    assert_eq!(hourly.periods_between(one, four + MICROSECOND), 4);
+    assert_eq!(hourly.periods_between(one, one), 0);
+    assert_eq!(hourly.periods_between(four, one), 0);
+    assert_eq!(hourly.periods_between(UNIX_EPOCH, four), Schedule::MAX_COUNT);
+}
+
+#[test]
+fn absurd_times_are_errors() {
+    let (early, late) = (at("1969-12-31T23:59:59Z"), at("4000-01-01T00:00:00Z"));
+    for text in ["0 0 29 2 *", "3660d"] {
+        let schedule = schedule(text, NEW_YORK);
+        for time in [early, late] {
+            assert_eq!(schedule.period_at(time).unwrap_err().kind(), ErrorKind::InvalidOptions);
+        }
+        assert!(schedule.period_at(UNIX_EPOCH).is_ok());
+        assert!(schedule.period_at(late - Duration::from_secs(1)).is_ok());
+        assert_eq!(schedule.periods_between(late, at("9999-01-01T00:00:00Z")), 0);
+    }
+}
+
+#[test]
+fn bad_expressions_are_refused_with_the_reason() {
+    for (text, reason) in [
+        ("", "neither a cron expression nor a duration"),
+        ("daily", "neither a cron expression nor a duration"),
+        ("10", "neither a cron expression nor a duration"),
+        ("1M", "neither a cron expression nor a duration"),
+        ("30 1 * *", "it has 4 fields"),
+        ("0 30 1 * * *", "it has 6 fields"),
+        ("60 1 * * *", "its minute cannot be \"60\""),
+        ("*/0 1 * * *", "its minute cannot be"),
+        ("0 22-2 * * *", "its hour cannot be \"22-2\""),
+        ("0 0 0 * *", "its day of the month cannot be"),
+        ("0 0 1 MÄR *", "its month cannot be"),
+        ("0 0 * * 8", "its day of the week cannot be"),
+        ("0 0 30 2 *", "never fires"),
+        ("@reboot", "is an event"),
+        ("@every 10m", "no such name"),
+        ("CRON_TZ=UTC 0 0 * * *", "contains a time zone"),
+        ("01:30:00", "time of day"),
+        ("1month", "no fixed length"),
+        ("0s", "whole seconds"),
+        ("-5m", "whole seconds"),
+        ("1500ms", "whole seconds"),
+        ("3661d", "whole seconds"),
+    ] {
+        let error = Schedule::parse(text, None).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.hint().is_some(), "{error}");
+    }
+}
+
+#[test]
+fn only_zones_on_which_hosts_agree_are_accepted() {
+    for zone in ["", "Berlin", "CEST", "+02:00", "localtime", "Etc/Unknown", "/etc/localtime"] {
+        let error = Schedule::parse("@daily", Some(zone)).unwrap_err();
+        assert_eq!(error.to_string(), format!("{zone:?} is not a known time zone"));
+    }
+}
+
+#[test]
+fn spelling_does_not_make_another_schedule() {
+    let nightly = schedule(" 30\t1  * * *\n", "europe/berlin");
+    assert_eq!(nightly.to_string(), "30 1 * * * (Europe/Berlin)");
+    assert_eq!(nightly, schedule("30 1 * * *", BERLIN));
+    assert_ne!(nightly, schedule("30 1 * * *", NEW_YORK));
+
+    assert_eq!(Schedule::parse("10m", None).unwrap(), schedule("10m", "utc"));
+    assert_eq!(schedule("10m", "UTC").to_string(), "10m");
+}
