@@ -56,7 +56,17 @@ pub struct LockInfo {
     /// The result of work that runs once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub done: Option<Completed>,
-    /// The last 16 holders, oldest first.
+    /// How many attempts at work that runs once have gone wrong since its last success or
+    /// [`forget`](crate::once::Once::forget). A crash counts once somebody has taken the key over.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub attempts: u32,
+    /// The time until [`retry_after`](crate::once::Once::retry_after) allows the next attempt. Only a
+    /// [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
+    #[serde(skip)]
+    pub retry_in: Option<Duration>,
+    /// Up to 16 past holds, oldest first. The [last failure](Self::last_failure) and the
+    /// [last success](Self::last_success) stay however old they are, so holds may be missing after
+    /// them. The others are the latest.
     pub history: Vec<PastHolder>,
     /// The time of the last write, by the store's clock, if the store reports it.
     #[serde(serialize_with = "rfc3339_or_null")]
@@ -103,6 +113,9 @@ pub enum LockState {
     Expired,
     /// Work that runs once is done, and its result is valid.
     Done,
+    /// Work that runs once has no holder and no result, and has failed
+    /// [attempts](LockInfo::attempts). It runs again unless the caller's limit is reached.
+    Failed,
     /// The record is unreadable. The lock counts as held.
     Unreadable,
 }
@@ -116,6 +129,7 @@ impl LockState {
             Self::Held => "held",
             Self::Expired => "expired",
             Self::Done => "done",
+            Self::Failed => "failed",
             Self::Unreadable => "unreadable",
         }
     }
@@ -222,6 +236,30 @@ pub struct Completed {
 }
 
 impl LockInfo {
+    /// The last hold that [went wrong](EndReason::may_be_half_done), also if others have succeeded
+    /// since.
+    pub fn last_failure(&self) -> Option<&PastHolder> {
+        self.history.iter().rfind(|hold| hold.ended.may_be_half_done())
+    }
+
+    /// The last hold that [succeeded](EndReason::is_success_of), also if others have failed since,
+    /// or its result was erased.
+    pub fn last_success(&self) -> Option<&PastHolder> {
+        let kind = self.kind?;
+        self.history.iter().rfind(|hold| hold.ended.is_success_of(kind))
+    }
+
+    /// The failed attempts as a phrase, such as `2 attempts went wrong (the last: failed, exit 3)`.
+    fn describe_attempts(&self) -> String {
+        let count = match self.attempts {
+            1 => "1 attempt".to_owned(),
+            several => format!("{several} attempts"),
+        };
+        let Some(last) = self.last_failure() else { return format!("{count} went wrong") };
+        let reason = last.reason.as_ref().map(|reason| format!(", {reason}")).unwrap_or_default();
+        format!("{count} went wrong (the last: {}{reason})", last.ended)
+    }
+
     /// Describes a lock that has no record.
     pub(crate) fn absent(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
@@ -241,6 +279,8 @@ impl LockInfo {
             LockState::Held
         } else if record.done.is_some() {
             LockState::Done
+        } else if record.attempts > 0 {
+            LockState::Failed
         } else {
             LockState::Free
         };
@@ -262,6 +302,8 @@ impl LockInfo {
             waiters: Vec::new(),
             payload: record.payload.clone(),
             done: record.done.as_deref().cloned().map(Completed::from),
+            attempts: record.attempts,
+            retry_in: None,
             history: record
                 .history
                 .iter()
@@ -317,6 +359,10 @@ impl LockInfo {
     }
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 /// Collects what the protocol needs to check for expiry by the store's clock. `None` if the store
 /// has not told us both its time and when the record was written.
 fn expiry_evidence(
@@ -366,6 +412,11 @@ impl Error {
     pub(crate) fn busy(info: LockInfo) -> Self {
         let name = &info.name;
         let message = match info.holders.as_slice() {
+            _ if info.retry_in.is_some() => {
+                let seconds = info.retry_in.unwrap_or_default().as_secs_f64().ceil();
+                let attempts = info.describe_attempts();
+                format!("{name:?} may be tried again in {seconds} s: {attempts}")
+            }
             [] => format!("{name:?} is busy: other callers came first"),
             [holder] if holder.released_at.is_some() => {
                 format!("{name:?} stays taken for the minimum hold of {}", holder.owner)
@@ -381,17 +432,28 @@ impl Error {
         Self::new(ErrorKind::Busy, message).with_detail(info)
     }
 
+    /// The error for a key whose attempts have reached the caller's limit.
+    pub(crate) fn gave_up(info: LockInfo) -> Self {
+        let message = format!("{:?} is given up: {}", info.name, info.describe_attempts());
+        Self::new(ErrorKind::GaveUp, message)
+            .with_hint("to try again, `forget` the key or allow more attempts")
+            .with_detail(info)
+    }
+
     /// Who holds the lock, if this error is [`Busy`](ErrorKind::Busy). Of several holders, this is
     /// the one that came first.
     ///
     /// A lock can be busy without a holder, for example while earlier waiters are about to acquire
     /// it.
     pub fn holder(&self) -> Option<&HolderInfo> {
+        if self.kind() != ErrorKind::Busy {
+            return None;
+        }
         self.lock_info()?.holders.first()
     }
 
     /// The record of the lock as the acquisition last saw it, if this error is
-    /// [`Busy`](ErrorKind::Busy).
+    /// [`Busy`](ErrorKind::Busy) or [`GaveUp`](ErrorKind::GaveUp).
     pub fn lock_info(&self) -> Option<&LockInfo> {
         self.detail()
     }

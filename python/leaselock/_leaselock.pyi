@@ -139,6 +139,8 @@ class LockOptions(LeaseOptions, total=False):
 
 class OnceOptions(LockOptions, total=False):
     retention: Optional[Seconds]
+    max_attempts: Optional[int]
+    retry_after: Optional[Seconds]
     record_timeout: Optional[Seconds]
     fingerprint: Any
     trust_key: bool
@@ -322,6 +324,17 @@ class Run(Leased):
     def name(self) -> str: ...
     @property
     def token(self) -> int: ...
+    @property
+    def attempt(self) -> int: ...
+    @property
+    def previous(self) -> Optional[dict[str, Any]]: ...
+    def fence(
+        self,
+        objects: Optional[Objects] = None,
+        *,
+        headers: Optional[dict[str, str]] = None,
+        metadata: Optional[dict[str, str]] = None,
+    ) -> Fence: ...
     def heartbeat(self) -> None: ...
     def finish(self, result: Any) -> None: ...
     async def finish_async(self, result: Any) -> None: ...

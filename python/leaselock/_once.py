@@ -85,6 +85,7 @@ class Once(NativeOnce):
           value of the option `fingerprint`.
         - `Timeout`: another process is running the work, and has not finished
           after you have waited for `timeout` seconds.
+        - `GaveUp`: the work has gone wrong `max_attempts` times.
         - `Lost`: the lease was lost, and another run has taken its place.
         - `Unconfirmed`: the work is done, but the store has not confirmed its
           success within `record_timeout`. Call this key again through the same
@@ -127,8 +128,8 @@ class Once(NativeOnce):
         Arguments that the key does not name are not compared, unless the
         option `fingerprint` returns them. If the key names none of them and
         there is no fingerprint, you get a `RuntimeWarning`. If `work` has an
-        argument `guard`, it gets the `Run` there, with its `key`, its `token`
-        and `check()`.
+        argument `guard`, it gets the `Run` there, with its `key`, its `token`,
+        its `attempt` and `check()`.
         """
         import warnings
 

@@ -70,6 +70,19 @@ class FingerprintMismatch(LeaselockError, ValueError):
     """
 
 
+class GaveUp(LeaselockError):
+    """The work of a `Once` has gone wrong as often as `max_attempts` allows.
+
+    It was not run again. `attempts` is the number of those attempts, and
+    `last_failure` describes the last one, as a dict like those in
+    `Once.inspect()["history"]`. To try again, call `Once.forget` or allow more
+    attempts.
+    """
+
+    attempts: int = 0
+    last_failure: dict[str, Any] | None = None
+
+
 class Deadlock(LeaselockError, RuntimeError):
     """The work of a `Once` has called a `Once` with the same key.
 
@@ -170,7 +183,7 @@ class NotHeld(LeaselockError, RuntimeError):
 
     For example, you tried to release a `Lock` that this thread or task has not
     acquired, to break the lease of a free lock, or to call `Once.forget` for a
-    key that has no recorded success.
+    key that has neither a recorded success nor failed attempts.
     """
 
 

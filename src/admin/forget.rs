@@ -1,8 +1,10 @@
-//! Erasing the result of work that ran once, so that it runs again.
+//! Erasing the result or the failed attempts of work that runs once, so that it runs again.
 //!
 //! This is apart from a break on purpose. An operator who wants to stop a hung run must never erase
 //! the success of a run that finished a moment earlier, and one who wants to erase a result must
 //! never stop a run.
+
+use serde::Serialize;
 
 use crate::admin::break_lease::operator_name;
 use crate::driver::LockTarget;
@@ -10,12 +12,12 @@ use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
 use crate::protocol::once;
-use crate::record::{OnceResult, PendingBreak, Record};
+use crate::record::{PendingBreak, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// A request to erase a result: see [`Once::forget`](crate::once::Once::forget).
+/// A request to erase a result or failed attempts: see [`Once::forget`](crate::once::Once::forget).
 #[derive(Clone, Debug)]
 #[must_use = "`Once::forget` carries out the request"]
 pub struct Forget {
@@ -26,12 +28,13 @@ pub struct Forget {
 
 impl Forget {
     /// Erases only the result of the run with this token. If a colleague was faster and the work
-    /// has run again since, the new result is safe.
+    /// has run again since, the new result is safe. For a key that has failed, this is the token of
+    /// its [last failure](crate::inspect::LockInfo::last_failure).
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
     }
 
-    /// Erases the result that is in the record now, whichever run it came from.
+    /// Erases the result or the failed attempts that are in the record now.
     pub fn force() -> Self {
         Self { expected: None, reason: None, by: None }
     }
@@ -47,8 +50,19 @@ impl Forget {
     }
 }
 
-/// Erases the result in the record of `target`, and returns it.
-pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Completed> {
+/// What [`Once::forget`](crate::once::Once::forget) has erased: a result, or failed attempts.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Forgotten {
+    /// The result, if the key was done.
+    #[serde(flatten)]
+    pub done: Option<Completed>,
+    /// The number of failed attempts. It is 0 if the key was done.
+    pub attempts: u32,
+}
+
+/// Erases the result or the failed attempts in the record of `target`, and returns them.
+pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotten> {
     let Forget { expected, reason, by } = request;
     let by = Some(operator_name(by.as_deref(), reason.as_deref())?);
     let handle = target.record()?;
@@ -65,7 +79,7 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Complete
 
         // Every attempt aims at the result that the first one saw, even under `force`. The work may
         // run again between two attempts, and its new result must stay.
-        let mut aimed_at: Option<OnceResult> = None;
+        let mut aimed_at: Option<(FencingToken, Forgotten)> = None;
         for _ in 0..MAX_CONFLICTS {
             let snapshot = handle.load().await?;
             let Some(current) = snapshot.readable(&key)? else {
@@ -74,54 +88,54 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Complete
 
             // An earlier attempt was applied, although it looked like a conflict. Without this
             // check, we would report that there is nothing to forget.
-            if let Some(result) = &aimed_at
+            if let Some((_, forgotten)) = &aimed_at
                 && current.history_entry(forgetting.id).is_some()
             {
-                return Ok(result.clone().into());
+                return Ok(forgotten.clone());
             }
 
-            let expected = aimed_at.as_ref().map(|result| result.token).or(expected);
-            let result = expected_result(&key, current, expected)?.clone();
+            let expected = aimed_at.as_ref().map(|(token, _)| *token).or(expected);
+            let token = run_to_forget(&key, current, expected)?;
+            let done = current.done.as_deref().cloned().map(Completed::from);
+            let forgotten = Forgotten { done, attempts: current.attempts };
             let erased = once::forget(current, forgetting.clone(), store.clock.now().wall);
             if handle.save(&snapshot, &erased).await? {
-                tracing::warn!(
-                    key,
-                    by = forgetting.by,
-                    reason = forgetting.reason,
-                    "forgot a result"
-                );
-                return Ok(result.into());
+                tracing::warn!(key, by = forgetting.by, reason = forgetting.reason, "forgot a key");
+                return Ok(forgotten);
             }
-            aimed_at = Some(result);
+            aimed_at = Some((token, forgotten));
         }
         Err(too_many_conflicts(&key))
     };
     target.client.call(work).await
 }
 
-/// The result in `record`. It is an error if there is none, or if it is from another run than the
-/// `expected` one.
-fn expected_result<'a>(
+/// The token of the run that has left the result in `record`, or else its last failed attempt. It is
+/// an error if there is neither, or if that is another run than the `expected` one.
+fn run_to_forget(
     key: &str,
-    record: &'a Record,
+    record: &Record,
     expected: Option<FencingToken>,
-) -> Result<&'a OnceResult> {
-    let Some(done) = record.done.as_deref() else {
-        return Err(match record.holders.first() {
-            Some(run) => no_result(key, &format!("{} is running it", *run.owner))
-                .with_hint("nothing was changed; a break stops a run that hangs"),
-            None => no_result(key, "the next caller runs the work anyway"),
-        });
+) -> Result<FencingToken> {
+    if let Some(run) = record.holders.first() {
+        return Err(no_result(key, &format!("{} is running it", *run.owner))
+            .with_hint("nothing was changed; a break stops a run that hangs"));
+    }
+    let (what, found) = match &record.done {
+        Some(done) => ("result", done.token),
+        None if record.attempts > 0 => {
+            ("last failure", record.last_failure().map_or(record.token, |hold| hold.token))
+        }
+        None => return Err(no_result(key, "the next caller runs the work anyway")),
     };
     match expected {
-        Some(expected) if expected != done.token => {
-            let found = done.token;
+        Some(expected) if expected != found => {
             let message = format!(
-                "the result of {key:?} has token {found}, not {expected}: check it before you forget it"
+                "the {what} of {key:?} has token {found}, not {expected}: check it before you forget it"
             );
             Err(Error::new(ErrorKind::TokenMismatch { found }, message))
         }
-        _ => Ok(done),
+        _ => Ok(found),
     }
 }
 

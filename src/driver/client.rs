@@ -310,13 +310,24 @@ impl LockTarget {
         options: &LockOptions,
         wait: Wait,
     ) -> Result<AcquireOutcome> {
+        self.acquire_after_read(options, wait, false).await
+    }
+
+    /// As [`acquire`](Self::acquire). With `has_just_read`, the caller promises that it has read the
+    /// record by [`RecordHandle::read`] a moment ago, and the acquisition begins with that snapshot.
+    pub(crate) async fn acquire_after_read(
+        &self,
+        options: &LockOptions,
+        wait: Wait,
+        has_just_read: bool,
+    ) -> Result<AcquireOutcome> {
         let config = self.lease_config(options)?;
         telemetry::report_attempt(self.kind);
 
         let outcome = match &options.dead_if {
-            None => self.start_with_new_id(config, wait)?.reply().await?,
+            None => self.start_with_new_id(config, wait, has_just_read)?.reply().await?,
             Some(dead_if) => {
-                let start = || self.start_with_new_id(Arc::clone(&config), wait);
+                let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
                 // Boxed, so that this rare and large future does not enlarge every acquisition.
                 Box::pin(dead_if.acquire(start, &config.owner, wait)).await?
             }
@@ -329,9 +340,16 @@ impl LockTarget {
     /// Starts an acquisition that is no part of a quorum. Its id is random, because we recognise
     /// our writes by it, and could otherwise take the entry of an earlier acquisition for this
     /// one's.
-    fn start_with_new_id(&self, config: Arc<LeaseConfig>, wait: Wait) -> Result<AcquireHandle> {
+    fn start_with_new_id(
+        &self,
+        config: Arc<LeaseConfig>,
+        wait: Wait,
+        has_just_read: bool,
+    ) -> Result<AcquireHandle> {
         let id = HolderId::from_random(self.client.store.rng.bits());
-        self.start_acquire(id, config, Role::Single, wait)
+        let request =
+            AcquireRequest { has_just_read, ..self.request(id, config, Role::Single, wait) };
+        Ok(AcquireHandle::start(self.record()?, request, self.session.as_ref(), None))
     }
 
     /// Gives an acquisition to the record's machine. No earlier acquisition may have used `id`.
@@ -345,16 +363,33 @@ impl LockTarget {
         role: Role,
         wait: Wait,
     ) -> Result<AcquireHandle> {
-        let session = self.session.as_ref();
+        let request = self.request(id, config, role, wait);
+        Ok(AcquireHandle::start(self.record()?, request, self.session.as_ref(), None))
+    }
+
+    fn request(
+        &self,
+        id: HolderId,
+        config: Arc<LeaseConfig>,
+        role: Role,
+        wait: Wait,
+    ) -> AcquireRequest {
         let access = Access {
-            session: session.map(|session| session.id),
+            session: self.session.as_ref().map(|session| session.id),
             queue: self.access.queue || config.fair,
             ..self.access
         };
         let since = self.client.store.clock.now();
-
-        let request = AcquireRequest { id, kind: self.kind, access, config, role, since, wait };
-        Ok(AcquireHandle::start(self.record()?, request, session, None))
+        AcquireRequest {
+            id,
+            kind: self.kind,
+            access,
+            config,
+            role,
+            since,
+            wait,
+            has_just_read: false,
+        }
     }
 
     /// Makes a guard for a detached lease. The caller has just renewed its `entry`, by an update
@@ -376,6 +411,7 @@ impl LockTarget {
             role: Role::Single,
             since: sent,
             wait: Wait::Try,
+            has_just_read: false,
         };
 
         let mut acquisition =
@@ -411,7 +447,7 @@ impl LockTarget {
     }
 
     /// Validates the options, also against the primitive and the session that the lease is for.
-    fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
+    pub(crate) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
         self.primitive.ensure_supports(options)?;
         if self.kind == Kind::Semaphore {
             check_permits(self.access.permits, self.access.limit)?;

@@ -959,8 +959,17 @@ impl LockedRecord<'_> {
     /// Makes the guard for the acquisition `op`, and binds it, so that the machine's events reach
     /// it.
     fn new_guard(&mut self, op: OpId, grant: Grant) -> LockGuard {
-        let Grant { request, entry, token, valid_from, renewals, session, held_since, previous } =
-            grant;
+        let Grant {
+            request,
+            entry,
+            token,
+            valid_from,
+            renewals,
+            session,
+            held_since,
+            previous,
+            failed_attempts,
+        } = grant;
         let record = self.record;
 
         let name = Arc::clone(record.name());
@@ -980,6 +989,7 @@ impl LockedRecord<'_> {
         if let Some(start) = held_since {
             state = state.held_since(start);
         }
+        let state = state.after_failed_attempts(failed_attempts);
         let state = Arc::new(state.with_entry(entry, valid_from, renewals, previous));
         self.attachments.add_guard(op, Arc::clone(&state));
 

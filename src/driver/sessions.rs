@@ -74,6 +74,7 @@ pub(super) async fn open_at(
         role: Role::Single,
         since: store.clock.now(),
         wait,
+        has_just_read: false,
     };
     let outcome = AcquireHandle::start(record, request, None, None).reply().await?;
     telemetry::report_if_busy(&outcome);

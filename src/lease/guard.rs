@@ -291,6 +291,26 @@ impl LockGuard {
         self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
     }
 
+    /// The number of this attempt at work that runs [once](crate::once::Once), from 1. It is one
+    /// more than the attempts that have gone wrong since the last success or
+    /// [`forget`](crate::once::Once::forget). For all other locks it is 1.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("imports/7");
+    /// let failed = once.run(async |_guard| Err::<u32, _>("the disk is full")).await?;
+    ///
+    /// let second = once.run(async |guard| Ok::<_, ()>(guard.attempt())).await?;
+    /// assert!(matches!(second, leaselock::once::Outcome::Ran(2)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn attempt(&self) -> u32 {
+        self.state.failed_attempts.saturating_add(1)
+    }
+
     /// Notes that the work has failed. This sends nothing, and the lock stays held. But its
     /// release, also by a drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for
     /// the [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).

@@ -44,6 +44,9 @@ pub struct AcquireRequest {
     pub since: ClockReading,
     /// How long the caller waits.
     pub wait: Wait,
+    /// Whether the same call has just read the record through this machine. The snapshot is then
+    /// fresh enough to answer it.
+    pub has_just_read: bool,
 }
 
 impl AcquireRequest {
@@ -311,4 +314,6 @@ pub struct Grant {
     pub held_since: Option<ClockReading>,
     /// The last hold before this one, so that the holder can learn whether it ended in a crash.
     pub previous: Option<SharedHistoryEntry>,
+    /// The record's count of failed attempts at work that runs once.
+    pub failed_attempts: u32,
 }

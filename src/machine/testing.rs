@@ -70,6 +70,7 @@ pub(super) fn request(number: u128, wait: Wait) -> AcquireRequest {
         role: Role::Single,
         since: START,
         wait,
+        has_just_read: false,
     }
 }
 

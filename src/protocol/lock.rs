@@ -322,7 +322,9 @@ pub(crate) fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
         }
         EndReason::Finished => EntryLost::Finished,
         EndReason::Broken => EntryLost::Broken { by: hold.by.clone(), reason: hold.reason.clone() },
-        EndReason::Expired | EndReason::Forgotten | EndReason::Other(_) => taken_over,
+        EndReason::Expired | EndReason::Forgotten | EndReason::Reset | EndReason::Other(_) => {
+            taken_over
+        }
     }
 }
 

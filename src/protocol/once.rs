@@ -81,13 +81,17 @@ pub(crate) fn is_superseded(current: &Record, token: FencingToken) -> bool {
     current.history.iter().any(|hold| hold.token >= token && had_result(&hold.ended))
 }
 
-/// Erases the result, so that the work can run again.
+/// Erases the result, or else resets the failed attempts, so that the work can run again.
 ///
 /// `request` says who asks for that and why. Its id must be new: it goes into the history, where a
 /// retry after a timeout can see that the first attempt was applied.
 pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record {
     let mut record = current.clone();
-    record.erase_result(request, now);
+    if record.done.is_some() {
+        record.erase_result(request, now);
+    } else {
+        record.reset_attempts(request, now);
+    }
     record
 }
 

@@ -61,7 +61,7 @@ pub enum KeptReason {
     ResultForever,
     /// It has a payload. See [`PruneOptions::payloads`](crate::prune::PruneOptions::payloads).
     Payload,
-    /// Its last holder crashed, failed or was stopped. See
+    /// Its last holder crashed, failed or was stopped, or it counts failed attempts. See
     /// [`PruneOptions::crashes`](crate::prune::PruneOptions::crashes).
     Crashed,
     /// It is a latch. See [`PruneOptions::latches`](crate::prune::PruneOptions::latches).
@@ -193,19 +193,14 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
     if free.payload.is_some() && !rules.payloads {
         return Some(KeptReason::Payload);
     }
-    match free.previous().map(|hold| &hold.ended) {
-        Some(EndReason::Expired | EndReason::Broken) if !rules.crashes => {
-            return Some(KeptReason::Crashed);
-        }
-        // The next holder of a lock has to repair after these as after a crash. A key of `once`
-        // says by its missing result that the work is still to be done.
-        Some(EndReason::Failed | EndReason::Interrupted)
-            if !rules.crashes && free.kind != Kind::Once =>
-        {
-            return Some(KeptReason::Crashed);
-        }
-        Some(EndReason::Other(_)) => return Some(KeptReason::Unreadable),
-        _ => {}
+    let previous = free.previous().map(|hold| &hold.ended);
+    if let Some(EndReason::Other(_)) = previous {
+        return Some(KeptReason::Unreadable);
+    }
+    // The next holder may have to repair. And without its count of attempts, a key that was given up
+    // would run again.
+    if !rules.crashes && (free.attempts > 0 || previous.is_some_and(EndReason::may_be_half_done)) {
+        return Some(KeptReason::Crashed);
     }
 
     // The next record counts from the store's time. A quorum or a forced break can have put this
@@ -326,9 +321,12 @@ mod tests {
             assert_eq!(when_old(&record, &all_others), Verdict::Keep(reason));
             assert_eq!(when_old(&record, &only_this), Verdict::Delete, "{reason:?}");
         }
-        let mut failed_run = ended_by(EndReason::Failed);
-        failed_run.kind = Kind::Once;
-        assert_eq!(when_old(&failed_run, &USUAL), Verdict::Delete);
+        let mut failed_earlier = ended_by(EndReason::Released);
+        failed_earlier.kind = Kind::Once;
+        assert_eq!(when_old(&failed_earlier, &USUAL), Verdict::Delete);
+        failed_earlier.attempts = 1;
+        assert_eq!(when_old(&failed_earlier, &USUAL), Verdict::Keep(KeptReason::Crashed));
+        assert_eq!(when_old(&failed_earlier, &ALL), Verdict::Delete);
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::record::limits::{
     FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBERS, MAX_PERMITS, TOKEN_RANGE,
 };
 use crate::record::once_result::OnceResult;
+use crate::record::owner::OwnerEntry;
 use crate::record::payload::Payload;
 use crate::record::pending_break::PendingBreak;
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
@@ -59,6 +60,9 @@ pub struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     // Boxed, because the process keeps a record for each lease that it holds.
     pub done: Option<Box<OnceResult>>,
+    /// How many attempts at work that runs once have gone wrong since its last success or reset.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub attempts: u32,
     /// The members that have opened a latch, in their order and each once. Empty while it is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub arrived: Vec<Arrival>,
@@ -86,7 +90,8 @@ pub struct Record {
     /// (hazard H56). Only `storage` sets and checks this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<Box<str>>,
-    /// The last holds, oldest first.
+    /// The last holds, oldest first. The first few may be much older than the others, because the
+    /// last failure and the last success stay.
     pub history: Vec<SharedHistoryEntry>,
     #[serde(flatten)]
     unknown: UnknownFields,
@@ -104,6 +109,7 @@ impl Record {
             limit,
             payload: None,
             done: None,
+            attempts: 0,
             arrived: Vec::new(),
             wanted_since: None,
             unlisted_turns: 0,
@@ -283,18 +289,44 @@ impl Record {
         self.history.iter().rfind(|hold| hold.may_have_been_used())
     }
 
+    /// The last hold that went wrong, also if others have succeeded since.
+    pub(crate) fn last_failure(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.ended.may_be_half_done())
+    }
+
     /// Whether the acquisition `id` may be missing from the history only because that is full.
     pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
         self.history.len() == MAX_HISTORY && self.history_entry(id).is_none()
     }
 
-    /// The latest part of the history, from which no hold is missing.
+    /// The latest part of the history of a lock, from which no hold is missing.
     ///
-    /// That is all of it, unless the oldest hold is the only one that was not abandoned. We keep
-    /// such a hold however old it is, so there may be a gap after it.
+    /// That is all of it, unless it is full and begins with [lasting](Self::lasting_holds) holds.
+    /// There may be a gap after each of those.
     pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
-        let last_used = self.history.iter().rposition(|hold| hold.may_have_been_used());
-        if last_used == Some(0) { &self.history[1..] } else { &self.history }
+        if self.history.len() < MAX_HISTORY {
+            return &self.history;
+        }
+        &self.history[self.oldest_dispensable_hold()..]
+    }
+
+    /// The places in the history of the holds that stay however old they are.
+    ///
+    /// The last hold that did work stays, or sixteen cancelled waiters could hide from the next
+    /// holder that its predecessor crashed. The last failure and the last success stay for operators,
+    /// who ask in the morning about a job that runs every minute.
+    fn lasting_holds(&self) -> [Option<usize>; 3] {
+        [
+            self.history.iter().rposition(|hold| hold.may_have_been_used()),
+            self.history.iter().rposition(|hold| hold.ended.may_be_half_done()),
+            self.history.iter().rposition(|hold| hold.ended.is_success_of(self.kind)),
+        ]
+    }
+
+    /// The place of the hold that a full history drops next.
+    fn oldest_dispensable_hold(&self) -> usize {
+        let lasting = self.lasting_holds();
+        (0..lasting.len()).find(|&place| !lasting.contains(&Some(place))).unwrap_or(lasting.len())
     }
 
     /// Ends the hold of `id` at `at`. Does nothing if `id` is not among the holders.
@@ -366,6 +398,12 @@ impl Record {
             hold.explain(*explanation);
         }
 
+        // Every entry leaves the record here, whoever removes it, so no attempt escapes the count.
+        if self.kind == Kind::Once && hold.ended.may_be_half_done() {
+            self.attempts = self.attempts.saturating_add(1);
+        } else if hold.ended == EndReason::Finished {
+            self.attempts = 0;
+        }
         self.add_to_history(hold);
     }
 
@@ -388,20 +426,51 @@ impl Record {
         });
     }
 
-    /// Appends a hold, and drops the oldest one if the history is full.
+    /// Resets the count of failed attempts, if there are any.
+    ///
+    /// The history gets an entry with the id, the author and the reason of `request`.
+    pub(crate) fn reset_attempts(&mut self, request: PendingBreak, at: WallTime) {
+        if self.attempts == 0 {
+            return;
+        }
+        self.attempts = 0;
+
+        let last = self.last_failure();
+        self.add_to_history(HistoryEntry {
+            id: request.id,
+            token: last.map_or(self.token, |hold| hold.token),
+            owner: last.map_or_else(|| OwnerEntry::new(Owner::default()), |it| it.owner.clone()),
+            from: last.map_or(at, |hold| hold.to),
+            to: at,
+            ended: EndReason::Reset,
+            by: request.by,
+            reason: request.reason,
+            shards: Vec::new(),
+            unknown: UnknownFields::new(),
+        });
+    }
+
+    /// Appends a hold, and drops an old one if the history is full.
     pub(crate) fn add_to_history(&mut self, hold: HistoryEntry) {
         self.history.push(hold.into());
         self.trim_history();
     }
 
-    /// Drops the oldest holds that do not fit.
-    ///
-    /// Abandoned holds never push out the last hold that did work. Otherwise sixteen cancelled
-    /// waiters could hide from the next holder that its predecessor crashed.
+    /// Drops the oldest holds that do not fit, except for the [lasting](Self::lasting_holds) ones.
     fn trim_history(&mut self) {
         while self.history.len() > MAX_HISTORY {
-            let oldest_recent = self.history.len() - self.recent_history().len();
-            self.history.remove(oldest_recent);
+            let place = self.oldest_dispensable_hold();
+            let dropped = self.history.remove(place);
+
+            // The next holder of a shard hears of the last hold that names it. Once that has gone,
+            // an older failure must not take its place, since it has been dealt with.
+            for older in &mut self.history[..place] {
+                if older.shards.iter().any(|shard| dropped.shards.contains(shard)) {
+                    let mut hold = HistoryEntry::clone(older);
+                    hold.shards.retain(|shard| !dropped.shards.contains(shard));
+                    *older = hold.into();
+                }
+            }
         }
     }
 
@@ -484,6 +553,13 @@ impl Record {
             return Err(fields.error("done", fault));
         }
 
+        let attempts = match kind {
+            Kind::Once => fields.optional("attempts", |fields, key| {
+                fields.count(key, u32::MAX, "1 to 4294967295")
+            })?,
+            _ => None,
+        };
+
         let payload = fields.optional("payload", Fields::required)?.map(Payload::from_stored);
         let arrived = match kind {
             Kind::Latch => Arrival::decode_list(&mut fields, limit)?,
@@ -507,6 +583,7 @@ impl Record {
             limit,
             payload,
             done,
+            attempts: attempts.unwrap_or(0),
             arrived,
             wanted_since,
             unlisted_turns: unlisted_turns.unwrap_or(0),
@@ -646,6 +723,60 @@ mod tests {
         assert_eq!(record.previous().unwrap().id, id(1));
         assert_eq!(record.recent_history().len(), MAX_HISTORY - 1);
         assert!(record.may_have_forgotten(id(2)));
+    }
+
+    #[test]
+    fn last_failure_and_last_success_stay_however_old_they_are() {
+        for (kind, old, many) in [
+            (Kind::Lock, EndReason::Failed, EndReason::Released),
+            (Kind::Lock, EndReason::Released, EndReason::Expired),
+            (Kind::Once, EndReason::Broken, EndReason::Finished),
+            (Kind::Once, EndReason::Finished, EndReason::Released),
+        ] {
+            let mut record = free(kind);
+            add_past_hold(&mut record, 1, old.clone());
+            add_past_hold(&mut record, 2, old);
+            for number in 3..=40 {
+                add_past_hold(&mut record, number, many.clone());
+            }
+
+            let ids = |holds: &[SharedHistoryEntry]| holds.iter().map(|hold| hold.id).collect();
+            let recent: Vec<_> = ids(record.recent_history());
+            assert_eq!(recent, (26..=40).map(id).collect::<Vec<_>>());
+            assert_eq!((record.history.len(), record.history[0].id), (MAX_HISTORY, id(2)));
+        }
+    }
+
+    #[test]
+    fn kept_failure_does_not_return_for_a_shard_that_has_recovered() {
+        let mut record = free(Kind::RwLock);
+        for (number, ended, shards) in
+            [(1, EndReason::Failed, vec![3, 4]), (2, EndReason::Released, vec![3])]
+        {
+            add_past_hold(&mut record, number, ended);
+            let line = record.history.pop().unwrap();
+            record.add_to_history(HistoryEntry { shards, ..HistoryEntry::clone(&line) });
+        }
+        for number in 3..40 {
+            add_past_hold(&mut record, number, EndReason::Released);
+        }
+
+        assert_eq!((record.history[0].id, &record.history[0].shards), (id(1), &vec![4]));
+    }
+
+    #[test]
+    fn attempts_that_went_wrong_count_until_a_success() {
+        use EndReason::{Abandoned, Broken, Expired, Failed, Finished, Interrupted, Released};
+        let (mut key, mut lock) = (free(Kind::Once), free(Kind::Lock));
+        let ends = [Failed, Abandoned, Expired, Released, Broken, Interrupted, Finished];
+        let mut counts = Vec::new();
+        for (number, ended) in (1..).zip(ends) {
+            add_past_hold(&mut lock, number, ended.clone());
+            assert_eq!(lock.attempts, 0);
+            add_past_hold(&mut key, number, ended);
+            counts.push(Record::decode_of(Kind::Once, &key.encode().unwrap()).unwrap().attempts);
+        }
+        assert_eq!(counts, [1, 1, 2, 2, 3, 4, 0]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::record::fields::{Decoded, Fields, from_word};
 use crate::record::json::{UnknownFields, rfc3339_or_null};
+use crate::record::kind::Kind;
 use crate::record::limits::MAX_TEXT;
 use crate::record::owner::OwnerEntry;
 use crate::types::holder::{HolderId, Owner};
@@ -50,9 +51,10 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    /// Whether work may have run under this hold. An abandoned acquisition never began any.
+    /// Whether work may have run under this hold. An abandoned acquisition never began any, and a
+    /// reset only stands for an operator's request.
     pub(super) fn may_have_been_used(&self) -> bool {
-        self.ended != EndReason::Abandoned
+        !matches!(self.ended, EndReason::Abandoned | EndReason::Reset)
     }
 
     /// Takes over what the holder has said about its work.
@@ -154,7 +156,11 @@ pub enum EndReason {
     /// An operator erased the result of work that runs once. The run itself has an earlier entry
     /// that says [`Finished`](Self::Finished).
     Forgotten,
-    /// The lock was granted to a caller that had stopped waiting, so no work ran under it.
+    /// An operator reset the count of failed attempts at work that runs once. The last of them has
+    /// an earlier entry with the same token.
+    Reset,
+    /// No work ran under this hold, because its caller had stopped waiting, or was not allowed
+    /// [another attempt](crate::once::Once::max_attempts).
     Abandoned,
     /// A reason that a newer version of the library has written, with its name.
     #[serde(untagged)]
@@ -172,6 +178,7 @@ impl EndReason {
             Self::Failed => "failed",
             Self::Interrupted => "interrupted",
             Self::Forgotten => "forgotten",
+            Self::Reset => "reset",
             Self::Abandoned => "abandoned",
             Self::Other(word) => word,
         }
@@ -180,7 +187,16 @@ impl EndReason {
     /// Whether the holder may have stopped in the middle of its work: after `Expired`, `Broken`,
     /// `Failed` and `Interrupted`, and after a reason that this version does not know.
     pub fn may_be_half_done(&self) -> bool {
-        !matches!(self, Self::Released | Self::Finished | Self::Forgotten | Self::Abandoned)
+        !matches!(
+            self,
+            Self::Released | Self::Finished | Self::Forgotten | Self::Reset | Self::Abandoned
+        )
+    }
+
+    /// Whether a hold of this `kind` has succeeded if it has ended so: `Finished` for work that runs
+    /// once, and `Released` for all others.
+    pub fn is_success_of(&self, kind: Kind) -> bool {
+        *self == if kind == Kind::Once { Self::Finished } else { Self::Released }
     }
 }
 
@@ -240,8 +256,9 @@ pub(crate) fn cut_to_fit(mut text: String) -> String {
 
 /// Somebody who held a lock before, and how that hold ended.
 ///
-/// A lock remembers its last 16 holds. The two times can come from the clocks of different hosts,
-/// so order holds by their tokens and not by their times.
+/// A lock remembers 16 holds: its last failure, its last success, and the latest others. The two
+/// times can come from the clocks of different hosts, so order holds by their tokens and not by their
+/// times.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PastHolder {
@@ -260,7 +277,7 @@ pub struct PastHolder {
     pub to: SystemTime,
     /// How the hold ended.
     pub ended: EndReason,
-    /// The name of the operator who broke the lease or erased the result, if one did.
+    /// The name of the operator who broke the lease or forgot the key, if one did.
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,

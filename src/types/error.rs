@@ -54,7 +54,7 @@ pub enum ErrorKind {
     /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
-    /// [`Once`](crate::once::Once), or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
+    /// [`Once`](crate::once::Once) or it is too early for its next attempt, or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
     /// do not wait, or wait for a limited time, fail in this way. [`Error::holder`] says who was in
     /// the way.
     Busy,
@@ -67,6 +67,10 @@ pub enum ErrorKind {
     /// The work of a [`Once`](crate::once::Once) was done for a request with another
     /// [fingerprint](crate::once::Once::fingerprint), so its result is not the answer to this one.
     FingerprintMismatch,
+    /// The work of a [`Once`](crate::once::Once) has gone wrong as often as
+    /// [`max_attempts`](crate::once::Once::max_attempts) allows, and was not run again.
+    /// [`Error::lock_info`] has the number of attempts and the last failure.
+    GaveUp,
     /// The lease was lost while the work ran, or before its release.
     Lost,
     /// The store refused a fenced write: a holder with a larger token has claimed the object.
@@ -87,7 +91,7 @@ pub enum ErrorKind {
         /// The token of the oldest holder.
         found: FencingToken,
     },
-    /// There is no holder to break, or no result to forget.
+    /// There is no holder to break, or no result or failed attempt to forget.
     NotHeld,
     /// The store handle was shut down, or the program itself has released the lock under its work.
     ShutDown,
@@ -115,6 +119,7 @@ impl ErrorKind {
             Self::Deadlock => "deadlock",
             Self::ResultMissing => "result_missing",
             Self::FingerprintMismatch => "fingerprint_mismatch",
+            Self::GaveUp => "gave_up",
             Self::Lost => "lost",
             Self::Fenced { .. } => "fenced",
             Self::Conflict => "conflict",

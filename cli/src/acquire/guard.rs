@@ -97,6 +97,14 @@ impl AnyGuard {
         }
     }
 
+    /// The number of this attempt at the work of `--once`, from 1. Locks have none.
+    pub(crate) fn attempt(&self) -> Option<u32> {
+        match self {
+            Self::Run(run) => Some(run.attempt()),
+            Self::Lock(_) | Self::Locks(_) | Self::Shards(_) => None,
+        }
+    }
+
     /// Completes when the work should make way. For locks, that is when another process waits for
     /// one of them. For a worker, nobody need be waiting: it completes when a shard is new or
     /// revoked, or when the worker has left its group, since the child then has the wrong shards.

@@ -13,7 +13,7 @@ use futures::future::{join_all, try_join_all};
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
 use leaselock::once::{Once, Start};
 use leaselock::quorum::{Quorum, QuorumLock};
-use leaselock::{Lock, LockOptions, MultiLock, Store};
+use leaselock::{ErrorKind, Lock, LockOptions, MultiLock, Store};
 
 #[cfg(unix)]
 use crate::acquire::dead_if;
@@ -174,6 +174,14 @@ impl AcquireRequest {
         Self::with_options(args, options, locks, stores)
     }
 
+    /// This request without `--max-attempts` and `--retry-after`, which only limit new work.
+    pub(crate) fn without_limits_on_attempts(self) -> Self {
+        match self {
+            Self::Once(once) => Self::Once(once.max_attempts(u32::MAX).retry_after(Duration::ZERO)),
+            other => other,
+        }
+    }
+
     fn with_options(
         args: &RunArgs,
         options: LockOptions,
@@ -205,7 +213,10 @@ impl AcquireRequest {
             if let Some(request) = &args.fingerprint {
                 once = once.fingerprint(request);
             }
-            return Ok(Self::Once(once));
+            if let Some(limit) = args.max_attempts {
+                once = once.max_attempts(limit);
+            }
+            return Ok(Self::Once(once.retry_after(args.retry_after.unwrap_or_default())));
         }
         if let Some(count) = args.shards {
             let shards = store.shards(name, count).options(options);
@@ -289,15 +300,17 @@ impl AcquireRequest {
     /// Acquires the lock. A `timeout` of zero does not wait, and `None` waits forever.
     ///
     /// The library reports a busy lock as an error that carries the record. For a command that is
-    /// an ordinary outcome. Only that error has a `lock_info`, so all others are passed on.
+    /// an ordinary outcome. All other errors are passed on.
     pub(crate) async fn acquire(
         &self,
         timeout: Option<Duration>,
     ) -> leaselock::Result<AcquireOutcome> {
         match self.acquire_or_fail(timeout).await {
             Err(error) => match error.lock_info() {
-                Some(busy) => Ok(AcquireOutcome::Busy(Box::new(busy.clone()))),
-                None => Err(error),
+                Some(busy) if error.kind() == ErrorKind::Busy => {
+                    Ok(AcquireOutcome::Busy(Box::new(busy.clone())))
+                }
+                _ => Err(error),
             },
             outcome => outcome,
         }

@@ -171,6 +171,17 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
 
+    /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
+    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`
+    /// [default: no limit]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// With --once: the least time between the end of a failed attempt and the next one. Until
+    /// then, the key counts as busy
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) retry_after: Option<Duration>,
+
     /// With --once: a text that describes the work, such as the amount of a payment. It lets
     /// leaselock notice if you use the same key for different work by mistake
     ///
@@ -301,6 +312,17 @@ pub(crate) struct HoldArgs {
     /// delete the key [default: forever]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
+
+    /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
+    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`
+    /// [default: no limit]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// With --once: the least time between the end of a failed attempt and the next one. Until
+    /// then, the key counts as busy
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) retry_after: Option<Duration>,
 
     /// With --once: a text that describes the work, such as the amount of a payment. It lets
     /// leaselock notice if you use the same key for different work by mistake

@@ -25,6 +25,9 @@ pub(crate) struct LsArgs {
     /// List only locks whose lease has expired without a release, as after a crash
     #[arg(long)]
     pub(crate) stale: bool,
+    /// List only the keys of `run --once` whose last attempt has gone wrong, and count the others
+    #[arg(long, conflicts_with_all = ["stale", "holder", "names"])]
+    pub(crate) failed: bool,
     /// List only locks with TEXT in a holder's name, host or process id
     #[arg(long, value_name = "TEXT")]
     pub(crate) holder: Option<String>,
@@ -117,13 +120,13 @@ pub(crate) struct ForgetArgs {
     pub(crate) key: String,
     /// Erase the success only if it comes from the run with the fencing token T. Each run has a
     /// different token, which `leaselock show --once` prints. So if a later run has succeeded by
-    /// now, `forget` changes nothing
+    /// now, `forget` changes nothing. For a key that has failed, pass the token of its last failure
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Erase the success of whichever run is recorded, without asking
+    /// Erase whichever success or failed attempts are recorded, without asking
     #[arg(long)]
     pub(crate) force: bool,
-    /// Why you erase the success; it is kept in the key's history
+    /// Why you do this; it is kept in the key's history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }

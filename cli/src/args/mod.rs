@@ -75,8 +75,10 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
 /// clap's `requires` is not enough: it is waived if the missing option conflicts with any that is
 /// given. So `--retention 1h --fair` would pass, and run the work each time.
 pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
-    const DEPENDENCIES: [(&str, &str); 5] = [
+    const DEPENDENCIES: [(&str, &str); 7] = [
         ("retention", "once"),
+        ("max-attempts", "once"),
+        ("retry-after", "once"),
         ("fingerprint", "once"),
         ("trust-key", "once"),
         ("permits", "limit"),
@@ -299,13 +301,13 @@ pub(crate) enum Command {
     /// already succeeded, `break` changes nothing. To erase the success so that the work runs
     /// again, use `leaselock forget`.
     Break(BreakArgs),
-    /// Erase the recorded success of `run --once`, so that the work runs again
+    /// Erase the success or the failed attempts of `run --once`, so that the work runs again
     ///
-    /// `leaselock history` afterwards shows a line `forgotten` for the key. If the work of the key
-    /// is still running, this command changes nothing. To stop such a run, use
-    /// `leaselock break --once`.
+    /// `leaselock history` afterwards shows a line `forgotten` for an erased success, or `reset` for
+    /// failed attempts. If the work of the key is still running, this command changes nothing. To
+    /// stop such a run, use `leaselock break --once`.
     ///
-    /// In a terminal, this command shows the run that succeeded, and asks you to confirm. In a
+    /// In a terminal, this command shows the key, and asks you to confirm. In a
     /// script it needs --expect-token or --force.
     Forget(ForgetArgs),
     /// Delete the locks and keys that have not been used for a long time

@@ -33,8 +33,8 @@ pub(crate) struct PruneArgs {
 pub(crate) enum Also {
     /// Locks with a payload, which is data that a holder has attached. The payload is lost
     Payloads,
-    /// Locks whose last holder crashed, failed or was stopped. The next holder is not told that work may be
-    /// half done
+    /// Locks and keys whose last holder crashed, failed or was stopped. The next holder is not told
+    /// that work may be half done, and a key that was given up runs again
     Crashes,
     /// Latches and the rounds of barriers. A deleted latch is closed again, and has no arrivals
     Latches,

@@ -1,8 +1,10 @@
-//! `leaselock forget`: erases the success of a key of `--once`, so that the work runs again.
+//! `leaselock forget`: erases the success or the failed attempts of a key of `--once`, so that the
+//! work runs again.
 //!
 //! Unless the user passes `--force`, we erase only the success with a certain fencing token: the
 //! one of `--expect-token`, or the one that the user has seen and confirmed. If the work has run
-//! again in the meantime, its new success stays.
+//! again in the meantime, its new success stays. For a key that has failed, that token is the one of
+//! its last failure.
 
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::once::{Forget, Once};
@@ -46,22 +48,35 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
         Err(error) => return Err(error.into()),
     };
     if !global.quiet {
-        stdout::print(&format!(
-            "{}: the success of {} with token {} is forgotten; it may be run again",
-            args.key,
-            format::owner(&erased.owner),
-            erased.token,
-        ))?;
+        let what = match (&erased.done, erased.attempts) {
+            (Some(done), _) => {
+                format!(
+                    "the success of {} with token {} is",
+                    format::owner(&done.owner),
+                    done.token
+                )
+            }
+            (None, 1) => "1 failed attempt is".to_owned(),
+            (None, several) => format!("{several} failed attempts are"),
+        };
+        stdout::print(&format!("{}: {what} forgotten; it may be run again", args.key))?;
     }
     Ok(0)
 }
 
-/// Shows the success on the terminal and asks. Returns its token after a yes, and `None` after any
+/// Shows the key on the terminal and asks. Returns the token after a yes, and `None` after any
 /// other answer. It fails without a terminal, where the question would hang a script or eat its
-/// input, and if there is no success, whose token a yes could stand for.
+/// input, and if there is no success or failure, whose token a yes could stand for.
 async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
+    if info.state == LockState::Failed
+        && let Some(failure) = info.last_failure()
+    {
+        let question = "The next caller will begin with attempt 1.\nForget the failed attempts?";
+        let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+        return Ok(is_confirmed.then_some(failure.token));
+    }
     let Some(done) = &info.done else {
         // An unreadable record may well have a success. It needs an operator, so a script must not
         // take it for "nothing to forget".

@@ -40,6 +40,9 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
     let usage = format::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
     lines.push(field("state", &format!("{}{usage}", info.state)));
+    if info.attempts > 0 {
+        lines.push(field("attempts", &format::failed_attempts(info)));
+    }
     if let Some(problem) = &info.problem {
         lines.push(field("problem", &format::printable(problem)));
     }

@@ -17,7 +17,9 @@ pub(crate) const LOST: u8 = 120;
 pub(crate) const OVERRUN: u8 = 121;
 /// The child of `--once` exited with 0, but its work may be unfinished.
 pub(crate) const UNFINISHED: u8 = 122;
-/// `break`: the lock is not held, or not by this token. `forget`: there is no such success.
+/// The key of `--once` has failed as often as `--max-attempts` allows, so the child was not run.
+pub(crate) const GAVE_UP: u8 = 123;
+/// `break`: the lock is not held, or not by this token. `forget`: there is nothing to forget.
 pub(crate) const REFUSED: u8 = 1;
 /// The command line is wrong. `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;
@@ -90,6 +92,10 @@ impl From<Error> for CliError {
 
         // The library's own hint is more specific.
         match error.hint().or(general_hint) {
+            // But this one cannot name our command and option.
+            Some(_) if error.kind() == ErrorKind::GaveUp => {
+                failure.hint("to try again, run `leaselock forget KEY` or raise --max-attempts")
+            }
             Some(hint) => failure.hint(hint),
             None => failure,
         }
@@ -120,6 +126,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ),
         // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
+        ErrorKind::GaveUp => (GAVE_UP, None),
         ErrorKind::Lost => (LOST, None),
         // The store did not respond, or only with errors, until the library gave up retrying.
         ErrorKind::Unavailable => (
@@ -172,6 +179,7 @@ mod tests {
             BUSY,
             LOST,
             OVERRUN,
+            GAVE_UP,
             USAGE,
             OTHER_REQUEST,
             UNAVAILABLE,

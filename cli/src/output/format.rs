@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use leaselock::inspect::{
-    HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo,
+    EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo,
 };
 use leaselock::quorum::QuorumInfo;
 #[cfg(unix)]
@@ -158,6 +158,17 @@ fn holders_summary(info: &LockInfo) -> String {
                 format!("{name} is held by {who} for {age}, {left} left unless renewed")
             }
         }
+        // A caller with `--retry-after` waits for such a key.
+        (LockState::Failed, _) => match info.retry_in {
+            Some(time) => {
+                format!(
+                    "{name} has {}; the next may begin in {}",
+                    failed_attempts(info),
+                    duration(time)
+                )
+            }
+            None => format!("{name} has {}; waiting to try again", failed_attempts(info)),
+        },
         // A waiter sees this if its own write is slow. A bare "is free" would puzzle the user.
         (LockState::Free | LockState::Absent, _) => {
             format!("{name} is free, and our request for it is on its way")
@@ -165,6 +176,18 @@ fn holders_summary(info: &LockInfo) -> String {
         // Such as a key that is done, or an unreadable record.
         (state, _) => format!("{name} is {state}"),
     }
+}
+
+/// The count of a key and its last failure, such as `2 failed attempts (last: exit 3)`.
+pub(crate) fn failed_attempts(info: &LockInfo) -> String {
+    let count = counted(info.attempts as usize, "failed attempt", "failed attempts");
+    let Some(last) = info.last_failure() else { return count };
+    let why = match (&last.ended, &last.reason) {
+        (EndReason::Failed, Some(reason)) => reason.clone(),
+        (ended, Some(reason)) => format!("{ended}, {reason}"),
+        (ended, None) => ended.to_string(),
+    };
+    format!("{count} (last: {})", printable(&why))
 }
 
 /// [`lock_summary`] for a lock on several stores.

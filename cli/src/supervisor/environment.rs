@@ -140,6 +140,11 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);
     }
 
+    /// Tells the child of `--once` which attempt it is. For any other guard the variable is removed.
+    pub(super) fn set_attempt(&mut self, guard: &AnyGuard) {
+        self.set_or_remove("LEASELOCK_ATTEMPT", guard.attempt().map(|number| number.to_string()));
+    }
+
     /// Tells the child of a shard worker which shards to work on, one number a line. For any other
     /// guard the variable is removed.
     pub(super) fn set_shards(&mut self, guard: &AnyGuard) {

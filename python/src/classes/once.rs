@@ -21,8 +21,17 @@ use crate::convert::{breaks, errors, once_result, values};
 use crate::state::shared_store::SharedStore;
 
 /// What `Store.once` takes beside the options of every lock.
-const ONCE_OPTIONS: &[&str] =
-    &["timeout", "fingerprint", "encode", "decode", "retention", "trust_key", "record_timeout"];
+const ONCE_OPTIONS: &[&str] = &[
+    "timeout",
+    "fingerprint",
+    "encode",
+    "decode",
+    "retention",
+    "max_attempts",
+    "retry_after",
+    "trust_key",
+    "record_timeout",
+];
 
 /// The native part of `leaselock.Once`.
 #[pyclass(frozen, subclass, module = "leaselock")]
@@ -42,6 +51,12 @@ impl NativeOnce {
         let mut once = store.once(&self.key).options(self.options.for_library(py)?);
         if let Some(time) = self.options.retention {
             once = once.retention(time);
+        }
+        if let Some(limit) = self.options.max_attempts {
+            once = once.max_attempts(limit);
+        }
+        if let Some(time) = self.options.retry_after {
+            once = once.retry_after(time);
         }
         if let Some(time) = self.options.record_timeout {
             once = once.record_timeout(time);
@@ -87,6 +102,7 @@ impl NativeOnce {
     ///   after you have waited for `timeout` seconds.
     /// - `FingerprintMismatch`: the key has already succeeded with a different
     ///   value of the option `fingerprint`.
+    /// - `GaveUp`: the work has gone wrong `max_attempts` times.
     /// - `ResultMissing`: the work is done, but its result was not stored.
     fn start(slf: &Bound<'_, Self>) -> PyResult<Call> {
         let py = slf.py();
@@ -106,10 +122,10 @@ impl NativeOnce {
         let key = this.key.clone();
         let options = this.options.clone();
         let timeout = options.timeout;
-        let is_fake = this.store.is_fake();
+        let store = Arc::clone(&this.store);
         let work = async move { once.start_timeout(timeout).await };
         Ok(Call::new(work, move |py, start| match start {
-            Start::Run(run) => Run::new(py, key, options, is_fake, run)?.into_py_any(py),
+            Start::Run(run) => Run::new(py, key, options, store, run)?.into_py_any(py),
             Start::Done(completed) => {
                 once_result::completed_to_dict(py, &key, &completed, &options)
             }
@@ -149,9 +165,12 @@ impl NativeOnce {
     /// matter which run recorded it. `reason` says why you do this, and `by`
     /// says who you are. Both go into the key's history.
     ///
-    /// Returns what was erased, in the form of `inspect()["done"]`. Raises
-    /// `NotHeld` if no success is recorded, for example because the work is
-    /// still running.
+    /// If the key has failed instead, this resets its count of attempts, and
+    /// `expect` is the token of its last failure.
+    ///
+    /// Returns what was erased: the fields of `inspect()["done"]` for a success,
+    /// and the number of failed `attempts`. Raises `NotHeld` if there is
+    /// neither, or if the work is running.
     #[pyo3(signature = (*, expect = None, force = false, reason = None, by = None))]
     fn forget(
         &self,

@@ -6,21 +6,26 @@
 //! `finish` is called, neither a result that cannot be stored nor a cancellation may keep the
 //! success out of the record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
 use leaselock::ErrorKind;
+use leaselock::inspect::PastHolder;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
+use crate::classes::fence::{self, Fence};
 use crate::classes::leased::{Leased, WorkOutcome};
+use crate::classes::objects::Objects;
 use crate::convert::marks::Mark;
 use crate::convert::options::Options;
-use crate::convert::{errors, once_result};
+use crate::convert::{errors, once_result, values};
 use crate::interpreter::forks::ForkLocalSlot;
 use crate::state::lease_view::LeaseView;
 use crate::state::recordings;
+use crate::state::shared_store::SharedStore;
 
 /// One attempt at a piece of work that should run only once. You get a
 /// `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
@@ -39,9 +44,13 @@ pub(crate) struct Run {
     /// attempt at this key. Use it as you would use `Guard.token`.
     #[pyo3(get)]
     token: u64,
+    /// The number of this attempt: 1, plus the attempts that have gone wrong
+    /// since the key's last success or `Once.forget`.
+    #[pyo3(get)]
+    attempt: u32,
+    previous: Option<PastHolder>,
     options: Options,
-    /// Whether the store is one of `leaselock.testing`, for which the exit does not wait.
-    is_fake: bool,
+    store: Arc<SharedStore>,
     lease: Arc<LeaseView>,
     /// Empty once the program has ended the run, and in a forked child.
     run: ForkLocalSlot<leaselock::once::Run>,
@@ -52,15 +61,17 @@ impl Run {
         py: Python<'_>,
         key: String,
         options: Options,
-        is_fake: bool,
+        store: Arc<SharedStore>,
         run: leaselock::once::Run,
     ) -> PyResult<Py<Self>> {
         let lease = LeaseView::new(format!("the run of {key}"), run.guard().watch());
         let this = Self {
             key,
             token: run.guard().token().get(),
+            attempt: run.attempt(),
+            previous: run.guard().previous(),
             options,
-            is_fake,
+            store,
             lease: Arc::clone(&lease),
             run: ForkLocalSlot::new(run),
         };
@@ -102,6 +113,37 @@ impl Run {
         &self.key
     }
 
+    /// How the run before this one has ended, as `Guard.previous` tells it. None
+    /// for the first run.
+    #[getter]
+    fn previous(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        values::to_python(py, &self.previous)
+    }
+
+    /// Returns a `Fence`, through which you write objects so that an earlier
+    /// attempt cannot overwrite them. The parameters are those of `Guard.fence`.
+    #[pyo3(signature = (objects = None, *, headers = None, metadata = None))]
+    fn fence(
+        &self,
+        py: Python<'_>,
+        objects: Option<PyRef<'_, Objects>>,
+        headers: Option<BTreeMap<String, String>>,
+        metadata: Option<BTreeMap<String, String>>,
+    ) -> PyResult<Fence> {
+        self.lease.check()?;
+        let attributes =
+            fence::object_attributes(headers.unwrap_or_default(), metadata.unwrap_or_default())?;
+        let store = match &objects {
+            Some(objects) => objects.store(),
+            None => &self.store,
+        };
+        let objects = store.get_or_reopen(py)?.objects();
+
+        let fence = self.run.read(|run| run.guard().fence(&objects));
+        let fence = fence.ok_or_else(|| self.lease.not_held_error())?;
+        Ok(Fence::new(fence.attributes(attributes)))
+    }
+
     /// Tells leaselock that your work is making progress, as `Guard.heartbeat`
     /// does. With the option `heartbeat_every`, you must call this at least
     /// that often.
@@ -140,7 +182,9 @@ impl Run {
             async move { run.record(storable.as_ref().map_err(String::clone)).await.outcome }
                 .boxed()
                 .shared();
-        let listed = (!self.is_fake).then(|| recordings::insert(&self.key, recording.clone()));
+        // The exit does not wait for a store of `leaselock.testing`.
+        let listed =
+            (!self.store.is_fake()).then(|| recordings::insert(&self.key, recording.clone()));
         // The first poll begins the write, and after that nothing stops it. So we poll now.
         // Otherwise a task that is cancelled before it awaits the call would drop the run
         // unrecorded, and the next caller would do the work again.

@@ -256,6 +256,12 @@ impl Store {
     ///   done. After that time, the next caller runs the work again. With None,
     ///   the default, the work counts as done forever. An expired result stays
     ///   in the store until `Store.prune` deletes it.
+    /// - max_attempts: after this many attempts have failed, crashed or been
+    ///   stopped, a call raises `GaveUp` instead of running the work, until
+    ///   `Once.forget`. With None, the default, there is no limit. Only the
+    ///   count is stored, so a higher limit lets the work run again.
+    /// - retry_after: the least seconds between the end of a failed attempt and
+    ///   the next one. Until then a call waits, or raises `Timeout`.
     /// - record_timeout: if the store fails when the work has returned, its
     ///   success is tried again for one `ttl` and this many seconds more.
     ///   The default is 300.
@@ -264,7 +270,8 @@ impl Store {
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \
-            trust_key=False, retention=None, record_timeout=None, **options)",
+            trust_key=False, retention=None, max_attempts=None, retry_after=None, \
+            record_timeout=None, **options)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
@@ -375,8 +382,9 @@ impl Store {
     /// - older_than: for how long a name must have been unused, in seconds or
     ///   as a timedelta: at least an hour, and 30 days by default.
     /// - also: a list of what else to delete. "payloads" are locks with a
-    ///   payload. "crashes" are locks whose last holder crashed, failed or was
-    ///   stopped, which the next holder then does not learn. "latches" are
+    ///   payload. "crashes" are locks and keys whose last holder crashed, failed
+    ///   or was stopped. The next holder then does not learn of that, and a key
+    ///   that was given up runs again. "latches" are
     ///   latches and rounds of barriers, which are closed again afterwards.
     /// - dry_run: only count what would be deleted.
     /// - progress: a `PruneProgress`, which shows the counts while the call

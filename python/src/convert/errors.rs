@@ -18,6 +18,11 @@ pub(crate) fn from_library(error: Error) -> PyErr {
     if let Some(holder) = error.holder() {
         return with_attribute(exception, "holder", |py| values::to_python(py, holder));
     }
+    if let (ErrorKind::GaveUp, Some(info)) = (error.kind(), error.lock_info()) {
+        let exception = with_attribute(exception, "attempts", |py| info.attempts.into_py_any(py));
+        let last_failure = info.last_failure();
+        return with_attribute(exception, "last_failure", |py| values::to_python(py, last_failure));
+    }
     match error.loss_reason() {
         Some(reason) => with_reason(exception, reason),
         None => exception,

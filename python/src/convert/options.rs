@@ -11,8 +11,9 @@ use leaselock::inspect::HolderInfo;
 use leaselock::{LockOptions, Payload, PollPolicy};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyBool, PyDict};
 
+use crate::convert::errors;
 use crate::convert::polling::Polling;
 use crate::convert::timeout::Timeout;
 use crate::convert::values::{self, Json, Seconds};
@@ -50,6 +51,8 @@ pub(crate) struct Options {
     pub(crate) timeout: Option<Duration>,
     pub(crate) permits: Option<u32>,
     pub(crate) retention: Option<Duration>,
+    pub(crate) max_attempts: Option<u32>,
+    pub(crate) retry_after: Option<Duration>,
     pub(crate) trust_key: Option<bool>,
     pub(crate) record_timeout: Option<Duration>,
 
@@ -114,6 +117,8 @@ impl Options {
             "timeout" => self.timeout = value.extract::<Timeout>()?.duration(),
             "permits" => self.permits = value.extract()?,
             "retention" => self.retention = Some(duration()?),
+            "max_attempts" => self.max_attempts = Some(attempt_limit(value)?),
+            "retry_after" => self.retry_after = Some(duration()?),
             "trust_key" => self.trust_key = value.extract()?,
             "record_timeout" => self.record_timeout = Some(duration()?),
 
@@ -160,6 +165,19 @@ impl Options {
         let check = Arc::new(check.unbind());
         Ok(options.dead_if(move |holder| is_dead(Arc::clone(&check), holder)))
     }
+}
+
+/// Converts the option `max_attempts`.
+fn attempt_limit(value: &Bound<'_, PyAny>) -> PyResult<u32> {
+    // A bool is a number to Python, so `max_attempts=True` would silently mean one.
+    if value.is_instance_of::<PyBool>() {
+        return Err(PyTypeError::new_err("max_attempts is a number, not a bool"));
+    }
+    let limit: i64 = value.extract()?;
+    u32::try_from(limit).ok().filter(|limit| *limit > 0).ok_or_else(|| {
+        let message = format!("max_attempts must be 1 to {}, or None, not {limit}", u32::MAX);
+        errors::named("InvalidOptions", &message)
+    })
 }
 
 /// Asks the program's function `check` about `holder`.

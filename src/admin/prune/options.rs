@@ -52,9 +52,9 @@ impl PruneOptions {
         self
     }
 
-    /// Whether to delete records whose last holder crashed, failed or was stopped.
-    /// The next holder then does
-    /// not learn that work may be half done. Default: no.
+    /// Whether to delete records whose last holder crashed, failed or was stopped. The next holder
+    /// then does not learn that work may be half done, and a key that was
+    /// [given up](crate::once::Once::max_attempts) runs again. Default: no.
     pub fn crashes(mut self, on: bool) -> Self {
         self.rules.crashes = on;
         self

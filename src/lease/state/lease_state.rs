@@ -71,6 +71,8 @@ pub(crate) struct LeaseState {
     entry: HolderId,
     /// The hold before this one, if the record showed it.
     previous: Option<SharedHistoryEntry>,
+    /// How many attempts at work that runs once had gone wrong before this one.
+    pub(crate) failed_attempts: u32,
     basis: Basis,
     clock: Arc<dyn Clock>,
     inner: Watched<LeaseInner>,
@@ -165,6 +167,7 @@ impl LeaseState {
             extension: OnceLock::new(),
             entry: id,
             previous: None,
+            failed_attempts: 0,
             basis: Basis::OwnRenewals,
             clock,
             inner: Watched::new(inner),
@@ -219,6 +222,11 @@ impl LeaseState {
     /// Sets the hold before this one, for a lease that has no entry of its own.
     pub(crate) fn with_previous(self, previous: Option<SharedHistoryEntry>) -> Self {
         Self { previous, ..self }
+    }
+
+    /// Notes how many attempts at work that runs once had gone wrong before this one.
+    pub(crate) fn after_failed_attempts(self, failed_attempts: u32) -> Self {
+        Self { failed_attempts, ..self }
     }
 
     /// Dates the hold from `start`, and not from when this state was made. The maximum hold is

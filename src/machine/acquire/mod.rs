@@ -241,12 +241,10 @@ impl Acquirers {
         // A new caller should not have to wait because the request of an earlier one has failed.
         self.retry.cancel_backoff();
 
-        let started_op = match request.role {
-            // The quorum has just read this record for its pre-vote. Dating the vote before every
-            // response lets it use that snapshot, where a new id would cost it a second read.
-            Role::Vote(_) => OpId::FIRST,
-            Role::Single | Role::PreVote | Role::Join(_) => outbox.next_op(),
-        };
+        // A quorum has always just read the record, for its pre-vote. Dating the acquisition before
+        // every response lets it use that snapshot, where a new id would cost it a second read.
+        let has_just_read = request.has_just_read || matches!(request.role, Role::Vote(_));
+        let started_op = if has_just_read { OpId::FIRST } else { outbox.next_op() };
         let index = self.pending.partition_point(|other| other.op() < op);
         self.pending.insert(index, PendingAcquire::new(op, started_op, request, cx));
     }

@@ -27,7 +27,7 @@ use crate::machine::acquire::outage::{FailureStreak, tolerated_outage};
 use crate::machine::cleanup::{Cleanup, Traces};
 use crate::machine::context::Context;
 use crate::machine::in_flight::InFlight;
-use crate::machine::io::{AcquireRequest, Event, Reply, Role, Wait};
+use crate::machine::io::{AcquireRequest, Event, Grant, Reply, Role, Wait};
 use crate::machine::leases::HeldLease;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
@@ -561,6 +561,7 @@ impl PendingAcquire {
         }
 
         let grant = lease.grant(self.request, own.entry.token, own.record.previous().cloned());
+        let grant = Grant { failed_attempts: own.record.attempts, ..grant };
         outbox.reply(self.op, Ok(Reply::Granted(grant)));
 
         // Others can admit a ticket, and an operator can break that entry, before we even know that

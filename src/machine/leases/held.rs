@@ -164,6 +164,7 @@ impl HeldLease {
             session: self.session,
             held_since: Some(self.hold_start),
             previous,
+            failed_attempts: 0,
         }
     }
 

@@ -82,7 +82,7 @@ impl Outlook {
             }
         };
 
-        let holds = record.map(|record| hold_times(&record.history)).unwrap_or_default();
+        let holds = record.map(|record| hold_times(record.recent_history())).unwrap_or_default();
         Self {
             ahead: ahead.len() as u32,
             turns_ahead: semaphore.map_or(writers, |record| permits / record.limit),

@@ -3,7 +3,9 @@
 //! A key is a lock, and a *run* is one hold of it. A run that succeeds replaces its entry with the
 //! result, in the same write that releases the lock. From then on, callers get that result instead
 //! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
+//! The record counts such failures, and `attempts` applies the caller's limits to them.
 
+mod attempts;
 mod bytes;
 mod missing;
 mod nesting;
@@ -20,7 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::admin::break_lease::{self, Break, BreakOutcome};
 use crate::admin::expire::expire;
 use crate::admin::forget;
-pub use crate::admin::forget::Forget;
+pub use crate::admin::forget::{Forget, Forgotten};
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
@@ -28,6 +30,7 @@ use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
 use crate::machine::Wait;
 use crate::primitives::methods::flush_method;
+use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
 pub use crate::primitives::once::run::Run;
@@ -43,7 +46,7 @@ use crate::types::holder::HolderId;
 ///
 /// The first caller runs the work under a lease, and then records that it is done, with its result.
 /// All other callers wait for that and get the same result. If the work fails, the next caller runs
-/// it again.
+/// it again, within its [`max_attempts`](Self::max_attempts).
 ///
 /// **A crash can repeat the work.** If the process dies, or is paused beyond its lease, between the
 /// work and the record, nobody knows that the work happened, and the next caller runs it again. No
@@ -81,6 +84,7 @@ pub struct Once {
     fingerprint: Option<String>,
     is_key_trusted: bool,
     record_timeout: Duration,
+    limits: AttemptLimits,
     options: LockOptions,
     unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -132,6 +136,7 @@ impl Once {
             fingerprint: None,
             is_key_trusted: false,
             record_timeout: DEFAULT_RECORD_TIMEOUT,
+            limits: AttemptLimits::default(),
             options: LockOptions::default(),
             unrecorded,
         }
@@ -181,6 +186,65 @@ impl Once {
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
+        self
+    }
+
+    /// Gives the key up once this many attempts have gone wrong: at least 1. Default: no limit.
+    ///
+    /// Failures count, and so do crashes, interruptions and breaks. A call then fails with
+    /// [`GaveUp`](ErrorKind::GaveUp) after one read, until somebody [`forget`](Self::forget)s the
+    /// key. Only the count is in the record, so a caller with a higher limit, or none, runs the work
+    /// again.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::ErrorKind;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn import() -> Result<u32, &'static str> { Err("the file is corrupt") }
+    /// let once = store.once("imports/7").max_attempts(2);
+    /// let first = once.run(async |_guard| import().await).await?;
+    /// let second = once.run(async |_guard| import().await).await?;
+    ///
+    /// let third = once.run(async |_guard| import().await).await;
+    /// assert_eq!(third.unwrap_err().kind(), ErrorKind::GaveUp);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use = "it returns the changed value"]
+    pub fn max_attempts(mut self, limit: u32) -> Self {
+        self.limits.max_attempts = Some(limit);
+        self
+    }
+
+    /// The least time between the end of an attempt that went wrong and the next one. Default: zero.
+    ///
+    /// Until then the key is like a busy one: a call waits, or fails with [`Busy`](ErrorKind::Busy)
+    /// and tells the [time left](LockInfo::retry_in). After a crash, the time counts from the moment
+    /// when another caller has found the lease expired. The hosts' clocks are checked against the
+    /// store's, so a wrong one lengthens the wait by a few seconds at most.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn import() -> Result<u32, &'static str> { Err("the server is down") }
+    /// let once = store.once("imports/7").retry_after(Duration::from_secs(600));
+    /// let failed = once.run(async |_guard| import().await).await?;
+    ///
+    /// let too_early = once.try_run(async |_guard| import().await).await;
+    /// assert_eq!(too_early.unwrap_err().kind(), leaselock::ErrorKind::Busy);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use = "it returns the changed value"]
+    pub fn retry_after(mut self, time: Duration) -> Self {
+        self.limits.retry_after = time;
         self
     }
 
@@ -435,6 +499,7 @@ impl Once {
     /// # Errors
     /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for another
     ///   request.
+    /// - [`GaveUp`](ErrorKind::GaveUp): the work has gone wrong [too often](Self::max_attempts).
     /// - [`InvalidName`](ErrorKind::InvalidName): the key seems to be made from a missing value, as
     ///   in `pay/None`. See [`trust_key`](Self::trust_key).
     /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of
@@ -530,8 +595,9 @@ impl Once {
     }
 
     /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during a run,
-    /// [`Done`](crate::inspect::LockState::Done) with a result, and [`Free`](crate::inspect::LockState::Free) after a
-    /// failure or at the end of the retention.
+    /// [`Done`](crate::inspect::LockState::Done) with a result,
+    /// [`Failed`](crate::inspect::LockState::Failed) after a failure, and
+    /// [`Free`](crate::inspect::LockState::Free) at the end of the retention.
     ///
     /// # Errors
     /// As [`Lock::inspect`](crate::Lock::inspect).
@@ -600,16 +666,16 @@ impl Once {
     }
 
     /// Erases the result, so that **the next caller runs the work again**, and returns what was
-    /// erased.
+    /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
     ///
-    /// The history gets a line `forgotten` with the operator and the reason. The token counter
-    /// stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease) stops
+    /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
+    /// counter stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease) stops
     /// one.
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no result, for example because the work is still
-    ///   running.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result is another run's.
+    /// - [`NotHeld`](ErrorKind::NotHeld): the work is running, or has neither a result nor failed
+    ///   attempts.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
     ///   replaces it.
     ///
@@ -626,14 +692,14 @@ impl Once {
     /// let once = store.once("reports/2026-11");
     /// # let _ = once.run(async |_guard| Ok::<_, ()>(1)).await?;
     /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
-    /// println!("erased the result of {}", erased.owner);
+    /// assert!(erased.done.is_some());
     ///
     /// let again = once.run(async |_guard| Ok::<_, std::io::Error>(2)).await?;
     /// assert!(matches!(again, Outcome::Ran(2)));
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn forget(&self, order: Forget) -> Result<Completed> {
+    pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
         forget::run(&self.target, order).await
     }
 
@@ -680,6 +746,7 @@ impl Once {
             return Err(Error::new(ErrorKind::InvalidOptions, message)
                 .with_hint("leave out the retention, or leave `store_clock` on"));
         }
+        self.limits.check()?;
         // Only a run checks this, so that operators can still inspect or forget such a key.
         if !self.is_key_trusted {
             check_key(self.key(), &[])?;
@@ -695,12 +762,28 @@ impl Once {
         }
 
         loop {
-            match self.target.acquire(&self.options, wait).await? {
+            // Work that this process has done is recorded whatever the limits say, although its
+            // expired lease may count as a failed attempt.
+            let seen = if self.unrecorded.contains(self.key()) {
+                None
+            } else {
+                self.limits.wait_until_allowed(&self.target, &self.options, wait).await?
+            };
+
+            match self.target.acquire_after_read(&self.options, wait, seen.is_some()).await? {
                 AcquireOutcome::Acquired(guard) => {
                     // Without a guard, this process has done the work already and is recording
                     // that now. The next round finds the result.
-                    if let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) {
+                    let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) else {
+                        continue;
+                    };
+                    if self.limits.allow(&guard, seen.as_ref()) {
                         return Ok(Start::Run(Run::new(guard, self.run_settings(retention))));
+                    }
+                    // If this fails, the entry expires. The next round tells the caller why the work
+                    // has not run, which matters more.
+                    if let Err(error) = guard.abandon().await {
+                        tracing::warn!(key = self.key(), %error, "an unused lease has to expire");
                     }
                 }
                 AcquireOutcome::Done(done) => {

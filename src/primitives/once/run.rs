@@ -58,6 +58,12 @@ impl Run {
         &self.guard
     }
 
+    /// The number of this attempt, from 1: see [`LockGuard::attempt`]. The guard's
+    /// [`previous`](LockGuard::previous) tells how the one before has ended.
+    pub fn attempt(&self) -> u32 {
+        self.guard.attempt()
+    }
+
     /// Records the result and releases the lease, with one write. The guard is invalid at once.
     ///
     /// That write needs no lease, so it is made even after a loss, unless another run came first.

@@ -115,6 +115,11 @@ impl UnrecordedSuccesses {
         self.tasks.load(Ordering::SeqCst) > 0
     }
 
+    /// Whether a success of `key` is still to be recorded.
+    pub(super) fn contains(&self, key: &str) -> bool {
+        self.by_key.lock().contains_key(key)
+    }
+
     /// Forgets the success of a key that has been found to have a result.
     pub(super) fn on_done(&self, key: &str) {
         self.by_key.lock().remove(key);

@@ -172,7 +172,7 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
             .await;
         let Ok(Outcome::Failed(error)) = outcome else { panic!("{outcome:?}") };
         assert_eq!(error, format!("attempt {attempt}"));
-        assert_eq!(state(&first).await, LockState::Free);
+        assert_eq!(state(&first).await, LockState::Failed);
     }
     let again = once(&test_store, "x").await;
     let outcome = again.try_run(async |_| Ok::<_, Infallible>(receipt(3))).await.expect("runs");
@@ -375,7 +375,8 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     assert_eq!(state(&once).await, LockState::Done);
 
     let order = Forget::expecting(token).by("ops").reason("refunded");
-    assert_eq!(stored(&operator.forget(order).await.expect("forgets it")), "2");
+    let forgotten = operator.forget(order).await.expect("forgets it");
+    assert_eq!(stored(&forgotten.done.expect("was done")), "2");
     let info = once.inspect().await.expect("reads");
     assert_eq!((info.state, info.done.is_none()), (LockState::Free, true));
     let ends: Vec<_> = info.history.iter().map(|line| line.ended.as_str()).collect();
@@ -646,7 +647,7 @@ async fn forget_whose_answer_is_lost_leaves_one_line() {
         start_run(&once).await.finish(&1).await.expect("records");
         world.0.fail_next_puts(1, kind);
         let forgotten = clock.passing(once.forget(Forget::force())).await.expect("forgets");
-        assert_eq!(stored(&forgotten), "1");
+        assert_eq!(stored(&forgotten.done.expect("was done")), "1");
         assert_eq!(once.inspect().await.expect("reads").history.len(), 2, "{kind:?}");
     }
 }

@@ -861,8 +861,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "a holder takes the oldest hold on record for the last one",
         &[edit(
             "src/record/document.rs",
-            ".rfind(|hold|",
-            ".find(|hold|",
+            ".rfind(|hold| hold.may_have_been_used())",
+            ".find(|hold| hold.may_have_been_used())",
         )],
     ),
     library(

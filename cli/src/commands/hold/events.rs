@@ -24,6 +24,9 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     if let Some(reason) = guard.previous().and_then(|past| past.reason) {
         event["previous_reason"] = reason.into();
     }
+    if let Some(number) = guard.attempt() {
+        event["attempt"] = number.into();
+    }
     // Several locks have a token each. `token` is then `null`, and this object has them by name.
     if let Some(tokens) = tokens.to_json() {
         event["tokens"] = tokens;

@@ -55,6 +55,8 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         fair: args.fair,
         once: args.once,
         retention: args.retention,
+        max_attempts: args.max_attempts,
+        retry_after: args.retry_after,
         fingerprint: args.fingerprint,
         trust_key: args.trust_key,
         owner: args.owner,

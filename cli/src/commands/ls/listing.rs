@@ -9,6 +9,8 @@
 //! so the table only counts them. `--json` is for programs, which filter by themselves: it has
 //! every lock.
 
+use std::collections::BTreeMap;
+
 use futures::StreamExt;
 use futures::stream::{BoxStream, Fuse};
 use leaselock::Store;
@@ -28,11 +30,11 @@ const RECORDS_PER_BATCH: usize = 500;
 /// After this many reads, we point out the faster ways.
 const MANY_RECORDS: u64 = 10_000;
 
-/// The records that PREFIX, `--once` and `--since` choose. A running key is work in progress just
+/// The records that PREFIX, `--once`, `--failed` and `--since` choose. A running key is work in progress just
 /// like a held lock, so one listing of the store has both.
 pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
     let mut listing = store.listing(&args.prefix);
-    if args.once {
+    if args.once || args.failed {
         listing = listing.only_once();
     }
     if let Some(age) = args.since {
@@ -49,6 +51,8 @@ pub(super) struct Listing<'a> {
     /// How many records we have read, including those that we have left out.
     records_read: u64,
     hidden: Hidden,
+    /// How many keys of `--once` we have read in each state, by the name of the state.
+    keys_by_state: BTreeMap<&'static str, usize>,
     /// Whether any record was to be shown.
     has_found: bool,
     /// We hold the last error back for the caller, who prints it after the table.
@@ -66,6 +70,7 @@ impl<'a> Listing<'a> {
             records: selection(args, store).records().boxed().fuse(),
             records_read: 0,
             hidden: Hidden::default(),
+            keys_by_state: BTreeMap::new(),
             has_found: false,
             last_error: None,
             quiet: global.quiet,
@@ -148,6 +153,9 @@ impl<'a> Listing<'a> {
 
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
+        if self.args.once || self.args.failed {
+            *self.keys_by_state.entry(info.state.as_str()).or_default() += 1;
+        }
         // What fails the filters is not counted, because `--all` would not show it.
         if !passes_filters(self.args, &info) {
             return None;
@@ -181,10 +189,22 @@ impl<'a> Listing<'a> {
         if let Some(hidden) = self.hidden.describe() {
             notes.push(format!("not shown: {hidden} (add --all)"));
         }
+        notes.extend(self.totals());
         if self.args.watch {
             notes.extend(self.advice());
         }
         notes
+    }
+
+    /// Such as `2000 keys: 1997 done, 2 failed, 1 held`, which is the progress of a batch. `None`
+    /// unless only keys were listed.
+    fn totals(&self) -> Option<String> {
+        if self.keys_by_state.is_empty() {
+            return None;
+        }
+        let all = format::counted(self.keys_by_state.values().sum(), "key", "keys");
+        let states = self.keys_by_state.iter().map(|(state, count)| format!("{count} {state}"));
+        Some(format!("{all}: {}", states.collect::<Vec<_>>().join(", ")))
     }
 
     pub(super) fn into_last_error(self) -> Option<CliError> {
@@ -203,12 +223,14 @@ impl<'a> Listing<'a> {
 /// Explains an empty answer. It names the store and the prefix, because a mistake in either looks
 /// just like a store in which nothing is held.
 pub(super) fn nothing_found(args: &LsArgs, store: &Store, records_read: u64) -> String {
-    let what = if args.once { "keys of --once" } else { "locks" };
+    let what = if args.once || args.failed { "keys of --once" } else { "locks" };
     let finding = if records_read == 0 {
         match args.since {
             Some(age) => format!("no {what} were used within {}", format::exact_duration(age)),
             None => format!("there are no {what}"),
         }
+    } else if args.failed {
+        format!("no {what} have failed")
     } else if args.stale || args.holder.is_some() {
         format!("no {what} match")
     } else {
@@ -227,12 +249,14 @@ pub(super) fn nothing_found(args: &LsArgs, store: &Store, records_read: u64) -> 
 struct Hidden {
     locks: usize,
     keys: usize,
+    failed_keys: usize,
     latches: usize,
 }
 
 impl Hidden {
     fn count(&mut self, info: &LockInfo) {
         match info.kind {
+            Some(Kind::Once) if info.state == LockState::Failed => self.failed_keys += 1,
             Some(Kind::Once) => self.keys += 1,
             Some(Kind::Latch) => self.latches += 1,
             _ => self.locks += 1,
@@ -244,6 +268,7 @@ impl Hidden {
         let sorts = [
             (self.locks, "free lock", "free locks"),
             (self.keys, "key of --once", "keys of --once"),
+            (self.failed_keys, "failed key", "failed keys"),
             (self.latches, "latch", "latches"),
         ];
         let parts: Vec<_> = sorts
@@ -258,7 +283,7 @@ impl Hidden {
 /// Whether the options ask for this record even if it is idle. Whoever asks what was used today
 /// means the work that has ended too.
 fn shows_idle(args: &LsArgs, info: &LockInfo) -> bool {
-    if args.all || args.since.is_some() {
+    if args.all || args.failed || args.since.is_some() {
         return true;
     }
     if info.kind == Some(Kind::Once) { args.once } else { args.json }
@@ -267,13 +292,17 @@ fn shows_idle(args: &LsArgs, info: &LockInfo) -> bool {
 /// Whether nobody holds the record or waits for it. An expired or unreadable one is not idle,
 /// because it may need the operator.
 fn is_idle(info: &LockInfo) -> bool {
-    matches!(info.state, LockState::Done | LockState::Free) && info.waiters.is_empty()
+    matches!(info.state, LockState::Done | LockState::Failed | LockState::Free)
+        && info.waiters.is_empty()
 }
 
-/// Whether the lock matches `--stale` and `--holder`, as far as they are given. `--stale` keeps the
+/// Whether the lock matches `--failed`, `--stale` and `--holder`, as far as they are given. `--stale` keeps the
 /// locks whose leases have expired without a release, as after a crash. `--holder` looks for its
 /// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
 fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
+    if args.failed && info.state != LockState::Failed {
+        return false;
+    }
     if args.stale && info.state != LockState::Expired {
         return false;
     }

@@ -31,7 +31,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Describes the first holder, or else the success of a key, or else what is wrong with the
+    /// Describes the first holder, or else the success or failure of a key, or else what is wrong with the
     /// record.
     pub(super) fn new(info: &LockInfo) -> Self {
         let mut row = Self {
@@ -56,6 +56,9 @@ impl Row {
             // The key is then free, and the row must not suggest that its work is done.
             row.age = format::duration(clock::age(done.at));
             row.holder = format::owner(&done.owner);
+        } else if let (LockState::Failed, Some(failure)) = (info.state, info.last_failure()) {
+            row.age = format::duration(clock::age(failure.to));
+            row.holder = format::owner(&failure.owner);
         } else if let Some(problem) = &info.problem {
             row.holder = format::printable(problem);
         }
@@ -149,6 +152,9 @@ fn details(info: &LockInfo) -> String {
     let mut parts = vec![kind.as_str().to_owned()];
     // Such as "2 of 3 permits" or "shared". A plain lock has this only under `--min-hold`.
     parts.extend(format::usage(info));
+    if info.attempts > 0 {
+        parts.push(format::failed_attempts(info));
+    }
     // A broken holder stays in the record until it has stopped or expired. Without this word, the
     // operator would think that the break has had no effect.
     if info.holders.iter().any(|holder| holder.broken) {

@@ -12,6 +12,7 @@
 use std::io;
 use std::time::Duration;
 
+use leaselock::inspect::EndReason;
 use leaselock::{HolderId, Store};
 
 use crate::acquire::guard::AnyGuard;
@@ -189,12 +190,14 @@ async fn record_after_crash(
     stores: &[Store],
     holders: &[HolderId],
 ) -> Result<bool, CliError> {
-    let request = AcquireRequest::new(job.args, &job.locks, stores)?;
+    // The crash counts as a failed attempt, which must not keep the success out of the record.
+    let request = AcquireRequest::new(job.args, &job.locks, stores)?.without_limits_on_attempts();
 
     // The supervisor may have been frozen for long before it was killed. If the key has been used
     // since, our success could undo a `forget`.
     let records = request.records().await?.records;
-    let last_hold = records.first().and_then(|record| record.history.last());
+    let history = records.first().map(|record| record.history.as_slice()).unwrap_or_default();
+    let last_hold = history.iter().rfind(|past| past.ended != EndReason::Abandoned);
     if !last_hold.is_some_and(|past| holders.contains(&past.id)) {
         return Ok(false);
     }

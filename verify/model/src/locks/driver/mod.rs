@@ -320,6 +320,7 @@ impl Driver<'_> {
             role,
             since,
             wait,
+            has_just_read: false,
         };
         self.mutate_request(&mut request);
         let number = self.with_machine(|machine, cx| machine.acquire(request, cx));

@@ -1,0 +1,192 @@
+//! Limits on repeating work that has gone wrong: how often, and how soon.
+//!
+//! The record only counts the failed attempts. The limits are the caller's, who checks them twice.
+//! It *looks* at the record before it acquires the key, so that a refusal costs no write. And it
+//! checks its guard afterwards, because an attempt may have failed while it waited, or its own
+//! takeover may have put a crash on record. If that check fails, it abandons the hold, which neither
+//! counts nor hides the failure from the next run, and looks again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::driver::LockTarget;
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions};
+use crate::machine::{Snapshot, Update, Wait};
+use crate::primitives::outage::{AfterFailure, StoreOutage};
+use crate::runtime::clock::{BootTime, ClockReading};
+use crate::storage::is_transient;
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// The longest sleep between two looks while it is too early for the next attempt. Meanwhile an
+/// operator may reset the key, or a caller without that limit may succeed.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// After this many failures of the store, a caller that does not wait gives up, as its acquisition
+/// would.
+const FAILURES_OF_A_TRY: u32 = 4;
+
+/// A caller's limits. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct AttemptLimits {
+    pub(super) max_attempts: Option<u32>,
+    pub(super) retry_after: Duration,
+}
+
+impl AttemptLimits {
+    /// Refuses a limit under which the work could never run.
+    pub(super) fn check(self) -> Result<()> {
+        if self.max_attempts == Some(0) {
+            let message = "the limit on attempts must be at least 1, not 0";
+            return Err(Error::new(ErrorKind::InvalidOptions, message)
+                .with_hint("leave it out to allow any number of attempts"));
+        }
+        Ok(())
+    }
+
+    /// Waits until the record allows another attempt, and returns the snapshot that shows it. Without
+    /// limits, this reads nothing and returns `None`.
+    ///
+    /// # Errors
+    /// The key is given up, it is still too early when `wait` is over, or a read has failed.
+    pub(super) async fn wait_until_allowed(
+        self,
+        target: &LockTarget,
+        options: &LockOptions,
+        wait: Wait,
+    ) -> Result<Option<Snapshot>> {
+        if self == Self::default() {
+            return Ok(None);
+        }
+        let store = &target.client.store;
+        loop {
+            let mut snapshot = look(target, options, wait).await?;
+            let failed = snapshot.record().map_or(0, |record| record.attempts);
+            if self.is_used_up(failed) {
+                return Err(Error::gave_up(*snapshot.info(&target.name)));
+            }
+            if failed == 0 || self.retry_after.is_zero() {
+                return Ok(Some(snapshot));
+            }
+
+            // A directory does not tell its time with a read.
+            let (store_of_task, known) = (Arc::clone(store), snapshot.store_time());
+            let time = async move {
+                Ok(store_of_task.time_without_request(known, DEFAULT_REQUEST_TIMEOUT).await)
+            };
+            snapshot.on_store_time(target.client.call_cancellable(time).await?);
+
+            let now = store.clock.now();
+            let margin = options.store_clock.then(|| store.time_margin());
+            let retry_in = match age_of_failure(&snapshot, now, margin) {
+                Some(age) if age < self.retry_after => self.retry_after - age,
+                _ => return Ok(Some(snapshot)),
+            };
+            if wait.is_over(now.boot) {
+                let info = LockInfo { retry_in: Some(retry_in), ..*snapshot.info(&target.name) };
+                return Err(Error::busy(info));
+            }
+            let next_look = now.boot.plus(retry_in.min(LOOK_INTERVAL));
+            sleep_until(target, wait.clamp_to_deadline(next_look)).await?;
+        }
+    }
+
+    /// Whether work may begin under `guard`. `seen` is what
+    /// [`wait_until_allowed`](Self::wait_until_allowed) has returned before the acquisition.
+    pub(super) fn allow(self, guard: &LockGuard, seen: Option<&Snapshot>) -> bool {
+        let failed = guard.attempt() - 1;
+        if self.is_used_up(failed) {
+            return false;
+        }
+        if failed == 0 || self.retry_after.is_zero() {
+            return true;
+        }
+        // Only the age of the failure that we have seen is known to be enough.
+        let previous_then = seen.and_then(Snapshot::record).and_then(|record| record.previous());
+        previous_then.map(|hold| hold.id) == guard.state.previous().map(|hold| hold.id)
+    }
+
+    fn is_used_up(self, failed: u32) -> bool {
+        self.max_attempts.is_some_and(|limit| failed >= limit)
+    }
+}
+
+/// Reads the record through its machine, so that [`LockTarget::acquire_after_read`] needs no read
+/// of its own. It bears failures of the store as an acquisition with this `wait` does.
+///
+/// # Errors
+/// The options are invalid, the store fails or was shut down, or the record is corrupt.
+pub(super) async fn look(
+    target: &LockTarget,
+    options: &LockOptions,
+    wait: Wait,
+) -> Result<Snapshot> {
+    let request_timeout = target.lease_config(options)?.request_timeout;
+    let handle = target.record()?;
+    let store = &target.client.store;
+
+    let mut outage = StoreOutage::default();
+    let mut backoff = store.backoff();
+    let mut failures = 0;
+    loop {
+        target.client.ensure_open()?;
+        let error = match handle.read(Update { request_timeout, ..Update::DEFAULT }).await {
+            Ok(snapshot) => {
+                snapshot.readable(&target.name)?;
+                return Ok(snapshot);
+            }
+            Err(error) => error,
+        };
+
+        failures += 1;
+        let now = store.clock.now().boot;
+        let may_retry = match wait {
+            Wait::Try => is_transient(&error) && failures < FAILURES_OF_A_TRY,
+            _ => outage.on_failure(&error, now, wait) == AfterFailure::Retry,
+        };
+        if !may_retry {
+            return Err(error);
+        }
+        sleep_until(target, wait.clamp_to_deadline(now.plus(backoff.next()))).await?;
+    }
+}
+
+/// Sleeps in a task of the library, because the caller may have no timers. A shutdown ends it with
+/// an error.
+pub(super) async fn sleep_until(target: &LockTarget, time: BootTime) -> Result<()> {
+    let clock = Arc::clone(&target.client.store.clock);
+    let sleep = async move {
+        clock.sleep_until(time).await;
+        Ok(())
+    };
+    target.client.call_cancellable(sleep).await
+}
+
+/// How long ago the last attempt went wrong. `None` if the history does not say.
+///
+/// The history has that time by the clock of another host. So we correct the age by what does not
+/// depend on that clock: the store's times, which may be off by `margin`, and our own watching. With
+/// a `margin` of `None`, the store's times are not used.
+fn age_of_failure(
+    snapshot: &Snapshot,
+    now: ClockReading,
+    margin: Option<Duration>,
+) -> Option<Duration> {
+    let record = snapshot.record()?;
+    let failure = record.last_failure()?;
+    let mut age = now.wall.since(failure.to);
+
+    if let (Some(written), Some(margin)) = (snapshot.last_modified(), margin) {
+        let (earliest, latest) = match snapshot.store_time() {
+            Some(time) => (time.at_least, time.at_most.plus(now.boot.since(time.at))),
+            None => (now.wall, now.wall),
+        };
+        // The failure is at least as old as the last write, and no older if it came with that.
+        age = age.max(earliest.since(written).saturating_sub(margin));
+        if record.holders.is_empty() && record.history.last() == Some(failure) {
+            age = age.min(latest.since(written).saturating_add(margin));
+        }
+    }
+    Some(age.max(now.boot.since(snapshot.first_seen())))
+}
