@@ -24,8 +24,8 @@
 //! Schedulers disagree about the hour that is missing or repeated. Our rules give each firing that
 //! a user expects a period of its own, whichever scheduler makes it:
 //!
-//! - A **missing** time starts its period when the clocks jump. Only a schedule that fires in
-//!   every hour just goes on.
+//! - A **missing** time starts its period when the clocks jump. Only a schedule whose hour is `*`,
+//!   or a duration of at most an hour, just goes on.
 //! - A **repeated** time starts a period both times if the schedule fires in every hour, if its
 //!   minute or hour begins with `*`, or if it is a duration below a day. A fixed time such as
 //!   `30 2 * * *` starts only one, so a scheduler that fires twice does not run the job twice.

@@ -17,6 +17,9 @@ const DAY: i64 = 24 * HOUR;
 /// Ten years. Without a limit, the first period could end after the last year that has a name.
 const MAX_DURATION: i64 = 3660 * DAY;
 
+const MINUTE_FIELD: usize = 0;
+const HOUR_FIELD: usize = 1;
+
 const EXAMPLES: &str = "use five fields such as '30 1 * * *' (minute, hour, day of the month, month, \
                         day of the week), a name such as @daily, or a duration such as 10m";
 
@@ -105,10 +108,13 @@ impl Pattern {
         }
     }
 
-    /// Whether it fires when the clocks jump over one of its times. An hourly job misses nothing
-    /// then, so an extra period would only be reported as skipped.
+    /// Whether it fires when the clocks jump over one of its times. No scheduler does that for an
+    /// hour of `*`, so an extra period would only be reported as skipped.
     pub(super) fn makes_up_for_missing_times(&self) -> bool {
-        !self.fires_in_every_hour()
+        match self {
+            Self::Cron(cron) => !(has_every_hour(cron) && begins_with_star(cron, HOUR_FIELD)),
+            Self::Every(length) => *length > HOUR,
+        }
     }
 
     /// Whether it describes a rhythm, which goes on when the clocks are put back, and not a time
@@ -116,19 +122,22 @@ impl Pattern {
     pub(super) fn fires_again_at_repeated_times(&self) -> bool {
         match self {
             Self::Cron(cron) => {
-                let mut minute_and_hour = cron.as_str().split(' ').take(2);
-                self.fires_in_every_hour() || minute_and_hour.any(|field| field.starts_with('*'))
+                has_every_hour(cron)
+                    || begins_with_star(cron, MINUTE_FIELD)
+                    || begins_with_star(cron, HOUR_FIELD)
             }
             Self::Every(length) => *length < DAY,
         }
     }
+}
 
-    fn fires_in_every_hour(&self) -> bool {
-        match self {
-            Self::Cron(cron) => cron.pattern.hours.values().len() == 24,
-            Self::Every(length) => *length <= HOUR,
-        }
-    }
+fn has_every_hour(cron: &Cron) -> bool {
+    cron.pattern.hours.values().len() == 24
+}
+
+/// croner has replaced a name such as `@hourly` by its five fields.
+fn begins_with_star(cron: &Cron, field: usize) -> bool {
+    cron.as_str().split(' ').nth(field).is_some_and(|field| field.starts_with('*'))
 }
 
 fn to_civil(seconds: i64) -> Option<DateTime> {
