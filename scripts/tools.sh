@@ -118,6 +118,19 @@ install_prometheus() {
     )
 }
 
+# Unpacks Debian's cron and the source of robfig/cron in target/schedulers. Installing cron would start it.
+install_schedulers() (
+    local folder=$repository/target/schedulers wanted=(cron golang-github-robfig-cron-dev) package
+    is_installed "$folder" "${wanted[@]}" && return
+    rm -rf "$folder"
+    mkdir -p "$folder"
+    cd "$folder" || exit
+    ((EUID != 0)) || apt-get update >/dev/null
+    apt-get download "${wanted[@]}"
+    for package in *.deb; do dpkg-deb --extract "$package" .; done
+    mark_installed "$folder" "${wanted[@]}"
+)
+
 # Puts a `wine` first in PATH that runs without address randomisation, as do all of its children.
 # Otherwise Linux now and then places the heap of Debian's Wine 8.0 at an address that Windows
 # reserves, and that process fails to start. Its parent then sees "[WinError 1359] Internal error".
@@ -179,6 +192,7 @@ has_package() { # package
         procps) program='ps' ;;
         slurm-client) program=squeue ;;
         slurmctld | slurmd) program=/usr/sbin/$1 ;;
+        systemd) program=systemd-analyze ;;
         util-linux) program=setpriv ;;
     esac
     command -v "$program" >/dev/null

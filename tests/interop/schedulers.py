@@ -1,0 +1,301 @@
+#!/usr/bin/env python3
+"""Compares the firings of real schedulers with our periods, on the nights when the clocks change.
+
+    tests/interop/schedulers.py PERIODS PACKAGES [--without-cron]
+
+PERIODS is the program of examples/periods.rs, and PACKAGES the folder with Debian's unpacked packages.
+`./test schedulers` installs these, croniter and Go.
+"""
+
+import importlib.metadata
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+from croniter import croniter
+
+HERE = Path(__file__).resolve().parent
+PAGE = HERE.parents[1] / "docs/reference/schedules.md"
+HOUR = 3600
+#: Seconds.
+PATIENCE = 600
+
+#: Each expression, with the same for systemd, if we ask that too.
+EXPRESSIONS = {
+    "0 0 * * *": "00:00",
+    "30 0 * * *": "00:30",
+    "30 1 * * *": "01:30",
+    "45 1 * * *": "01:45",
+    "0 2 * * *": "02:00",
+    "15 2 * * *": "02:15",
+    "30 2 * * *": "02:30",
+    "0 3 * * *": "03:00",
+    "0 12 * * *": "12:00",
+    "30 23 * * *": "23:30",
+    "30 2 * * 0": "Sun 02:30",
+    "0 12 * * 0": "Sun 12:00",
+    "30 1,2,3 * * *": "01,02,03:30",
+    "0 2,3 * * *": "02,03:00",
+    "*/20 2 * * *": "02:00/20",
+    "0 */2 * * *": None,
+    "0 * * * *": "*:00",
+    "30 * * * *": "*:30",
+    "45 0-23 * * *": "00..23:45",
+    "0 12 */2 * 0": None,
+}
+#: The user of these expects a run at each firing in the repeated hour. The others name times of day.
+RHYTHMS = {"*/20 2 * * *", "0 */2 * * *", "0 * * * *", "30 * * * *", "45 0-23 * * *"}
+#: More than any expression has in a night.
+FIRINGS = 25
+
+
+@dataclass(frozen=True)
+class Night:
+    """A change of the clocks, from the evening before it until after noon. Times are seconds since 1970."""
+
+    zone: str
+    change: int
+
+    @property
+    def start(self):
+        # No expression fires at this minute, so it does not matter whether a scheduler includes it.
+        return self.change - 4 * HOUR - 300
+
+    @property
+    def end(self):
+        return self.change + 14 * HOUR + 300
+
+    def local(self, time):
+        return datetime.fromtimestamp(time, ZoneInfo(self.zone))
+
+
+def seconds(text):
+    return int(datetime.fromisoformat(text).timestamp())
+
+
+# These lie in the past, so every version of the database of zones agrees on them.
+BERLIN_FORWARD = Night("Europe/Berlin", seconds("2024-03-31T03:00+02:00"))
+BERLIN_BACK = Night("Europe/Berlin", seconds("2024-10-27T02:00+01:00"))
+NEW_YORK_FORWARD = Night("America/New_York", seconds("2024-03-10T03:00-04:00"))
+NEW_YORK_BACK = Night("America/New_York", seconds("2024-11-03T01:00-05:00"))
+LORD_HOWE_FORWARD = Night("Australia/Lord_Howe", seconds("2024-10-06T02:30+11:00"))
+LORD_HOWE_BACK = Night("Australia/Lord_Howe", seconds("2024-04-07T01:30+10:30"))
+SANTIAGO_FORWARD = Night("America/Santiago", seconds("2024-09-08T01:00-03:00"))
+SANTIAGO_BACK = Night("America/Santiago", seconds("2024-04-06T23:00-04:00"))
+NIGHTS = [
+    *(BERLIN_FORWARD, NEW_YORK_FORWARD, LORD_HOWE_FORWARD, SANTIAGO_FORWARD),
+    *(BERLIN_BACK, NEW_YORK_BACK, LORD_HOWE_BACK, SANTIAGO_BACK),
+]
+
+#: The columns of the page's two tables.
+TABLES = [
+    [
+        (BERLIN_FORWARD, "30 2 * * *"),
+        (BERLIN_FORWARD, "0 2,3 * * *"),
+        (BERLIN_FORWARD, "30 * * * *"),
+        (SANTIAGO_FORWARD, "0 0 * * *"),
+        (LORD_HOWE_FORWARD, "30 1 * * *"),
+        (LORD_HOWE_FORWARD, "0 12 * * *"),
+    ],
+    [
+        (BERLIN_BACK, "30 2 * * *"),
+        (BERLIN_BACK, "30 * * * *"),
+        (BERLIN_BACK, "45 0-23 * * *"),
+        (SANTIAGO_BACK, "30 23 * * *"),
+        (LORD_HOWE_BACK, "0 12 * * *"),
+    ],
+]
+
+
+def output(*command, **variables):
+    environment = os.environ | variables
+    return subprocess.run(command, env=environment, check=True, stdout=subprocess.PIPE, text=True, timeout=PATIENCE).stdout
+
+
+def by_expression(text):
+    """Reads lines that have the index of an expression and a time."""
+    pairs = [tuple(map(int, line.split())) for line in text.splitlines()]
+    return {expression: sorted(time for at, time in pairs if at == index) for index, expression in enumerate(EXPRESSIONS)}
+
+
+def debian_version(packages, name):
+    return output("dpkg-deb", "--field", next(packages.glob(f"{name}_*.deb")), "Version").strip()
+
+
+class Cron:
+    """The real daemon. It gets an /etc, a /run and a spool of its own, so it never sees the host's crontabs."""
+
+    name = "Debian's cron"
+    IN_NAMESPACE = """
+        mount --bind "$1/etc" /etc
+        mount -t tmpfs none /var/spool
+        mkdir -p /var/spool/cron/crontabs
+        mount --bind "$1/run" /run
+        LD_PRELOAD=$1/clock.so exec "$2" -f -L 0
+    """
+
+    def __init__(self, packages, folder):
+        self.version = debian_version(packages, "cron")
+        self.program, self.folder = packages / "usr/sbin/cron", folder
+        output("cc", "-shared", "-fPIC", "-o", folder / "clock.so", HERE / "stepped_clock.c")
+        for name in ("etc/pam.d", "etc/cron.d", "run"):
+            (folder / name).mkdir(parents=True)
+        jobs = (f"{expression} root read now </run/now; echo {index} $now >>/run/fired\n" for index, expression in enumerate(EXPRESSIONS))
+        files = {
+            "crontab": "".join(jobs),
+            "passwd": "root:x:0:0::/:/bin/sh\n",
+            "group": "root:x:0:\n",
+            "pam.d/cron": "".join(f"{kind} required pam_permit.so\n" for kind in ("auth", "account", "session")),
+            "pam.d/other": "",
+        }
+        for name, text in files.items():
+            (folder / "etc" / name).write_text(text)
+            # cron ignores a crontab that the group may write.
+            (folder / "etc" / name).chmod(0o644)
+
+    def firings(self, night):
+        fired = self.folder / "run/fired"
+        fired.write_text("")
+        unshare = ["unshare", "--mount", "--map-root-user"]
+        clock = {"STEPPED_CLOCK_START": str(night.start), "STEPPED_CLOCK_END": str(night.end)}
+        output(*unshare, "sh", "-ec", self.IN_NAMESPACE, "sh", self.folder, self.program, TZ=night.zone, **clock)
+        return by_expression(fired.read_text())
+
+
+class Systemd:
+    name = "systemd"
+
+    def __init__(self):
+        self.version = output("systemd-analyze", "--version").split()[1]
+
+    def firings(self, night):
+        return {expression: self.times(night, calendar) for expression, calendar in EXPRESSIONS.items() if calendar}
+
+    def times(self, night, calendar):
+        options = [f"--base-time=@{night.start}", f"--iterations={FIRINGS}"]
+        text = output("systemd-analyze", "calendar", *options, f"{calendar} {night.zone}", TZ="UTC", LC_ALL="C")
+        times = [seconds(f"{time}Z") for time in re.findall(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) UTC", text)]
+        assert times and times[-1] >= night.end, text
+        return [time for time in times if time < night.end]
+
+
+class Croniter:
+    name = "croniter"
+    version = importlib.metadata.version("croniter")
+
+    def firings(self, night):
+        return {expression: self.times(night, expression) for expression in EXPRESSIONS}
+
+    def times(self, night, expression):
+        iterator = croniter(expression, night.local(night.start))
+        times = [int(iterator.get_next(float)) for _ in range(FIRINGS)]
+        assert times[-1] >= night.end, times
+        return [time for time in times if time < night.end]
+
+
+class Robfig:
+    name = "robfig/cron"
+
+    def __init__(self, packages, folder):
+        self.version = debian_version(packages, "golang-github-robfig-cron-dev")
+        self.program = folder / "robfig"
+        settings = {"GO111MODULE": "off", "GOPATH": str(packages / "usr/share/gocode"), "GOCACHE": str(packages / "go-cache")}
+        output("go", "build", "-o", self.program, HERE / "robfig_cron.go", **settings)
+
+    def firings(self, night):
+        return by_expression(output(self.program, night.zone, str(night.start), str(night.end), *EXPRESSIONS))
+
+
+def periods(program, night, expression):
+    """Our periods, as ranges of seconds."""
+    limits = [datetime.fromtimestamp(time, UTC).isoformat() for time in (night.start, night.end)]
+    lines = output(program, expression, night.zone, *limits).splitlines()
+    return [range(*map(seconds, line.split(" to "))) for line in lines]
+
+
+def is_surplus(night, expression, time, previous):
+    """Whether a user would not want this firing to run the job, after the previous one has run it."""
+    local, before = night.local(time), night.local(previous)
+    is_same_minute = time // 60 == previous // 60
+    is_same_time_of_day = (local.hour, local.minute) == (before.hour, before.minute) and expression not in RHYTHMS
+    hours = expression.split()[1]
+    is_wrong_hour = hours.isdigit() and local.hour != int(hours)
+    return is_same_minute or is_same_time_of_day or is_wrong_hour
+
+
+def check_firings(name, night, expression, times, ours):
+    """Each firing starts a period, but a surplus one shares that of the firing before it. Returns how many do."""
+    surplus = 0
+    for previous, time in zip([None, *times], times, strict=False):
+        (period,) = (period for period in ours if time in period)
+        what = f"{name} fires {expression!r} at {night.local(time)}, in the period from {night.local(period.start)}"
+        if previous and is_surplus(night, expression, time, previous):
+            assert previous in period, f"{what}, so the job runs twice"
+            surplus += 1
+        else:
+            assert time - period.start < 60, f"{what}, which is not its own"
+    return surplus
+
+
+def check_page(name, firings):
+    """Compares the rows of the page's tables, unless these are about another version."""
+    page = PAGE.read_text()
+    for columns in TABLES:
+        cells = []
+        for night, expression in columns:
+            times = firings[night][expression]
+            if expression in RHYTHMS:
+                times = [time for time in times if abs(time - night.change) < HOUR]
+            cells.append(", ".join(f"{night.local(time):%H:%M}" for time in times) or "none")
+        row = f"| {' | '.join([name, *cells])} |"
+        if f"| {name} |" in page:
+            assert row in page.splitlines(), f"{PAGE} lacks the row\n{row}"
+        else:
+            print(f"NOT COMPARED, because the page has another version: {row}")
+
+
+def check_day_fields(name, firings):
+    """10 March is a Sunday, but not an odd day. The page says that only Debian's cron needs both."""
+    times = firings[NEW_YORK_FORWARD].get("0 12 */2 * 0")
+    assert times is None or len(times) == (0 if name == Cron.name else 1), (name, times)
+
+
+def main():
+    program, packages = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
+    has_cron = sys.argv[3:] != ["--without-cron"]
+    ours = {night: {expression: periods(program, night, expression) for expression in EXPRESSIONS} for night in NIGHTS}
+    # The first period has begun before the night.
+    starts = {night: {expression: [period.start for period in found[1:]] for expression, found in ours[night].items()} for night in NIGHTS}
+    unused = {(night, expression, start) for night in NIGHTS for expression, times in starts[night].items() for start in times}
+    check_page("our periods", starts)
+
+    with tempfile.TemporaryDirectory() as folder:
+        schedulers = [Systemd(), Croniter(), Robfig(packages, Path(folder))]
+        if has_cron:
+            schedulers.append(Cron(packages, Path(folder)))
+        for scheduler in schedulers:
+            name = f"{scheduler.name} {scheduler.version}"
+            firings = {night: scheduler.firings(night) for night in NIGHTS}
+            total = surplus = 0
+            for night in NIGHTS:
+                assert len(firings[night]["30 * * * *"]) >= 17, f"{name} has hardly fired: {firings[night]}"
+                for expression, times in firings[night].items():
+                    total += len(times)
+                    surplus += check_firings(name, night, expression, times, ours[night][expression])
+                    unused -= {(night, expression, time - time % 60) for time in times}
+            check_page(name, firings)
+            check_day_fields(scheduler.name, firings)
+            print(f"{name}: {total - surplus} firings have a period of their own, and {surplus} surplus ones have none")
+
+    # Such a period would be reported as skipped everywhere. Some are needed only by Debian's cron.
+    assert not (has_cron and unused), f"no scheduler fires at the start of these periods: {unused}"
+
+
+if __name__ == "__main__":
+    main()
