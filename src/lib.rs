@@ -51,6 +51,7 @@
 //! # More than a lock
 //!
 //! - [`Store::once`]: work that runs once under a key. All callers get its result.
+//! - [`Store::each`]: workers share a list of items, so that each succeeds once.
 //! - [`Lock::fair`]: a lock that serves its waiters in order.
 //! - [`Store::rwlock`]: several readers together, or one writer.
 //! - [`Store::semaphore`]: a limited number of permits.
@@ -162,7 +163,7 @@ pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};
-pub use primitives::{election, latch, once, quorum, shards};
+pub use primitives::{each, election, latch, once, quorum, shards};
 pub use record::Payload;
 pub use record::escape::escape;
 pub use runtime::clock;

@@ -19,6 +19,7 @@ use crate::admin::listing::Listing;
 use crate::admin::prune::{self, PruneOptions, PruneReport};
 use crate::driver::client::{Client, Features, ShutdownReport};
 use crate::fencing::Objects;
+use crate::primitives::each::Each;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
@@ -187,6 +188,12 @@ impl Store {
     /// lock with that name. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
         Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
+    }
+
+    /// Work on a list of items that any number of workers share. Each item runs [once](Self::once),
+    /// under a key below `prefix`. The first use checks the prefix.
+    pub fn each(&self, prefix: impl Into<String>) -> Each {
+        Each::new(Arc::clone(&self.client), Arc::clone(&self.unrecorded), prefix.into())
     }
 
     /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024.

@@ -8,11 +8,13 @@
 //! - [`session`] puts many locks under one lease, and [`lock_all`] acquires several locks together.
 //! - [`quorum`] is one lock over several stores.
 //! - [`once`] is a lock whose last holder leaves a result.
+//! - [`each`] shares a list of such keys among workers.
 //! - [`latch`] counts the objects of its members, and needs no lease.
 //! - [`shards`] spreads numbered parts of some work over the holders of a semaphore.
 //! - [`detached`] passes a lease to another process.
 
 pub(crate) mod detached;
+pub mod each;
 pub mod election;
 pub mod latch;
 pub(crate) mod lock;

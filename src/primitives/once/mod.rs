@@ -824,7 +824,7 @@ impl Once {
     }
 
     /// Returns the earlier result, or else runs `work` and records how it has ended.
-    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
+    pub(crate) async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         start: Start,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,

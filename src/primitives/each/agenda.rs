@@ -1,0 +1,196 @@
+//! [`Agenda`]: chooses a worker's next step. It performs no I/O.
+//!
+//! If every worker tried every key, the requests would grow with items × workers. So a worker goes
+//! through three stages:
+//!
+//! 1. It *sweeps* through its queue. Neighbours in the list are probably as free as the last item
+//!    was, so it walks on until it meets an item of another worker, and then jumps to a random place.
+//!    After a few such collisions it lists the keys, and *skips* those that others have written.
+//! 2. A listing proves nothing, so the skipped items still have to be read. If they are many, one
+//!    worker does that for all, in a [survey](super::survey). What is not done returns to the queue,
+//!    and is swept in the same way. That shares out the rest, for example after a mass failure.
+//! 3. It polls the items that were busy, until they are done, given up, or free to be taken over.
+//!
+//! The stages cannot alternate for ever, because each sweep tries some items, and an item that was
+//! tried is never skipped.
+
+use std::collections::VecDeque;
+
+use crate::runtime::rng::Randomness;
+use crate::types::time::WallTime;
+
+/// Up to this many items, or a sixteenth of all, a worker reads them itself and needs no survey. A
+/// survey reads all items, so it is the cheaper way from about sixteen workers on.
+const FEW: usize = 16;
+
+/// How many names a bucket lists with one request.
+const NAMES_PER_PAGE: usize = 1000;
+
+/// What a listing shows of one write of a record: its ETag and its time, if the store lists them.
+pub(super) type ListedWrite = (Option<String>, Option<WallTime>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Try to start the item with this index.
+    Try(usize),
+    List,
+    Survey,
+    End,
+}
+
+/// What came of [`Step::Try`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// This worker runs it now.
+    Claimed,
+    Done,
+    GivenUp,
+    /// Another worker runs it, or its next attempt is not due yet.
+    Busy,
+}
+
+/// The items that are not known to be done or given up. Each is in one of the three lists, unless
+/// this worker is running it.
+#[derive(Debug)]
+pub(super) struct Agenda {
+    queue: VecDeque<usize>,
+    skipped: Vec<usize>,
+    busy: VecDeque<usize>,
+
+    /// For each item, what the last listing has shown. `None` if it had no record.
+    listed: Vec<Option<ListedWrite>>,
+    /// For each item, whether this worker has claimed it before.
+    claimed: Vec<bool>,
+    /// After how many more collisions to list again. `None` if the store refuses listings.
+    collisions_until_listing: Option<usize>,
+}
+
+impl Agenda {
+    pub(super) fn new(total: usize) -> Self {
+        Self {
+            queue: (0..total).collect(),
+            skipped: Vec::new(),
+            busy: VecDeque::new(),
+            listed: vec![None; total],
+            claimed: vec![false; total],
+            collisions_until_listing: Some(0),
+        }
+    }
+
+    /// The next step. It stays the same until its outcome is reported.
+    pub(super) fn next_step(&mut self) -> Step {
+        if self.queue.is_empty() && !self.skipped.is_empty() {
+            if self.are_many(self.skipped.len()) {
+                return Step::Survey;
+            }
+            self.queue.extend(self.skipped.drain(..));
+        }
+
+        // Skipping only saves requests if a survey will follow.
+        let may_survey = self.are_many(self.queue.len() + self.skipped.len());
+        if self.collisions_until_listing == Some(0) && self.queue.len() > 2 && may_survey {
+            return Step::List;
+        }
+        match self.queue.front().or(self.busy.front()) {
+            Some(&index) => Step::Try(index),
+            None => Step::End,
+        }
+    }
+
+    /// Takes the outcome of [`Step::Try`].
+    pub(super) fn on_tried(&mut self, finding: Finding, rng: &dyn Randomness) {
+        let index = self.queue.pop_front().or_else(|| self.busy.pop_front());
+        let index = index.expect("the item that was tried is at the front");
+
+        match finding {
+            Finding::Claimed => {
+                self.claimed[index] = true;
+                return;
+            }
+            Finding::Busy => self.busy.push_back(index),
+            Finding::Done | Finding::GivenUp => {}
+        }
+        if self.claimed[index] {
+            return;
+        }
+
+        // Every worker has to read a given-up item in order to name it, so no listing would help.
+        if finding != Finding::GivenUp
+            && let Some(collisions) = &mut self.collisions_until_listing
+        {
+            *collisions = collisions.saturating_sub(1);
+        }
+        // A short queue keeps the caller's order, since its collisions cost little.
+        if self.queue.len() > FEW {
+            let distance = rng.bits() % self.queue.len() as u128;
+            self.queue.rotate_left(distance as usize);
+        }
+    }
+
+    /// Takes back an item whose run has not succeeded. If it may run again, the other items come
+    /// first, which gives a passing fault time to pass.
+    pub(super) fn on_unfinished(&mut self, index: usize, may_run_again: bool) {
+        if may_run_again {
+            self.queue.push_back(index);
+        } else {
+            self.queue.push_front(index);
+        }
+    }
+
+    /// Takes the outcome of [`Step::List`]: the write of each item, and the number of all names.
+    pub(super) fn on_listed(&mut self, listed: Vec<Option<ListedWrite>>, names: usize) {
+        let is_taken = |&index: &usize| {
+            listed[index].is_some() && listed[index] != self.listed[index] && !self.claimed[index]
+        };
+        let (taken, left): (Vec<_>, Vec<_>) = self.queue.iter().copied().partition(is_taken);
+        self.skipped.extend(taken);
+        self.queue = left.into();
+        self.listed = listed;
+
+        // We list again when the collisions have cost a little more than a listing does.
+        self.collisions_until_listing = Some(names / NAMES_PER_PAGE + 4);
+    }
+
+    /// Goes on as if the listing had shown nothing new.
+    pub(super) fn on_listing_failed(&mut self) {
+        self.collisions_until_listing = Some(self.listed.len() / NAMES_PER_PAGE + FEW);
+    }
+
+    /// Goes on without listings, which only costs requests.
+    pub(super) fn on_listing_refused(&mut self) {
+        self.collisions_until_listing = None;
+    }
+
+    /// Takes the outcome of [`Step::Survey`], and returns how many more items are now known to be done.
+    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(usize) -> bool) -> usize {
+        let before = self.skipped.len() + self.busy.len();
+        self.busy.retain(|&index| !is_done(index));
+        self.skipped.retain(|&index| !is_done(index));
+        self.skipped.sort_unstable();
+        self.queue.extend(self.skipped.drain(..));
+
+        // Without this, a listing could skip the whole queue again before any of it was tried.
+        if let Some(collisions) = &mut self.collisions_until_listing {
+            *collisions = (*collisions).max(1);
+        }
+        before - self.queue.len() - self.busy.len()
+    }
+
+    /// Whether nothing is left but to poll busy items.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.queue.is_empty() && self.skipped.is_empty()
+    }
+
+    pub(super) fn was_claimed(&self, index: usize) -> bool {
+        self.claimed[index]
+    }
+
+    /// The number of items that others have begun, and that we have not read.
+    pub(super) fn skipped(&self) -> usize {
+        self.skipped.len()
+    }
+
+    fn are_many(&self, count: usize) -> bool {
+        count > FEW.max(self.listed.len() / FEW)
+    }
+}

@@ -1,0 +1,52 @@
+//! The list of a batch, with the key of each item.
+
+use std::collections::HashSet;
+
+use object_store::path::Path;
+
+use crate::record::escape::escape;
+use crate::record::{Kind, key};
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// The different items in the caller's order. Everything else refers to an item by its index here.
+#[derive(Debug)]
+pub(super) struct Items {
+    /// The batch's prefix and a slash.
+    pub(super) folder: String,
+    pub(super) list: Vec<Item>,
+}
+
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) text: String,
+    pub(super) key: String,
+}
+
+impl Items {
+    /// Checks all keys now, so that a bad item does not end the batch after hours of work.
+    pub(super) fn new(
+        store_prefix: &Path,
+        prefix: &str,
+        texts: impl Iterator<Item = String>,
+    ) -> Result<Self> {
+        // This refuses a bad prefix even on a day on which the list is empty.
+        key::key_of(Kind::Once, store_prefix, prefix)?;
+        let folder = format!("{prefix}/");
+
+        let mut keys = HashSet::new();
+        let mut list = Vec::new();
+        for (index, text) in texts.enumerate() {
+            if text.is_empty() {
+                let message = format!("item {} of the batch {prefix:?} is empty", index + 1);
+                return Err(Error::new(ErrorKind::InvalidName, message)
+                    .with_hint("leave empty lines and missing values out of the list"));
+            }
+            let key = format!("{folder}{}", escape(&text)?);
+            key::key_of(Kind::Once, store_prefix, &key)?;
+            if keys.insert(key.clone()) {
+                list.push(Item { text, key });
+            }
+        }
+        Ok(Self { folder, list })
+    }
+}
