@@ -171,13 +171,6 @@ pub struct HolderInfo {
     /// The end of the lease, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub expires_at: SystemTime,
-    /// The time of the release, if the entry only stays for the rest of its minimum hold.
-    #[serde(serialize_with = "rfc3339_or_null")]
-    pub released_at: Option<SystemTime>,
-    /// How such a hold has ended, as the history will say once the entry has left.
-    pub ended: Option<EndReason>,
-    /// The holder's reason, such as `exit 3`, if that hold has failed or was interrupted.
-    pub reason: Option<String>,
     /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends
     /// it at once.
     pub renewing: bool,
@@ -418,9 +411,6 @@ impl Error {
                 format!("{name:?} may be tried again in {seconds} s: {attempts}")
             }
             [] => format!("{name:?} is busy: other callers came first"),
-            [holder] if holder.released_at.is_some() => {
-                format!("{name:?} stays taken for the minimum hold of {}", holder.owner)
-            }
             [holder] if info.kind == Some(Kind::Once) => {
                 format!("{name:?} is being run by {}", holder.owner)
             }
@@ -484,8 +474,6 @@ impl HolderInfo {
         entry: &HolderEntry,
         remaining: Option<Duration>,
     ) -> Self {
-        let explanation = entry.explanation.as_deref();
-        let ended = explanation.map_or(EndReason::Released, |it| it.ended.clone());
         Self {
             id: entry.id,
             token: entry.token,
@@ -497,9 +485,6 @@ impl HolderInfo {
             acquired_at: entry.acquired_at.into(),
             renewed_at: entry.renewed_at.into(),
             expires_at: entry.expires_at.into(),
-            released_at: entry.released_at.map(Into::into),
-            ended: entry.released_at.is_some().then_some(ended),
-            reason: explanation.map(|it| it.reason.clone()).filter(|reason| !reason.is_empty()),
             renewing: entry.is_renewed(),
             broken: record.break_of(entry.id).is_some(),
             remaining,
@@ -575,9 +560,6 @@ mod tests {
         // Apart from these fields, a holder looks exactly as it does in the record.
         let holder = info["holders"][0].as_object_mut().expect("is there");
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
-        assert_eq!(holder.remove("released_at"), Some(serde_json::Value::Null));
-        assert_eq!(holder.remove("ended"), Some(serde_json::Value::Null));
-        assert_eq!(holder.remove("reason"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("session"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("identity"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("renewing"), Some(true.into()));

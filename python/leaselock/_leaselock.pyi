@@ -122,7 +122,6 @@ class LeaseOptions(TypedDict, total=False):
     renew_every: Optional[Seconds]
     auto_renew: bool
     max_hold: Optional[Seconds]
-    min_hold: Optional[Seconds]
     heartbeat_every: Optional[Seconds]
     owner: Optional[str]
     note: Optional[str]

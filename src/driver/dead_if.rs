@@ -166,7 +166,7 @@ impl DeadIf {
         let mut was_any_dead = false;
         for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
             // An owner whose name was cut short may be mistaken for another, whose death would prove
-            // nothing (hazard H54). A minimum hold is meant to outlast its holder.
+            // nothing (hazard H54).
             if !may_be_declared_dead(entry) {
                 tracing::info!(lock, "no question is asked: this lease only expires");
                 continue;
@@ -217,9 +217,9 @@ async fn force_release(
         // The record has been deleted, and the entry with it.
         let Some(current) = current else { return Ok(None) };
 
-        // Since the question, the entry may have passed to another process by a `resume`, or have
-        // begun a minimum hold. Both begin with a renewal (hazard H54). The answer does not apply
-        // then, and we could evict a live holder. An entry that has gone needs no removal.
+        // Since the question, the entry may have passed to another process by a `resume`, which
+        // begins with a renewal (hazard H54). The answer does not apply then, and we could evict a
+        // live holder. An entry that has gone needs no removal.
         let is_unchanged =
             current.entry(dead.id).is_some_and(|entry| entry.renewals == dead.renewals);
         if !is_unchanged {

@@ -103,7 +103,7 @@ impl ReleaseKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReleaseOutcome {
-    /// The lock is free, or will be at the end of its minimum hold.
+    /// The lock is free.
     Released,
     /// The store did not confirm the release in time. The lock becomes free when the lease expires,
     /// at the latest.

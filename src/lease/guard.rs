@@ -758,7 +758,7 @@ impl LockGuard {
     /// example because its caller has gone.
     ///
     /// The next holder's [`previous`](Self::previous) then skips this hold. An ordinary release would
-    /// hide from it that the last real holder has crashed. A minimum hold does not apply.
+    /// hide from it that the last real holder has crashed.
     ///
     /// It is an ordinary release if the guard was marked, resumed or given work to
     /// [`run`](Self::run), and for one of more than four readers or holders of permits.

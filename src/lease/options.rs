@@ -77,7 +77,6 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// | `renew_every` | all but readers, permits and shards |
 /// | `payload` | plain locks, writers, elections and quorums |
 /// | `identity` | plain locks and elections |
-/// | `min_hold` | plain locks and `once` |
 /// | `auto_renew(false)` | plain locks |
 ///
 /// A lock under a [`Session`](crate::Session) has the session's lease, so it also refuses
@@ -93,8 +92,6 @@ pub struct LockOptions {
     pub auto_renew: bool,
     /// The time after the acquisition at which the lease is lost in spite of renewals.
     pub max_hold: Option<Duration>,
-    /// The time for which the lock stays taken even if it is released earlier.
-    pub min_hold: Option<Duration>,
     /// The time without a heartbeat of the work after which the lease is lost.
     pub heartbeat_every: Option<Duration>,
     /// The label of the holder, for people who read the record.
@@ -125,7 +122,6 @@ impl Default for LockOptions {
             renew_every: None,
             auto_renew: true,
             max_hold: None,
-            min_hold: None,
             heartbeat_every: None,
             owner: None,
             note: None,
@@ -184,8 +180,6 @@ pub struct LeaseConfig {
     pub request_timeout: Duration,
     /// As [`LockOptions::max_hold`].
     pub max_hold: Option<Duration>,
-    /// As [`LockOptions::min_hold`], but never zero.
-    pub min_hold: Option<Duration>,
     /// As [`LockOptions::heartbeat_every`].
     pub heartbeat_every: Option<Duration>,
     /// The user's label and note, with the host and the id of this process.
@@ -247,8 +241,6 @@ impl LockOptions {
             at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
             request_timeout: ttl / 6,
             max_hold: self.max_hold,
-            // A minimum of zero asks for nothing, so it is the same as none.
-            min_hold: self.min_hold.filter(|min| !min.is_zero()),
             heartbeat_every: self.heartbeat_every,
             owner: Owner::of_this_process(label, self.note.clone()),
             identity: self.identity.clone().map(identity_of_this_process),
@@ -261,27 +253,12 @@ impl LockOptions {
         })
     }
 
-    /// Checks the maximum hold, the minimum hold and the heartbeat interval. A limit that is not
-    /// set needs no check. The maximum hold and the heartbeat interval have no upper bound, because
-    /// only this process enforces them.
+    /// Checks the maximum hold and the heartbeat interval, if they are set. They have no upper
+    /// bound, because only this process enforces them.
     fn check_hold_limits(&self) -> Result<()> {
         // With a maximum of zero, the lease would be lost as soon as it was acquired.
         if let Some(max) = self.max_hold {
             check_duration("the maximum hold", max, MILLISECOND..=Duration::MAX)?;
-        }
-
-        // The lease would be lost at the maximum, so the minimum could not be promised.
-        if let (Some(min), Some(max)) = (self.min_hold, self.max_hold)
-            && min > max
-        {
-            let message = format!("the minimum hold {min:?} exceeds the maximum, {max:?}");
-            return Err(invalid_options(message));
-        }
-
-        // After an early release, the rest of the minimum hold becomes the TTL of the entry. If
-        // that were above the longest TTL that a record may have, the release could not be written.
-        if let Some(min) = self.min_hold {
-            check_duration("the minimum hold", min, Duration::ZERO..=MAX_TTL)?;
         }
 
         // No work could meet an interval of zero, so the lease would be lost at once.
@@ -310,11 +287,10 @@ impl LockOptions {
     ///
     /// In a hand-off, the next holder inherits the entry and its renewals without any write. So
     /// nothing about the lease may belong to one particular holder. A payload or an identity would
-    /// not be written, and a minimum hold would not keep the next holder out. The maximum hold and
-    /// the heartbeat interval also limit one particular hold, so we exclude them as a precaution.
+    /// not be written. The maximum hold and the heartbeat interval also limit one particular hold,
+    /// so we exclude them as a precaution.
     fn allows_local_handoff(&self) -> bool {
-        let has_hold_limit =
-            self.min_hold.is_some() || self.max_hold.is_some() || self.heartbeat_every.is_some();
+        let has_hold_limit = self.max_hold.is_some() || self.heartbeat_every.is_some();
         self.local_handoff && !self.needs_own_entry() && !has_hold_limit
     }
 
@@ -528,12 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictory_holds_are_refused() {
-        refusal(|options| {
-            options.max_hold = Some(seconds(5));
-            options.min_hold = Some(seconds(6));
-        });
-        refusal(|options| options.min_hold = Some(seconds(90_000)));
+    fn limits_of_zero_are_refused() {
         refusal(|options| options.max_hold = Some(Duration::ZERO));
         refusal(|options| options.heartbeat_every = Some(Duration::ZERO));
     }

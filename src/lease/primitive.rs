@@ -56,7 +56,6 @@ impl Primitive {
             renew_every,
             auto_renew,
             max_hold,
-            min_hold,
             heartbeat_every,
             identity,
             payload,
@@ -99,9 +98,6 @@ impl Primitive {
                 "an identity",
                 "only a plain lock and an election let a restarted process take over at once",
             ),
-            _ if min_hold.is_some() && !matches!(self, Lock | Once) => {
-                ("a minimum hold", "only a plain lock and `once` stay taken after their release")
-            }
             _ if !auto_renew && self != Lock => {
                 ("manual renewal", "only a plain lock can be renewed by hand or detached")
             }

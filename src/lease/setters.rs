@@ -112,12 +112,6 @@ macro_rules! further_setters {
             /// get it when the lease expires, up to a TTL later, as after a crash.
             max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
 
-            /// The shortest hold, up to 24 h. After an earlier release the lock stays taken until
-            /// then: schedulers with skewed clocks do not run a short job twice. It does not delay
-            /// the expiry of a crashed holder. For `once`, it is the shortest time from the start
-            /// of a failed run to the next run.
-            min_hold(time: std::time::Duration) = Some(time), as in "Duration::from_secs(60)";
-
             /// The lease is lost unless the work calls
             /// [`LockGuard::heartbeat`](crate::LockGuard::heartbeat) at least this often, from 1 ms.
             /// For work that may hang while the library renews its lease.

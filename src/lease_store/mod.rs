@@ -415,11 +415,7 @@ impl LeaseStore {
         lease.begin_release();
 
         let release = |current: &Record, own: OwnEntry| {
-            let mut current = current.clone();
-            if let Some(explanation) = lease.explanation() {
-                current.explain(own.id, &explanation);
-            }
-            lock::release(&current, own, None, self.now().wall).ok()
+            lock::release(current, own, lease.explanation().as_ref(), self.now().wall).ok()
         };
         self.update_entry(lease, release, OnConflict::Retry, pending::<()>).await?;
         match lease.loss() {

@@ -9,7 +9,6 @@
 //! that the id is not in the record and cannot arrive there, or when its lease or its session is
 //! over anyway.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +38,8 @@ pub(super) struct Cleanup {
     config: Arc<LeaseConfig>,
     /// The session that keeps the entry alive. Without one, the entry expires by itself.
     session: Option<HolderId>,
-    /// When the removal is due. That is at once, unless the entry has a minimum hold to serve.
-    due: BootTime,
+    /// When the id was given up.
+    since: BootTime,
     origin: Origin,
     /// What the history has to say about the work under a lease, if that did not end well.
     explanation: Option<Box<Explanation>>,
@@ -116,7 +115,7 @@ impl Cleanups {
         !self.is_empty() && creation_may_arrive && !snapshot.has_initial_token()
     }
 
-    /// Adds the removals that are due to `batch`. Returns whether a cleanup needs a read instead.
+    /// Adds the removals to `batch`. Returns whether a cleanup needs a read instead.
     pub(super) fn add_to_batch(
         &self,
         batch: &mut WriteBatch,
@@ -125,11 +124,6 @@ impl Cleanups {
     ) -> bool {
         let mut needs_read = false;
         for cleanup in &self.cleanups {
-            // The entry is still serving its minimum hold, which removing it now would cut short.
-            if !cx.poll_deadline(cleanup.due) {
-                continue;
-            }
-
             // We have no version to write over.
             if snapshot.is_unknown() {
                 needs_read = true;
@@ -146,8 +140,8 @@ impl Cleanups {
 }
 
 impl Cleanup {
-    /// For an acquisition that has ended without a guard. The removal is due at once. `session` is
-    /// the one under which it may have written its entry.
+    /// For an acquisition that has ended without a guard. `session` is the one under which it may
+    /// have written its entry.
     pub(super) fn for_acquisition(
         request: &AcquireRequest,
         session: Option<HolderId>,
@@ -157,20 +151,20 @@ impl Cleanup {
         let origin =
             Origin::Acquisition { kind: request.kind, limit: request.access.limit, traces };
         let config = Arc::clone(&request.config);
-        Self { id: request.id, config, session, due: now, origin, explanation: None }
+        Self { id: request.id, config, session, since: now, origin, explanation: None }
     }
 
     /// For the entry `id` of a lease that has ended, while its `session` goes on. The session would
-    /// keep that entry alive, so we remove it at `due`.
+    /// keep that entry alive.
     pub(super) fn for_lease(
         id: HolderId,
         config: Arc<LeaseConfig>,
         session: HolderId,
-        due: BootTime,
+        now: BootTime,
         explanation: Option<Box<Explanation>>,
     ) -> Self {
         let session = Some(session);
-        Self { id, config, session, due, origin: Origin::Lease, explanation }
+        Self { id, config, session, since: now, origin: Origin::Lease, explanation }
     }
 
     /// The same cleanup, but it leaves the record's sign of a waiter alone.
@@ -209,7 +203,8 @@ impl Cleanup {
     ) -> bool {
         // After this time, others may take over from an entry with its own lease without our help.
         let may_have_own_lease = self.session.is_none() || self.traces().has_sent_own_lease;
-        if may_have_own_lease && !cx.poll_deadline(self.due.plus(takeover_delay(self.config.ttl))) {
+        if may_have_own_lease && !cx.poll_deadline(self.since.plus(takeover_delay(self.config.ttl)))
+        {
             return true;
         }
         let Some(session) = self.session else { return false };
@@ -238,13 +233,7 @@ impl Cleanup {
     ) -> Option<Record> {
         let mut record = match (current, self.origin) {
             (Some(current), _) => match self.entry_in(current) {
-                Some(entry) => {
-                    let mut record = Cow::Borrowed(current);
-                    if let Some(explanation) = &self.explanation {
-                        record.to_mut().explain(entry.id, explanation);
-                    }
-                    remove(&record, entry.id, self.end_reason(), cx.now.wall)
-                }
+                Some(entry) => self.without_entry(current, entry.id, cx.now.wall),
                 // The id is not there, but an ambiguous write may still bring it. Writing the same
                 // record again changes its version, so the store will reject that write.
                 None => current.clone(),
@@ -274,11 +263,10 @@ impl Cleanup {
         self.entry_in(record).is_some() || self.is_marked_in(record)
     }
 
-    /// Our entry in `record`. One that was released, and only stays for its minimum hold, is meant
-    /// to be there and ends by itself.
+    /// Our entry in `record`.
     fn entry_in<'r>(&self, record: &'r Record) -> Option<&'r HolderEntry> {
         let from_ticket = || record.entry_from_ticket(self.traces().ticket?);
-        record.entry(self.id).or_else(from_ticket).filter(|entry| entry.released_at.is_none())
+        record.entry(self.id).or_else(from_ticket)
     }
 
     /// Whether the record still says that we are the first waiter. Its holders would feel wanted in
@@ -296,12 +284,16 @@ impl Cleanup {
         }
     }
 
-    /// What the history says about the entry. The next holder skips abandoned holds when it asks
-    /// how the last one ended, because no work has run under them.
-    fn end_reason(&self) -> EndReason {
+    /// `current` after our entry `id` has moved to the history. The next holder skips abandoned holds
+    /// when it asks how the last one ended, because no work has run under them.
+    fn without_entry(&self, current: &Record, id: HolderId, now: WallTime) -> Record {
         match self.origin {
-            Origin::Acquisition { .. } => EndReason::Abandoned,
-            Origin::Lease => EndReason::Released,
+            Origin::Acquisition { .. } => remove(current, id, EndReason::Abandoned, now),
+            Origin::Lease => {
+                let mut record = current.clone();
+                record.move_released_holder_to_history(id, self.explanation.as_deref(), now);
+                record
+            }
         }
     }
 }

@@ -191,11 +191,9 @@ pub(super) async fn release(
     let remove_entry = {
         let target = target.clone();
         move |snapshot: &Snapshot, now| {
-            let mut current = record_of_detached(&target, snapshot, holder)?.clone();
-            if let Some(explanation) = &explanation {
-                current.explain(holder, explanation);
-            }
-            match lock::release(&current, OwnEntry::from_record(&current, holder), None, now) {
+            let current = record_of_detached(&target, snapshot, holder)?;
+            let explanation = explanation.as_ref();
+            match lock::release(current, OwnEntry::from_record(current, holder), explanation, now) {
                 Ok(released) => Ok(Some(released)),
                 // Releasing twice is no error, so that a caller can retry after a lost response.
                 Err(EntryLost::Released) => Ok(None),

@@ -218,8 +218,7 @@ impl Lock {
     }
 
     /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
-    /// that has expired or was released before is no error. A [shortest hold](Self::min_hold) does
-    /// not count.
+    /// that has expired or was released before is no error.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

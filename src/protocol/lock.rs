@@ -26,8 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::admission::{Access, Admission, admit};
 use crate::protocol::expiry::{Evidence, ExpiryRule, is_result_expired};
 use crate::record::{
-    EndReason, HolderEntry, Kind, MAX_TTL, MIN_TTL, Mode, Payload, PendingBreak, Record,
-    SessionAddress,
+    EndReason, Explanation, HolderEntry, Kind, Mode, Payload, PendingBreak, Record, SessionAddress,
 };
 use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::time::{BootTime, WallTime};
@@ -243,9 +242,9 @@ impl OwnEntry {
         Self { id: self.id, renewals, has_ambiguous_renewal: false }
     }
 
-    /// Whether `entry` is this holder's, has not been released, and was renewed by nobody else.
+    /// Whether `entry` is this holder's, and was renewed by nobody else.
     fn matches(self, entry: &HolderEntry) -> bool {
-        entry.id == self.id && entry.released_at.is_none() && self.explains_renewals(entry)
+        entry.id == self.id && self.explains_renewals(entry)
     }
 
     /// Whether this holder's own writes account for the entry's count of renewals.
@@ -309,8 +308,8 @@ pub(crate) fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
     if let Some(PendingBreak { by, reason, .. }) = current.break_of(id).cloned() {
         return EntryLost::Broken { by, reason };
     }
-    if let Some(entry) = current.entry(id) {
-        return if entry.released_at.is_some() { EntryLost::Released } else { EntryLost::Cloned };
+    if current.entry(id).is_some() {
+        return EntryLost::Cloned;
     }
 
     let taken_over = EntryLost::TakenOver(current.holders.first().map(|entry| entry.token));
@@ -382,38 +381,21 @@ pub fn renew(
     Ok(record)
 }
 
-/// Releases a holder's own lease.
-///
-/// `linger` is what is left of the lock's minimum hold time, if anything. The entry then *lingers*:
-/// it is marked as released, but keeps others out until it expires after that time.
+/// Releases a holder's own lease. `explanation` is for the history, if the work went wrong.
 pub fn release(
     current: &Record,
     own: OwnEntry,
-    linger: Option<Duration>,
+    explanation: Option<&Explanation>,
     now: WallTime,
 ) -> Result<Record, EntryLost> {
-    // `confirm` refuses a broken entry, but its release is just what the break is waiting for. It
-    // does not linger, since the operator wants the lock free. The history will say `broken`.
-    if current.break_of(own.id).is_some() {
-        return Ok(remove(current, own.id, EndReason::Released, now));
+    // `confirm` refuses a broken entry, but its release is just what the break is waiting for. The
+    // history will say `broken`.
+    if current.break_of(own.id).is_none() {
+        confirm(current, own)?;
     }
 
     let mut record = current.clone();
-    let entry = confirmed_entry(&mut record, own)?;
-    match linger {
-        Some(rest_of_hold) => {
-            // Readers refuse a TTL outside these bounds.
-            entry.ttl = rest_of_hold.clamp(MIN_TTL, MAX_TTL);
-            // This counts as a renewal, so that contenders measure the new TTL from this write.
-            entry.renew(now, None);
-            entry.released_at = Some(now);
-            // Under its session, the entry would end when the process exits, or else never.
-            entry.move_to_session(None);
-        }
-        None => {
-            record.move_holder_to_history(own.id, EndReason::Released, now);
-        }
-    }
+    record.move_released_holder_to_history(own.id, explanation, now);
     Ok(record)
 }
 
@@ -489,10 +471,6 @@ fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
 
 /// Whether a waiter may end `entry` because it has found the owner that the entry names to be dead.
 pub(crate) fn may_be_declared_dead(entry: &HolderEntry) -> bool {
-    // A minimum hold time is meant to outlast its holder.
-    if entry.released_at.is_some() {
-        return false;
-    }
     // A text that was cut to fit into the name of a ticket may name another job (hazard H54).
     let Owner { label, host, note, .. } = &entry.owner.known;
     let is_cut = [label, host].into_iter().chain(note).any(|text| text.ends_with(Owner::CUT));
@@ -687,25 +665,6 @@ mod tests {
         assert!(freed.holders.is_empty());
         assert_eq!(freed.token, held.token);
         assert_eq!(freed.history_entry(id(1)).unwrap().ended, EndReason::Released);
-    }
-
-    #[test]
-    fn lingering_entry_excludes_others_but_is_no_holder() {
-        let rest = Duration::from_secs(40);
-        let lingering = release(&held_by(1), own(1), Some(rest), NOW.wall).unwrap();
-        assert_eq!(lingering.holders[0].ttl, rest);
-        assert_eq!(renewal(&lingering, own(1)), Err(EntryLost::Released));
-        assert!(matches!(decide(Some(&lingering), &params(2)), AcquireDecision::BusyUntil(_)));
-
-        let record = acquired(watch(Some(&lingering), &params(2), takeover_delay(rest)));
-        assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Released);
-    }
-
-    #[test]
-    fn shorter_linger_is_rounded_up_to_the_smallest_ttl() {
-        let rest = Duration::from_millis(3);
-        let lingering = release(&held_by(1), own(1), Some(rest), NOW.wall).unwrap();
-        assert_eq!(lingering.holders[0].ttl, MIN_TTL);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::protocol::admission::{reason_for_closing, reason_for_expiry};
+use crate::protocol::admission::reason_for_closing;
 use crate::protocol::expiry::{
     SessionStatus, Sessions, StoreTime, is_result_expired, takeover_delay,
 };
@@ -158,13 +158,13 @@ enum Hold {
 }
 
 /// Entries stay until the next contender removes them, so a name that is used only once keeps that
-/// of a crash, of a minimum hold, or of a reader that left by deleting its ticket.
+/// of a crash, or of a reader that left by deleting its ticket.
 fn hold_of(entry: &HolderEntry, store: StoreTime, sessions: &Sessions, rules: &Rules) -> Hold {
     // The age counts from the end of the lease, which may be longer than `older_than` itself.
     if let Some(ttl) = entry.own_ttl()
         && store.is_older_than(takeover_delay(ttl).saturating_add(rules.older_than))
     {
-        return Hold::Ended(reason_for_expiry(entry));
+        return Hold::Ended(EndReason::Expired);
     }
 
     // Nothing rewrites an entry under a session, so the record's age says nothing (hazard H61).
@@ -331,14 +331,10 @@ mod tests {
 
     #[test]
     fn age_of_an_entry_counts_from_the_end_of_its_lease() {
-        let mut lingering = held();
-        lingering.holders[0].released_at = Some(wall(1000));
         let end = takeover_delay(TTL) + HOUR + MARGIN;
 
-        for (record, rules) in [(held(), ALL), (lingering, USUAL)] {
-            assert_eq!(at_age(&record, end - STEP, &rules), Verdict::Keep(KeptReason::Held));
-            assert_eq!(at_age(&record, end, &rules), Verdict::Delete);
-        }
+        assert_eq!(at_age(&held(), end - STEP, &ALL), Verdict::Keep(KeptReason::Held));
+        assert_eq!(at_age(&held(), end, &ALL), Verdict::Delete);
     }
 
     #[test]

@@ -334,12 +334,20 @@ impl Record {
         self.move_holders_to_history(|entry| (entry.id == id).then(|| ended.clone()), at);
     }
 
-    /// Notes in the entry of `id` how its work has ended, which the history says once the entry has
-    /// left. Does nothing if `id` is not among the holders.
-    pub(crate) fn explain(&mut self, id: HolderId, explanation: &Explanation) {
-        if let Some(entry) = self.entry_mut(id) {
-            entry.explanation = Some(Box::new(explanation.clone()));
+    /// Ends the hold of `id` as released, or as `explanation` says if its work went wrong. Does
+    /// nothing if `id` is not among the holders.
+    pub(crate) fn move_released_holder_to_history(
+        &mut self,
+        id: HolderId,
+        explanation: Option<&Explanation>,
+        at: WallTime,
+    ) {
+        let Some(index) = self.holders.iter().position(|entry| entry.id == id) else { return };
+        let mut hold = self.holders.remove(index).into_history_entry(EndReason::Released, at);
+        if let Some(explanation) = explanation {
+            hold.explain(explanation.clone());
         }
+        self.record_end_of_hold(hold);
     }
 
     /// Ends the hold of `id`, which was released some time ago by the deletion of its ticket.
@@ -369,21 +377,17 @@ impl Record {
     ) {
         for entry in std::mem::take(&mut self.holders) {
             match end_reason(&entry) {
-                Some(ended) => self.record_end_of_hold(entry, ended, at),
+                Some(ended) => self.record_end_of_hold(entry.into_history_entry(ended, at)),
                 None => self.holders.push(entry),
             }
         }
     }
 
-    /// Adds an entry that has left the holders to the history, and removes its pending break.
-    ///
-    /// A break, or what the holder has said about its work, replaces the reason `ended`.
-    fn record_end_of_hold(&mut self, mut entry: HolderEntry, ended: EndReason, at: WallTime) {
-        let pending_break = self.break_of(entry.id).cloned();
-        self.breaks.retain(|pending| pending.id != entry.id);
-
-        let explanation = entry.explanation.take();
-        let mut hold = entry.into_history_entry(ended, at);
+    /// Adds the hold of an entry that has left the holders to the history, and removes its pending
+    /// break. A break replaces what `hold` says about its end.
+    fn record_end_of_hold(&mut self, mut hold: HistoryEntry) {
+        let pending_break = self.break_of(hold.id).cloned();
+        self.breaks.retain(|pending| pending.id != hold.id);
 
         if let Some(pending_break) = pending_break {
             // Whether a broken holder then releases or expires, it was the break that stopped it.
@@ -394,8 +398,6 @@ impl Record {
             }
             hold.by = pending_break.by;
             hold.reason = pending_break.reason;
-        } else if let Some(explanation) = explanation {
-            hold.explain(*explanation);
         }
 
         // Every entry leaves the record here, whoever removes it, so no attempt escapes the count.

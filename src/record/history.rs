@@ -230,17 +230,6 @@ impl Explanation {
     pub(crate) fn lease_lost() -> Self {
         Self::interrupted("the lease was lost")
     }
-
-    /// Reads the field `explanation` of a holder's entry. Only work that went wrong has one, so a
-    /// word that we do not know counts as a failure.
-    pub(super) fn decode(mut fields: Fields) -> Decoded<Self> {
-        let ended = fields.lenient("ended", |value| EndReason::deserialize(value).ok());
-        let reason = fields.optional("reason", Fields::free_text)?.unwrap_or_default();
-        Ok(match ended {
-            Some(EndReason::Interrupted) => Self::interrupted(reason),
-            _ => Self::failed(reason),
-        })
-    }
 }
 
 /// Shortens free text to what a record may hold, without splitting a character.

@@ -7,10 +7,6 @@
 //! - **By a session**, which is a lease in a record of its own. The entry is not renewed, and lasts
 //!   until that session ends. The session is either one that the program has opened for many locks,
 //!   or the ticket with which the holder has waited.
-//!
-//! A lock that is released before its minimum hold time is over keeps its entry for the rest of
-//! that time, with `released_at` set. Such an entry *lingers*: it keeps others out, but has no
-//! holder.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +16,7 @@ use serde_json::Value;
 
 use crate::record::error::unexpected;
 use crate::record::fields::{Decoded, Fields};
-use crate::record::history::{EndReason, Explanation, HistoryEntry};
+use crate::record::history::{EndReason, HistoryEntry};
 use crate::record::json::{UnknownFields, ms};
 use crate::record::kind::{Kind, Mode};
 use crate::record::limits::MAX_TICKET_NAME;
@@ -84,13 +80,6 @@ pub struct HolderEntry {
     /// The end of the lease by the holder's wall clock, for people. Contenders do not rely on it,
     /// because that clock may be wrong.
     pub expires_at: WallTime,
-    /// The time of the release, if the entry lingers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub released_at: Option<WallTime>,
-    /// What the holder said about its release. It is kept here because a lingering entry is moved
-    /// into the history by another process.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub explanation: Option<Box<Explanation>>,
     #[serde(flatten)]
     saved_last_modified: Option<SavedLastModified>,
     /// The holder's description.
@@ -145,8 +134,6 @@ impl HolderEntry {
             renewed_at: at,
             renews_at: None,
             expires_at: at.plus(ttl),
-            released_at: None,
-            explanation: None,
             saved_last_modified: None,
             owner: OwnerEntry::new(owner),
             identity: None,
@@ -204,8 +191,7 @@ impl HolderEntry {
     /// holder will notice a break, so only for such a holder is it worth waiting.
     pub(crate) fn is_renewed(&self) -> bool {
         let has_renewed = self.renewals != self.first_renewals.unwrap_or(0);
-        let renews = self.session.is_some() || self.renews_at.is_some() || has_renewed;
-        renews && self.released_at.is_none()
+        self.session.is_some() || self.renews_at.is_some() || has_renewed
     }
 
     /// The time after which the entry expires unless it is renewed itself.
@@ -304,10 +290,6 @@ impl HolderEntry {
             renewed_at: fields.time("renewed_at")?,
             renews_at: fields.optional("renews_at", Fields::time)?,
             expires_at: fields.time("expires_at")?,
-            released_at: fields.optional("released_at", Fields::time)?,
-            explanation: fields.optional("explanation", |fields, key| {
-                Explanation::decode(fields.object(key)?).map(Box::new)
-            })?,
             saved_last_modified,
             owner: OwnerEntry::decode(&mut fields)?,
             identity: fields.lenient("identity", |value| Identity::deserialize(value).ok()),

@@ -156,15 +156,12 @@ fn find_blocker(
     info: &LockInfo,
     held: &[(&str, FencingToken)],
 ) -> Option<Blocker> {
-    // An entry that was broken, that only `--min-hold` keeps, or that has expired goes away even if
-    // the outer command runs on. Waiting for such an entry is no deadlock. The state is not `Held`
-    // if all entries have expired. The token tells the outer command's entry from that of a later
-    // holder, or of the same name in another store.
-    let is_outer = |holder: &&HolderInfo| {
-        !holder.broken
-            && holder.released_at.is_none()
-            && held.contains(&(info.name.as_str(), holder.token))
-    };
+    // An entry that was broken or has expired goes away even if the outer command runs on. Waiting
+    // for such an entry is no deadlock. The state is not `Held` if all entries have expired. The
+    // token tells the outer command's entry from that of a later holder, or of the same name in
+    // another store.
+    let is_outer =
+        |holder: &&HolderInfo| !holder.broken && held.contains(&(info.name.as_str(), holder.token));
     let outer: Vec<_> = info.holders.iter().filter(is_outer).collect();
     if info.state != LockState::Held || outer.is_empty() {
         return None;

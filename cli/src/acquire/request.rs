@@ -139,7 +139,6 @@ fn lock_options(args: &RunArgs) -> LockOptions {
         options.note = program_name(args);
     }
     options.max_hold = args.max_hold;
-    options.min_hold = args.min_hold;
     options.identity = args.identity.clone();
     options.fair = args.fair;
     options

@@ -198,20 +198,6 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) trust_key: bool,
 
-    /// Keep the lock busy until this long after it was acquired, even if CMD ends sooner
-    ///
-    /// Use this if cron starts the same quick job on several hosts. Without --min-hold, one host
-    /// may finish the job and free the lock. A host whose clock is behind would then get the lock
-    /// and run the job again.
-    ///
-    /// leaselock itself still exits as soon as CMD ends. Only the lock stays busy.
-    ///
-    /// The lock can stay busy a little longer than DUR, because the next holder has to allow for
-    /// inexact clocks. The extra time is at most 2 % of DUR, plus about 4 seconds. With --min-hold
-    /// 5m, that is 6 + 4 seconds, so schedule the runs at least 5 minutes and 10 seconds apart.
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) min_hold: Option<Duration>,
-
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
@@ -226,8 +212,6 @@ pub(crate) struct RunArgs {
     pub(crate) identity: Option<String>,
 
     /// If the lock is busy, exit with 0 at once and do not run CMD
-    ///
-    /// The exit code is 75 if --min-hold keeps the lock for a run that failed or was interrupted.
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     pub(crate) skip_if_busy: bool,
 

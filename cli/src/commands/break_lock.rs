@@ -20,6 +20,10 @@ use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
 
+/// What a break means for a holder that does not renew, and so never learns of it.
+const WITHOUT_RENEWALS: &str =
+    "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop.";
+
 /// Breaks the lock, or with `--once` the run of a key, and says what has happened. It asks first,
 /// unless `--expect-token` or `--force` has already said whom to break. It does not wait for the
 /// holder to stop, so the exit code 0 does not mean that the lock is free.
@@ -142,27 +146,16 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
 }
 
 /// What the break will mean for the work of `holder`. The user decides by this text. An entry that
-/// is released or that nobody renews is removed at once even without `--now`, so that case comes
-/// first.
+/// nobody renews, as after `leaselock acquire`, is removed at once even without `--now`, so that case
+/// comes first.
 fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
-    if holder.released_at.is_some() || !holder.renewing {
-        consequence_without_renewals(holder)
+    if !holder.renewing {
+        WITHOUT_RENEWALS
     } else if args.now {
         "A living holder works beside the next one, until its next renewal and its end."
     } else {
         "The holder stops at its next renewal. The next one waits for that, or for the end of the \
          lease."
-    }
-}
-
-/// What a break means for a holder that does not renew, and so never learns of it. Either it has
-/// released, and no work is at stake, or its lease has never been renewed, as after `leaselock
-/// acquire`, and its work may go on beside the next holder.
-fn consequence_without_renewals(holder: &HolderInfo) -> &'static str {
-    if holder.released_at.is_some() {
-        "The holder has finished, and has kept the lock only because of --min-hold."
-    } else {
-        "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop."
     }
 }
 
@@ -218,9 +211,6 @@ fn describe_outcome(
              at most\nIf the holder is dead, --now frees the lock at once."
         ),
         None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {state}"),
-        None => {
-            let warning = consequence_without_renewals(holder);
-            format!("{who} lost the lock{repaired}; {state}\n{warning}")
-        }
+        None => format!("{who} lost the lock{repaired}; {state}\n{WITHOUT_RENEWALS}"),
     }
 }

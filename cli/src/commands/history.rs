@@ -66,15 +66,8 @@ fn table(info: &LockInfo) -> String {
     let state = info.state.to_string();
     for current in &info.holders {
         let from = current.acquired_at;
-        // A hold that has ended may stay among the holders for its minimum hold.
-        let (held, ended, details) = match (current.released_at, &current.ended) {
-            (Some(to), Some(ended)) => {
-                (to.duration_since(from).unwrap_or_default(), ended.as_str(), &current.reason)
-            }
-            _ => (clock::age(from), state.as_str(), &current.owner.note),
-        };
-        let holder = holder(&current.owner, details.as_deref().unwrap_or_default());
-        lines.push(row(from, held, ended, current.token, &holder));
+        let holder = holder(&current.owner, current.owner.note.as_deref().unwrap_or_default());
+        lines.push(row(from, clock::age(from), state.as_str(), current.token, &holder));
     }
     lines.join("\n")
 }

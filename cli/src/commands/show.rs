@@ -102,16 +102,6 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     }
     lines.push(field("  acquired", &time_and_age(holder.acquired_at)));
 
-    // Only `--min-hold` keeps this entry, so its renewals and its TTL no longer matter.
-    if let Some(at) = holder.released_at {
-        lines.push(field("  released", &time_and_age(at)));
-        if let (Some(ended), Some(reason)) = (&holder.ended, &holder.reason) {
-            lines.push(field("  work", &format::printable(&format!("{ended}: {reason}"))));
-        }
-        lines.push(field("  kept", &format::min_hold(holder)));
-        return lines;
-    }
-
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(session) = holder.session {
         // It is the session that is renewed, in a record that we have not read. The times in this

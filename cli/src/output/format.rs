@@ -55,16 +55,6 @@ pub(crate) fn exact_duration(time: Duration) -> String {
     }
 }
 
-/// Says why the entry of a holder that has released is still in the record. `--min-hold` keeps the
-/// lock busy after a quick job, so that another host does not run it again. Call it only for such
-/// an entry, whose expiry is the end of that time.
-pub(crate) fn min_hold(holder: &HolderInfo) -> String {
-    format!(
-        "busy by --min-hold until about {}",
-        humantime::format_rfc3339_seconds(holder.expires_at)
-    )
-}
-
 /// `2026-11-22T07:09:36Z (3m 20s ago)`
 pub(crate) fn time_and_age(time: SystemTime) -> String {
     let ago = duration(clock::age(time));
@@ -107,9 +97,7 @@ pub(crate) fn time_left(holder: &HolderInfo) -> Duration {
 pub(crate) fn lock_summary(info: &LockInfo) -> String {
     let mut text = holders_summary(info);
 
-    // For an entry that only `--min-hold` keeps, the usage would repeat what we have just said.
-    let has_released_entry = info.holders.iter().any(|holder| holder.released_at.is_some());
-    if !has_released_entry && let Some(usage) = usage(info) {
+    if let Some(usage) = usage(info) {
         text.push_str(&format!(" ({usage})"));
     }
 
@@ -128,16 +116,6 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
 fn holders_summary(info: &LockInfo) -> String {
     let name = &info.name;
     match (info.state, info.holders.as_slice()) {
-        // The state is still "held", but the user would look for a job that has ended.
-        (_, [holder]) if holder.released_at.is_some() => {
-            let end = match (&holder.ended, &holder.reason) {
-                (Some(ended), Some(reason)) => {
-                    printable(&format!("has ended as {ended}: {reason}"))
-                }
-                _ => "has finished".to_owned(),
-            };
-            format!("{name} is kept {}: {} {end}", min_hold(holder), owner(&holder.owner))
-        }
         // An expired holder is named too, because it is in the way until someone has taken over.
         (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
             let who = owner(&holder.owner);
@@ -206,8 +184,8 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     }
 }
 
-/// How much of a semaphore is held, in which mode a read-write lock is held, or that only
-/// `--min-hold` keeps a lock busy. `None` if there is nothing to add to the lock's state.
+/// How much of a semaphore is held, or in which mode a read-write lock is held. `None` if there is
+/// nothing to add to the lock's state.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
     // There is no kind without a readable record.
     match (info.kind?, info.limit, info.holders.as_slice()) {
@@ -215,7 +193,6 @@ pub(crate) fn usage(info: &LockInfo) -> Option<String> {
             let held: u32 = holders.iter().map(|holder| holder.permits).sum();
             Some(format!("{held} of {limit} permits"))
         }
-        (_, _, [one]) if one.released_at.is_some() => Some("finished, --min-hold".to_owned()),
         // An exclusive holder is alone, so the first holder tells the mode of all.
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),

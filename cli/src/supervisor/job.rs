@@ -94,7 +94,6 @@ impl Job<'_> {
         let config = SupervisorConfig {
             name: &self.name,
             policy: self.policy,
-            min_hold_end: now.plus(self.args.min_hold.unwrap_or_default()),
             max_hold: self.args.max_hold,
             is_shard_worker: self.args.shards.is_some(),
             is_under_once: self.is_under_once(),

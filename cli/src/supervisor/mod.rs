@@ -45,8 +45,6 @@ struct SupervisorConfig<'a> {
     /// The names of the locks, for messages.
     name: &'a str,
     policy: StopPolicy,
-    /// When `--min-hold` is over. Without that option, it is over from the start.
-    min_hold_end: Timestamp,
     max_hold: Option<Duration>,
     is_shard_worker: bool,
     /// Whether a `--once`, ours or that of an outer run, may record the child's success.
@@ -205,8 +203,8 @@ impl<'a> Supervisor<'a> {
         self.terminal.on_child_forked(pid);
     }
 
-    /// Looks after what changes without a notification: the orphans that we adopt, and the end of
-    /// `--min-hold`. It runs whenever nothing else has happened for `MAX_SLEEP`.
+    /// Looks after what changes without a notification: the orphans that we adopt, and the members
+    /// of a quorum. It runs whenever nothing else has happened for `MAX_SLEEP`.
     fn on_tick(&mut self) {
         self.refresh_unrelated_children();
         self.send_holders_if_changed();
@@ -503,7 +501,7 @@ impl<'a> Supervisor<'a> {
         let work_is_over = enforcer.end_after_crash().await;
 
         // If some work may have survived, the next holder has to wait for the lease (hazard H42).
-        let holders_to_free = if work_is_over { self.holders_to_free() } else { Vec::new() };
+        let holders_to_free = if work_is_over { self.lease.holders() } else { Vec::new() };
         Ok(Outcome::WatchdogDied { holders_to_free, has_said_done: self.has_child_said_done() })
     }
 
@@ -524,23 +522,11 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// The entries and sessions that may be removed from the store after a crash.
-    ///
-    /// There are none during `--min-hold`, which promises that the lock stays taken for that long,
-    /// however early the child ends.
-    fn holders_to_free(&self) -> Vec<HolderId> {
-        if self.config.min_hold_end.reached(Timestamp::now()) {
-            self.lease.holders()
-        } else {
-            Vec::new()
-        }
-    }
-
-    /// Tells the watchdog what to free if we die. The list changes with the members of a quorum,
-    /// and at the end of `--min-hold`. With an old list, entries would stay until they expire. The
-    /// comparison only saves a message at every tick.
+    /// Tells the watchdog what to free if we die. The list changes with the members of a quorum.
+    /// With an old list, entries would stay until they expire. The comparison only saves a message
+    /// at every tick.
     fn send_holders_if_changed(&mut self) {
-        let holders = self.holders_to_free();
+        let holders = self.lease.holders();
         if holders != self.holders_at_watchdog {
             self.watchdog.send(&ToWatchdog::Holders(holders.clone()));
             self.holders_at_watchdog = holders;

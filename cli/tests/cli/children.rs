@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 
 use crate::support::{
     Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_until,
@@ -159,15 +159,8 @@ fn later_run_removes_the_status_file_of_a_killed_run_and_no_other() {
 }
 
 #[test]
-fn max_hold_stops_cmd_and_min_hold_keeps_the_lock() {
+fn max_hold_stops_cmd() {
     let sandbox = Sandbox::new();
     let output = sandbox.output(&["run", "--max-hold", "1s", "a", "--", "sleep", "1000"]);
     assert_code(&output, 120);
-    let output =
-        sandbox.output(&["run", "--min-hold", BEYOND_STALL_ARG, "--json", "b", "--", "true"]);
-    assert_code(&output, 0);
-    assert_code(&sandbox.output(&["run", "-n", "b", "--", "true"]), 75);
-    let next = sandbox.output(&["run", "-w", "30s", "--json", "b", "--", "true"]);
-    assert_code(&next, 0);
-    assert!(report(&next)["waited_ms"].as_u64().unwrap() > 1_000, "{}", stderr(&next));
 }

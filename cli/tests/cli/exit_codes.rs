@@ -99,7 +99,6 @@ fn usage_errors_are_64_and_write_nothing() {
         &["run", "--limit", "2", "--permits", "0", "a", "--", "true"],
         &["run", "--limit", "0", "a", "--", "true"],
         &["run", "--limit", "70000", "a", "--", "true"],
-        &["run", "--limit", "2", "--min-hold", "2s", "a", "--", "true"],
         &["frobnicate"],
         &["break", "a"],
         &["break", "a", "--expect-token", "three"],
@@ -232,7 +231,7 @@ fn option_that_needs_another_is_refused_without_it_beside_any_third() {
         assert_eq!(output.status.code(), Some(64), "{line}");
         assert!(stderr(&output).contains(needed), "{line}: {}", stderr(&output));
     };
-    for third in ["", "--fair", "--shared", "--shards 2", "--identity i", "--min-hold 2s"] {
+    for third in ["", "--fair", "--shared", "--shards 2", "--identity i", "--max-hold 2s"] {
         refuses(format!("run --retention 1h {third} a -- true"), "--once");
         refuses(format!("run --fingerprint f {third} a -- true"), "--once");
         refuses(format!("run --trust-key {third} a -- true"), "--once");

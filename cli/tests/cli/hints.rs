@@ -27,16 +27,6 @@ fn show_and_ls_know_keys() {
 }
 
 #[test]
-fn minimum_hold_does_not_look_like_a_running_job() {
-    let sandbox = Sandbox::new();
-    says(&sandbox, "run --min-hold 1h a -- true", 0, "");
-    says(&sandbox, "run -n a -- true", 75, "leaselock: a is kept busy by --min-hold until");
-    says(&sandbox, "show a", 0, "busy by --min-hold until");
-    says(&sandbox, "ls", 0, "finished, --min-hold");
-    says(&sandbox, "break a --force", 0, "the lock is free");
-}
-
-#[test]
 fn limited_wait_says_that_it_gave_up() {
     let sandbox = Sandbox::new();
     says(&sandbox, "acquire --ttl 1h a", 0, "");

@@ -440,11 +440,8 @@ fn directory_that_cannot_be_opened_is_78() {
 fn option_that_the_library_refuses_is_64_with_its_reason() {
     let [a, b, c] = [(); 3].map(|()| Sandbox::new());
     let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
-    let cases: [(&[&str], &[&str], &str); 5] = [
+    let cases: [(&[&str], &[&str], &str); 2] = [
         (&quorum, &["--fair"], "a quorum cannot have options for waiting"),
-        (&quorum, &["--min-hold", "2s"], "a quorum cannot have a minimum hold"),
-        (&["second"], &["--min-hold", "2s"], "a set of locks cannot have a minimum hold"),
-        (&["--shared"], &["--min-hold", "2s"], "a reader cannot have a minimum hold"),
         (&["--once"], &["--fair"], "work that runs once cannot have fairness"),
     ];
     for (kind, option, reason) in cases {

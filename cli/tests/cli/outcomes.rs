@@ -4,8 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::schema::Schema;
-use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stderr, stdout};
+use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout};
 
 /// A job that answers a request to stop with exit code 0.
 const POLITE: &str = "trap 'exit 0' TERM HUP; echo $$ > pid; while :; do sleep 0.05; done";
@@ -89,47 +88,17 @@ fn job_that_cannot_start_has_failed() {
 }
 
 #[test]
-fn failure_shows_during_a_minimum_hold_and_in_the_metrics() {
+fn failure_shows_in_the_history_and_in_the_metrics() {
     let sandbox = Sandbox::new();
-    let job = ["run", "--metrics=m.prom", "--min-hold=1h", "a", "--", "sh", "-c", "exit 3"];
+    let job = ["run", "--metrics=m.prom", "a", "--", "sh", "-c", "exit 3"];
     assert_code(&sandbox.output(&job), 3);
 
     let history = stdout(&sandbox.output(&["history", "a"]));
     assert!(history.contains(" failed ") && history.contains("(exit 3)"), "{history}");
     let shown = stdout(&sandbox.output(&["show", "a"]));
-    assert!(shown.contains("failed: exit 3"), "{shown}");
-    let holder = &sandbox.show("a")["holders"][0];
-    Schema::read().check("holder", holder);
-    assert_eq!((&holder["ended"], &holder["reason"]), (&"failed".into(), &"exit 3".into()));
+    assert!(shown.contains("failed") && shown.contains("exit 3"), "{shown}");
     let metrics = fs::read_to_string(sandbox.file("m.prom")).unwrap();
     assert!(metrics.contains("leaselock_command_failed_total{lock=\"a\"} 1"), "{metrics}");
-}
-
-#[test]
-fn skip_is_no_success_during_the_minimum_hold_of_work_that_has_not_succeeded() {
-    for kind in [&[][..], &["--once"]] {
-        for (script, ended) in [
-            ("exit 3", Some("failed")),
-            ("setsid sleep 1000 >/dev/null 2>&1 &", Some("interrupted")),
-            ("true", None),
-        ] {
-            let sandbox = Sandbox::new();
-            let run = |script| {
-                let words = ["run", "-q", "--json", "--skip-if-busy", "--min-hold=1h"];
-                sandbox.output(&[&words, kind, &["a", "--", "sh", "-c", script]].concat())
-            };
-            run(script);
-
-            let retry = run("touch ran");
-
-            assert!(!sandbox.file("ran").exists());
-            assert_code(&retry, if ended.is_some() { 75 } else { 0 });
-            if let Some(ended) = ended {
-                assert_eq!(report(&retry)["outcome"], "busy");
-                assert!(stderr(&retry).contains(ended), "{}", stderr(&retry));
-            }
-        }
-    }
 }
 
 #[test]

@@ -144,19 +144,11 @@ fn lock_waits_for_its_lease_without_a_witness() {
 }
 
 #[test]
-fn crash_frees_neither_a_minimum_hold_nor_work_that_goes_on() {
-    for options in [["--min-hold", "1h"], ["--on-lost", "warn"]] {
-        let sandbox = Sandbox::new();
-        crash(start(&sandbox, &options, "echo $$ > pid; while [ -e pid ]; do sleep 0.1; done"));
-        assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
-    }
-}
-
-#[test]
-fn crash_frees_the_lock_after_its_minimum_hold() {
+fn crash_does_not_free_the_lock_of_work_that_goes_on() {
     let sandbox = Sandbox::new();
-    crash(start(&sandbox, &["--min-hold", "1s"], &format!("sleep 4; {WORK}")));
-    assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 0);
+    let work = "echo $$ > pid; while [ -e pid ]; do sleep 0.1; done";
+    crash(start(&sandbox, &["--on-lost", "warn"], work));
+    assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
 }
 
 /// An identity counts on the whole host, where the tests of another checkout may run.

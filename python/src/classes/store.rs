@@ -142,8 +142,6 @@ impl Store {
     /// - max_hold: the longest time for which you can hold the lock. After that
     ///   time you lose the lease, so a job that hangs does not block others
     ///   forever.
-    /// - min_hold: the lock stays busy for this long after it was acquired,
-    ///   even if you release it sooner.
     /// - heartbeat_every: the lease is lost unless your work calls
     ///   `Guard.heartbeat` at least this often.
     /// - payload: a JSON value that others can read with `Lock.inspect`.
@@ -163,7 +161,7 @@ impl Store {
     #[pyo3(
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, \
-            note=None, identity=None, max_hold=None, min_hold=None, heartbeat_every=None, \
+            note=None, identity=None, max_hold=None, heartbeat_every=None, \
             payload=None, fair=False, auto_renew=True, store_clock=True, local_handoff=True, \
             polling=None, dead_if=None)",
     )]

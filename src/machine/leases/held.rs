@@ -63,7 +63,7 @@ pub(in crate::machine) struct HeldLease {
     valid_from: ClockReading,
     /// The time from `valid_from` to the next automatic renewal. `None` if there is to be none.
     renews_in: Option<Duration>,
-    /// The time from which the minimum hold is measured.
+    /// When the hold began, which is later than `valid_from` after a wait in the queue.
     hold_start: ClockReading,
     /// Whether the entry was made from a ticket, and so may be dated by another process's clock.
     comes_from_ticket: bool,
@@ -143,7 +143,7 @@ impl HeldLease {
     }
 
     /// Begins the hold `now`, for an entry whose validity is measured from some earlier time. The
-    /// time in the queue must not count towards the minimum or the maximum hold.
+    /// time in the queue must not count towards the maximum hold.
     pub(in crate::machine) fn begin_hold(&mut self, now: ClockReading) {
         self.hold_start = now;
     }
@@ -397,21 +397,18 @@ impl HeldLease {
             entry.acquired_at = self.hold_start.wall;
         }
 
-        // The release moves the entry to the history, and the holder's reason goes with it.
-        if let ReleaseKind::Explained(explanation) = kind {
-            record.to_mut().explain(self.entry.id, explanation);
-        }
-
         match kind {
             // No work has used this guard, for example because its caller had gone when it was
-            // granted, so there is no minimum hold to serve. The next holder skips abandoned holds
-            // when it asks how the last one ended. If earlier guards have worked under this entry,
-            // it must not be skipped.
+            // granted. The next holder skips abandoned holds when it asks how the last one ended. If
+            // earlier guards have worked under this entry, it must not be skipped.
             ReleaseKind::Abandon if !self.was_handed_off() => {
                 Ok(lock::remove(&record, self.entry.id, EndReason::Abandoned, now.wall))
             }
-            ReleaseKind::Release | ReleaseKind::Explained(_) | ReleaseKind::Abandon => {
-                lock::release(&record, self.entry, self.rest_of_minimum_hold(now), now.wall)
+            ReleaseKind::Release | ReleaseKind::Abandon => {
+                lock::release(&record, self.entry, None, now.wall)
+            }
+            ReleaseKind::Explained(explanation) => {
+                lock::release(&record, self.entry, Some(explanation), now.wall)
             }
         }
     }
@@ -420,13 +417,6 @@ impl HeldLease {
     /// amend.
     fn entry_in<'r>(&self, record: &'r mut Record) -> Option<&'r mut HolderEntry> {
         record.holders.iter_mut().find(|entry| entry.id == self.entry.id)
-    }
-
-    /// How much longer the entry has to stay in the record, even after its release. `None` once
-    /// that time is over: with a rest of zero, the entry would linger for the shortest TTL.
-    fn rest_of_minimum_hold(&self, now: ClockReading) -> Option<Duration> {
-        let rest = self.config.min_hold?.saturating_sub(now.since(self.hold_start));
-        (!rest.is_zero()).then_some(rest)
     }
 
     /// The time after which the driver does not retry a write for this lease, and a release is
@@ -702,17 +692,14 @@ impl HeldLease {
     pub(super) fn cleanup(&self, cx: &Context<'_>) -> Option<Cleanup> {
         let session = self.session?;
 
-        // A release keeps the promise of a minimum hold. A lost lease promises nothing any more.
-        let rest = if self.is_releasing() { self.rest_of_minimum_hold(cx.now) } else { None };
-        let due = cx.after(rest.unwrap_or_default());
-
         // The cleanup takes the place of the release, and has to say what that would have said.
         let explanation = match self.release.as_ref().map(|release| release.kind()) {
             Some(ReleaseKind::Explained(explanation)) => Some(explanation.clone()),
             Some(_) => None,
             None => Some(Box::new(Explanation::lease_lost())),
         };
-        Some(Cleanup::for_lease(self.entry.id, Arc::clone(&self.config), session, due, explanation))
+        let config = Arc::clone(&self.config);
+        Some(Cleanup::for_lease(self.entry.id, config, session, cx.now.boot, explanation))
     }
 
     /// Ends the lease with `outcome`, and answers everything that its guard still waits for.

@@ -378,8 +378,7 @@ impl Leases {
                 Some(entry) if mutation != Mutation::Release => {
                     lease.on_write_applied(mutation, entry, write, outbox);
                 }
-                // A release, which is the only write of a lease that removes its entry. The entry
-                // may still be there to serve its minimum hold, but it is no longer ours to renew.
+                // A release, which is the only write of a lease that removes its entry.
                 _ => self.remove(index, Ok(ReleaseOutcome::Released), outbox),
             }
         }

@@ -56,10 +56,7 @@ pub(super) async fn current_leader(
         return Ok(None);
     }
 
-    // A released entry can linger for the rest of a minimum hold. It blocks candidates, but nobody
-    // leads.
-    let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none());
-    Ok(holder.map(|holder| Leader {
+    Ok(info.holders.into_iter().next().map(|holder| Leader {
         term: holder.token,
         id: holder.id,
         owner: holder.owner,

@@ -84,7 +84,7 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
             // An expired holder that is in nobody's way may yet continue by a late renewal.
             HolderLiveness::Expired(_) if has_room => {}
             HolderLiveness::Expired(rule) => {
-                ended.push((entry.id, reason_for_expiry(entry)));
+                ended.push((entry.id, EndReason::Expired));
                 takeover = Some(rule);
             }
         }
@@ -129,7 +129,7 @@ pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Rec
     let rule = current.holders.iter().find_map(rule_for)?;
 
     let mut record = current.clone();
-    let end_reason = |entry: &HolderEntry| rule_for(entry).map(|_| reason_for_expiry(entry));
+    let end_reason = |entry: &HolderEntry| rule_for(entry).map(|_| EndReason::Expired);
     record.move_holders_to_history(end_reason, evidence.now.wall);
     Some((record, rule))
 }
@@ -172,14 +172,6 @@ fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLivene
             HolderLiveness::NeedsSession(session)
         }
     }
-}
-
-/// What the history says about an entry whose own lease has run out.
-///
-/// An entry that only stayed for its minimum hold time was released in good order. Calling it
-/// expired would tell the next holder that its predecessor had crashed.
-pub(super) fn reason_for_expiry(entry: &HolderEntry) -> EndReason {
-    if entry.released_at.is_some() { EndReason::Released } else { EndReason::Expired }
 }
 
 /// What the history says about an entry whose session was closed by its owner.

@@ -248,9 +248,7 @@ pub enum Expiry {
 /// This ignores sessions. For an entry that only its session ends, `Expired` does not allow a
 /// takeover, because such an entry is never renewed and always looks old after one TTL.
 pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
-    // A released entry only stays to enforce a minimum hold time, which a restart must not shorten.
-    if entry.released_at.is_none()
-        && let (Some(ours), Some(holders)) = (evidence.identity, &entry.identity)
+    if let (Some(ours), Some(holders)) = (evidence.identity, &entry.identity)
         && ours.replaces(holders)
     {
         return Expiry::Expired(ExpiryRule::SameIdentity);
@@ -445,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn next_process_with_the_same_identity_takes_over_unless_the_entry_lingers() {
+    fn next_process_with_the_same_identity_takes_over() {
         let process = |number| Identity { name: "pod".to_owned(), process: id(number) };
         let restarted = process(2);
         let evidence = Evidence {
@@ -458,8 +456,5 @@ mod tests {
         let mut entry = record().holders.remove(0);
         entry.identity = Some(process(1));
         assert_eq!(check_expiry(&entry, &evidence), Expiry::Expired(ExpiryRule::SameIdentity));
-
-        entry.released_at = Some(wall(1001));
-        assert_eq!(check_expiry(&entry, &evidence), Expiry::AliveUntil(boot(WAIT)));
     }
 }

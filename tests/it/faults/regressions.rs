@@ -355,17 +355,6 @@ async fn maximum_hold_does_not_start_in_the_queue() {
 }
 
 #[tokio::test]
-async fn minimum_hold_does_not_start_in_the_queue() {
-    let objects = Bucket::in_memory();
-    let store = open(&objects).await;
-    let lock = store.lock("x").fair().min_hold(BEYOND_STALL);
-    let guard = acquired_after_a_wait(&objects, lock).await;
-    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    let tried = store.lock("x").try_acquire().await;
-    assert!(tried.is_busy(), "it stays for its minimum hold");
-}
-
-#[tokio::test]
 async fn waiter_from_the_queue_sets_its_payload() {
     let objects = Bucket::in_memory();
     let store = open(&objects).await;

@@ -425,24 +425,6 @@ async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
 // ---------------------------------------------------------------------------------------- releases
 
 #[tokio::test]
-async fn minimum_hold_continues_after_an_early_release() {
-    let world = World::new();
-    let lock = world.lock().await.min_hold(TTL * 2);
-    let early = lock.acquire().await.expect("acquires");
-    world.pass(Duration::from_secs(10)).await;
-    assert_eq!(early.release().await.expect("releases"), ReleaseOutcome::Released);
-    let record = world.record();
-    assert_eq!(record.holders[0].ttl, TTL * 2 - Duration::from_secs(10));
-    assert!(record.holders[0].released_at.is_some());
-    assert!(lock.try_acquire().await.is_busy());
-    let world = World::new();
-    let late = world.lock().await.min_hold(TTL).acquire().await.expect("acquires");
-    world.pass(TTL).await;
-    assert_eq!(late.release().await.expect("releases"), ReleaseOutcome::Released);
-    assert_eq!(world.state().await, LockState::Free, "the minimum has passed already");
-}
-
-#[tokio::test]
 async fn release_refused_as_unsupported_is_an_error() {
     let world = World::new();
     let guard = world.acquire().await;

@@ -4,7 +4,6 @@ use leaselock::internals::record::{Kind, Mode, Record, RecordError, Ticket};
 
 const FREE: &str = include_str!("golden/free.json");
 const HELD: &str = include_str!("golden/held.json");
-const LINGERING: &str = include_str!("golden/lingering.json");
 const UNKNOWN_FIELDS: &str = include_str!("golden/unknown_fields.json");
 const QUEUED: &str = include_str!("golden/queued.json");
 const RWLOCK: &str = include_str!("golden/rwlock.json");
@@ -29,7 +28,7 @@ fn value(text: &str) -> serde_json::Value {
 
 #[test]
 fn golden_files_survive_a_rewrite() {
-    let others = [FREE, HELD, LINGERING, UNKNOWN_FIELDS, QUEUED, RWLOCK, SEMAPHORE];
+    let others = [FREE, HELD, UNKNOWN_FIELDS, QUEUED, RWLOCK, SEMAPHORE];
     for text in others.into_iter().chain([LATCH, LATCH_OPEN]) {
         let record = decode(text).expect("is a record");
         let written = String::from_utf8(record.encode().expect("is small")).expect("is text");
@@ -273,7 +272,6 @@ fn golden_lock_files_are_read_correctly() {
     assert_eq!(held.history[0].ended.as_str(), "broken");
     assert_eq!(held.history[0].by.as_deref(), Some("ops"));
     assert!(decode(FREE).expect("is a record").holders.is_empty());
-    assert!(decode(LINGERING).expect("is a record").holders[0].released_at.is_some());
 }
 
 /// The held record with one value replaced.

@@ -93,7 +93,7 @@ async fn invalid_names_and_options_write_nothing() {
         lock.clone().ttl(Duration::from_millis(999)),
         lock.clone().ttl(second * 90_000),
         lock.clone().ttl(second * 10).renew_every(second * 8),
-        lock.clone().min_hold(second * 9).max_hold(second * 8),
+        lock.clone().max_hold(Duration::ZERO),
         lock.clone().owner("x".repeat(200)),
     ] {
         let error = bad.acquire().await.expect_err("does not fit");

@@ -190,9 +190,9 @@ async fn h48_other_locks_of_the_session_stay_held() {
 }
 
 #[tokio::test]
-async fn release_before_the_next_renewal_reports_the_break_and_keeps_no_minimum_hold() {
+async fn release_before_the_next_renewal_reports_the_break() {
     let world = World::new();
-    let guard = world.process().await.lock("x").min_hold(TTL).acquire().await.expect("is free");
+    let guard = world.process().await.lock("x").acquire().await.expect("is free");
     world.break_first().await;
     assert_eq!(loss_of(guard.release().await), broken());
     world.assert_ended_as_broken().await;

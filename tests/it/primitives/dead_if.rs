@@ -264,16 +264,6 @@ async fn h54_restored_grant_outlives_the_job_that_stored_it() {
 }
 
 #[tokio::test]
-async fn h54_minimum_hold_outlasts_its_holder() {
-    let world = World::new();
-    let lock = world.process().await.lock("x").owner("dead").min_hold(DAY);
-    let guard = lock.acquire().await.unwrap();
-    world.answers_after(async { drop(guard.release().await) }).await;
-    assert!(world.info().await.holders[0].released_at.is_some());
-    assert!(!world.gets_the_lock().await);
-}
-
-#[tokio::test]
 async fn lease_that_tasks_handed_off_ends_with_their_process() {
     for has_option in [false, true] {
         let world = World::new();

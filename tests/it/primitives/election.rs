@@ -306,11 +306,6 @@ async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     let leader = election.leader().await.expect("reads").expect("leads");
     assert_eq!((leader.term, leader.owner.label.as_str()), (guard.token(), "by hand"));
     guard.release().await.expect("releases");
-    // After a release, the minimum hold time keeps the entry in the record, but the entry has no
-    // leader.
-    let brief = store.lock("x").min_hold(SECOND * 60).acquire().await.expect("acquires");
-    brief.release().await.expect("releases");
-    assert_eq!(state(&election).await, LockState::Held);
     assert_eq!(election.leader().await.expect("reads"), None);
     // An unreadable record is an error, not the absence of a leader.
     test_store.put("x.lock", b"nonsense").await;

@@ -509,7 +509,6 @@ async fn waiter_with_other_options_acquires_through_the_store() {
         lock(&store).ttl(2 * TTL),
         lock(&store).owner("another"),
         lock(&store).payload(payload),
-        lock(&store).min_hold(SECOND),
         lock(&store).max_hold(SECOND),
         lock(&store).heartbeat_every(SECOND),
         lock(&store).auto_renew(false),

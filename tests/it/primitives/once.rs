@@ -177,13 +177,6 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
     let again = once(&test_store, "x").await;
     let outcome = again.try_run(async |_| Ok::<_, Infallible>(receipt(3))).await.expect("runs");
     assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
-    // With a minimum hold the key stays taken for a while.
-    let patient = once(&test_store, "patient").await.options(LockOptions::new().min_hold(LONG));
-    let failed = patient.run(async |_| Err::<Receipt, _>(())).await.expect("runs");
-    assert!(matches!(failed, Outcome::Failed(())), "{failed:?}");
-    let other = once(&test_store, "patient").await;
-    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(4))).await;
-    assert!(busy.is_busy(), "{busy:?}");
 }
 
 async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
@@ -673,17 +666,13 @@ async fn forced_forget_spares_the_result_of_a_later_run() {
 }
 
 #[tokio::test]
-async fn history_says_why_a_run_failed_also_after_a_minimum_hold() {
+async fn history_says_why_a_run_failed() {
     let (world, clock) = (World::new(), ManualClock::new());
     let once = world.process(&clock).await.once("x");
     let other = world.process(&clock).await.once("x");
 
     start_run(&once).await.fail("exit 3").await.expect("ends");
-    start_run(&once.clone().options(LockOptions::new().min_hold(LONG)))
-        .await
-        .fail("é".repeat(600))
-        .await
-        .expect("ends");
+    start_run(&once).await.fail("é".repeat(600)).await.expect("ends");
     let failed = clock.passing(other.run(async |_| Err::<(), _>(()))).await;
     assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
 

@@ -155,7 +155,7 @@ impl World {
 async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
     let new = LockOptions::new;
     let payload = Payload::from_json_str("1").expect("is JSON");
-    let table: [(LockOptions, &[Primitive]); 11] = [
+    let table: [(LockOptions, &[Primitive]); 10] = [
         (new().ttl(30 * SECOND).owner("o").note("n").store_clock(false).local_handoff(false), &[]),
         (new().max_hold(60 * SECOND), &[OwnSession, Worker]),
         (new().heartbeat_every(60 * SECOND), &[OwnSession, Worker, LockAll]),
@@ -177,10 +177,6 @@ async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
                 OwnSession,
                 Worker,
             ],
-        ),
-        (
-            new().min_hold(SECOND),
-            &[Reader, Writer, Permits, LockAll, QuorumOfOne, Election, OwnSession, Worker],
         ),
         (
             new().auto_renew(false),

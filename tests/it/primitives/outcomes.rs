@@ -243,22 +243,6 @@ async fn lost_lease_under_a_session_or_in_a_quorum_does_not_count_as_released() 
 }
 
 #[tokio::test]
-async fn failure_shows_during_and_after_a_minimum_hold() {
-    let clock = ManualClock::new();
-    let store = clock.process(Arc::new(InMemory::new())).open().await.expect("opens");
-    let lock = store.lock("x").min_hold(Duration::from_secs(60));
-    let guard = lock.acquire().await.expect("is free");
-
-    guard.mark_failed("exit 3");
-    guard.release().await.expect("releases");
-
-    let holder = lock.inspect().await.expect("reads").holders.remove(0);
-    assert_eq!((holder.ended, holder.reason.as_deref()), (Some(EndReason::Failed), Some("exit 3")));
-    clock.pass(Duration::from_secs(60)).await;
-    assert_eq!(clock.passing(next_is_told(&store, "x")).await, "failed: exit 3");
-}
-
-#[tokio::test]
 async fn detached_lease_and_lease_store_can_fail_too() {
     let store = memory().await;
     let lock = store.lock("x").auto_renew(false);

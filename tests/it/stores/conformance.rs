@@ -17,7 +17,7 @@ use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
+use leaselock_test_support::timing::SHORT_TTL;
 
 /// Long enough for a slow and busy host.
 const LONG: Duration = Duration::from_secs(60);
@@ -38,7 +38,6 @@ on_every_store!(
     deleted_record_ends_the_lease_and_tokens_still_rise,
     unreadable_record_ends_the_lease,
     payload_is_visible_to_others_and_outlives_its_holder,
-    minimum_hold_time_outlives_the_release,
     locks_are_listed_by_prefix,
     lease_without_auto_renewal_lasts_while_it_is_renewed,
     shutdown_releases_every_lock,
@@ -302,19 +301,6 @@ async fn payload_is_visible_to_others_and_outlives_its_holder(test_store: TestSt
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     drop(lock.acquire().await.expect("acquires"));
     assert_eq!(read().await, "[2]");
-}
-
-async fn minimum_hold_time_outlives_the_release(test_store: TestStore) {
-    let lock = test_store.open().await.lock("cron").min_hold(BEYOND_STALL);
-    let guard = lock.acquire().await.expect("acquires");
-    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    assert!(is_busy(&test_store.open().await, "cron").await, "a short job must not run twice");
-    let info = lock.inspect().await.expect("reads");
-    assert!(info.holders[0].released_at.is_some());
-    let later = test_store.open().await.lock("cron").acquire_timeout(LONG).await;
-    assert!(later.acquired().is_some());
-    let info = lock.inspect().await.expect("reads");
-    assert_eq!(info.history.last().expect("has a history").ended.as_str(), "released");
 }
 
 async fn locks_are_listed_by_prefix(test_store: TestStore) {

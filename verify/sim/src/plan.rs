@@ -216,7 +216,6 @@ impl Latency {
 pub(crate) struct Habits {
     pub(crate) store_clock: u32,
     pub(crate) manual: u32,
-    pub(crate) min_hold: u32,
     pub(crate) max_hold: u32,
     pub(crate) heartbeat: u32,
     /// Longest hold.

@@ -42,6 +42,9 @@ pub(crate) trait Draw {
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T;
     /// A number below `limit`.
     fn below(&mut self, limit: usize) -> usize;
+    /// Stands in for a choice that no longer exists. Without it all later draws would shift, and
+    /// the seeds that once found a fault would give other runs.
+    fn skip_draw(&mut self);
 }
 
 impl Draw for SmallRng {
@@ -64,5 +67,9 @@ impl Draw for SmallRng {
 
     fn below(&mut self, limit: usize) -> usize {
         self.random_range(0..limit)
+    }
+
+    fn skip_draw(&mut self) {
+        self.chance(0);
     }
 }

@@ -517,9 +517,8 @@ impl User {
         let mut lock = self.lock(which);
         let rng = &mut self.rng;
         lock = lock.auto_renew(!manual).store_clock(rng.chance(habits.store_clock));
-        if rng.chance(habits.min_hold) {
-            lock = lock.min_hold(rng.up_to(ttl));
-        } else if rng.chance(habits.max_hold) {
+        rng.skip_draw();
+        if rng.chance(habits.max_hold) {
             limited = true;
             lock = lock.max_hold(rng.between(ttl / 10, ttl * 2));
         }

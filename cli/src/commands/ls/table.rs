@@ -150,7 +150,7 @@ fn details(info: &LockInfo) -> String {
     let waiters = info.waiters.len();
 
     let mut parts = vec![kind.as_str().to_owned()];
-    // Such as "2 of 3 permits" or "shared". A plain lock has this only under `--min-hold`.
+    // Such as "2 of 3 permits" or "shared".
     parts.extend(format::usage(info));
     if info.attempts > 0 {
         parts.push(format::failed_attempts(info));

@@ -16,7 +16,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use leaselock::inspect::LockInfo;
 use leaselock::once::{Recording, Run};
 use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
 use nix::libc::SIGINT;
@@ -241,7 +240,7 @@ impl Campaign<'_> {
                 self.summary.report.add_hold(wait_ended.elapsed());
                 return term;
             }
-            AcquireOutcome::Busy(info) => self.on_busy(&info),
+            AcquireOutcome::Busy(_) => self.on_busy(),
             // With `--once`, an earlier run has succeeded. The work is done, so a caller that
             // retries must see a success.
             AcquireOutcome::Done(done) => {
@@ -330,25 +329,12 @@ impl Campaign<'_> {
     }
 
     /// Notes that someone else has the lock, and returns the exit code. `--skip-if-busy` makes that
-    /// a success, unless the holder's work is known not to have succeeded. Otherwise the code is the
-    /// same with and without `--wait`, and only the report tells a wait that ran out from an attempt
-    /// that did not wait.
-    fn on_busy(&mut self, info: &LockInfo) -> u8 {
+    /// a success. Otherwise the code is the same with and without `--wait`, and only the report tells
+    /// a wait that ran out from an attempt that did not wait.
+    fn on_busy(&mut self) -> u8 {
         let args = self.job.args;
         let (outcome, exit_code) = if args.skip_if_busy {
-            // Only an entry that stays for its `--min-hold` says how its work has ended.
-            let mut ends = info.holders.iter().filter_map(|holder| holder.ended.as_ref());
-            match ends.find(|ended| ended.may_be_half_done()) {
-                // A scheduler that retries a failed job would take 0 for the success of the retry.
-                Some(ended) => {
-                    self.job.alert(&format::printable(&format!(
-                        "not run, and no success: --min-hold keeps the lock for a run that has \
-                         ended as {ended}"
-                    )));
-                    (RunOutcome::Busy, args.busy.exit_code())
-                }
-                None => (RunOutcome::Skipped, 0),
-            }
+            (RunOutcome::Skipped, 0)
         } else if args.busy.wait.is_some() {
             (RunOutcome::TimedOut, args.busy.exit_code())
         } else {
@@ -388,7 +374,7 @@ impl Campaign<'_> {
     }
 
     /// Gives the lock up without a release. `holders_to_free` is empty if some work may have
-    /// survived or `--min-hold` is not over, and the lease then expires by itself.
+    /// survived, and the lease then expires by itself.
     async fn on_watchdog_died(&mut self, guard: AnyGuard, holders_to_free: &[HolderId]) {
         // Dropping the guard would release the lock, although some work may have survived. If none
         // has, we remove the entry below (hazard H42).

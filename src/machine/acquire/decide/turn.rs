@@ -580,10 +580,10 @@ impl Decider<'_> {
     /// alone may take over at once. Behind other waiters, all would wait for that lease to expire.
     fn replaces_holder(&self) -> bool {
         let Some(ours) = &self.acquire.request().config.identity else { return false };
-        self.view.snapshot.holder().is_some_and(|holder| {
-            holder.released_at.is_none()
-                && holder.identity.as_ref().is_some_and(|it| ours.replaces(it))
-        })
+        self.view
+            .snapshot
+            .holder()
+            .is_some_and(|holder| holder.identity.as_ref().is_some_and(|it| ours.replaces(it)))
     }
 
     /// Its place in the queue, or the place that a ticket would give it.

@@ -198,28 +198,16 @@ proptest! {
     #[test]
     fn release_changes_only_its_own_entry(
         (current, own) in record_and_own_entry(), now in wall_time(),
-        linger in option::of((0..100_000_u64).prop_map(Duration::from_secs)),
     ) {
-        match release(&current, own, linger, now) {
+        match release(&current, own, None, now) {
             Err(lost) => check_reason(&current, own, &lost)?,
             Ok(written) => {
                 check_rest_unchanged(&current, &written)?;
-                let before = current.entry(own.id).expect("is the holder's");
-                if linger.is_none() {
-                    check_history(&current, &written, &EndReason::Released, now)?;
-                } else {
-                    let mut after = written.entry(own.id).expect("lingers").clone();
-                    prop_assert_eq!((after.released_at, after.renews_at), (Some(now), None));
-                    prop_assert_eq!(after.renewals, before.renewals + 1);
-                    prop_assert_eq!(after.expires_at, now.plus(after.ttl));
-                    after.clone_from(before);
-                    prop_assert_eq!(&written.history, &current.history);
-                    // It can neither be renewed nor released again.
-                    let own = OwnEntry { renewals: before.renewals + 1, ..own };
-                    let lost = Err(EntryLost::Released);
-                    prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &lost);
-                    prop_assert_eq!(&release(&written, own, None, now), &lost);
-                }
+                check_history(&current, &written, &EndReason::Released, now)?;
+                // It can neither be renewed nor released again.
+                let lost = Err(EntryLost::Released);
+                prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &lost);
+                prop_assert_eq!(&release(&written, own, None, now), &lost);
                 check_readable(&written)?;
             }
         }
@@ -241,11 +229,9 @@ proptest! {
         if let Some(entry) = current.holders.first() {
             let hold = written.history.last().expect("was broken");
             prop_assert_eq!((&hold.by, &hold.reason), (&by, &reason));
-            if entry.released_at.is_none() {
-                let own = OwnEntry::from_record(&current, entry.id);
-                let lost = Err(EntryLost::Broken { by, reason });
-                prop_assert_eq!(renew(&written, own, Renewal::default(), now), lost);
-            }
+            let own = OwnEntry::from_record(&current, entry.id);
+            let lost = Err(EntryLost::Broken { by, reason });
+            prop_assert_eq!(renew(&written, own, Renewal::default(), now), lost);
         }
         check_readable(&written)?;
     }
@@ -281,11 +267,9 @@ fn check_acquired(
     prop_assert!(current.holders.iter().all(|entry| written.token > entry.token));
     let payload = params.payload.as_ref().or(current.payload.as_ref());
     prop_assert_eq!(written.payload.as_ref(), payload);
-    let released = current.holders.iter().any(|entry| entry.released_at.is_some());
-    let ended = if released { EndReason::Released } else { EndReason::Expired };
     let mut without_holder = written.clone();
     without_holder.holders.clear();
-    check_history(current, &without_holder, &ended, knowledge.now.wall)?;
+    check_history(current, &without_holder, &EndReason::Expired, knowledge.now.wall)?;
     // Fields of newer versions stay.
     let (before, after) = (to_json(current), to_json(written));
     for (key, value) in before.as_object().expect("is an object") {
@@ -305,7 +289,6 @@ fn check_entry(
     let entry = &written.holders[0];
     prop_assert_eq!((entry.id, entry.ttl, entry.renewals), (params.id, params.ttl, 0));
     prop_assert_eq!(&*entry.owner, &params.owner);
-    prop_assert_eq!(entry.released_at, None);
     let now = knowledge.now.wall;
     prop_assert_eq!((entry.acquired_at, entry.renewed_at), (now, now));
     prop_assert_eq!(entry.expires_at, now.plus(params.ttl));
@@ -367,18 +350,15 @@ fn check_reason(current: &Record, own: OwnEntry, lost: &EntryLost) -> Result<(),
     match lost {
         EntryLost::Cloned => {
             let entry = entry.expect("a clone renews it");
-            prop_assert!(entry.released_at.is_none());
             prop_assert_ne!(entry.renewals, own.renewals);
             let may_be_own = own.has_ambiguous_renewal && entry.renewals == own.renewals + 1;
             prop_assert!(!may_be_own, "that may be its own renewal");
         }
-        EntryLost::Released => match entry {
-            Some(entry) => prop_assert!(entry.released_at.is_some()),
-            None => {
-                let hold = current.history_entry(own.id).expect("is remembered");
-                prop_assert_eq!(&hold.ended, &EndReason::Released);
-            }
-        },
+        EntryLost::Released => {
+            prop_assert!(entry.is_none());
+            let hold = current.history_entry(own.id).expect("is remembered");
+            prop_assert_eq!(&hold.ended, &EndReason::Released);
+        }
         EntryLost::Finished => prop_assert!(false, "a lock has no result"),
         EntryLost::Broken { by, reason } => {
             prop_assert!(entry.is_none());

@@ -121,7 +121,7 @@ fn renewals() -> impl Strategy<Value = u64> {
 prop_compose! {
     fn any_holder_entry()(
         id in holder_id(), ttl in ttl(), renewals in renewals(),
-        times in (time(), time(), time(), option::weighted(0.2, time())),
+        times in (time(), time(), time()),
         owner in owner(), mut map in unknown(),
     ) -> Map<String, Value> {
         map.insert("id".into(), id.to_string().into());
@@ -132,7 +132,6 @@ prop_compose! {
         map.insert("acquired_at".into(), times.0);
         map.insert("renewed_at".into(), times.1);
         map.insert("expires_at".into(), times.2);
-        insert_some(&mut map, "released_at", times.3);
         let identity = json!({ "name": "pod", "process": id_from_random(1) });
         map.insert("identity".into(), identity);
         map.insert("owner".into(), owner);

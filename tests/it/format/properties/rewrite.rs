@@ -26,12 +26,11 @@ use serde_json::Value;
 use super::generators::owner_with;
 use super::record::pointers;
 
-const GOLDEN: [&str; 12] = [
+const GOLDEN: [&str; 11] = [
     include_str!("../golden/free.json"),
     include_str!("../golden/held.json"),
     include_str!("../golden/latch.json"),
     include_str!("../golden/latch_open.json"),
-    include_str!("../golden/lingering.json"),
     include_str!("../golden/once_done.json"),
     include_str!("../golden/once_running.json"),
     include_str!("../golden/queued.json"),
@@ -77,7 +76,6 @@ fn readable_record_can_be_rewritten_by_every_operation() {
         "downgrade",
         "end",
         "finish",
-        "linger",
         "open",
         "release",
         "remove",
@@ -195,7 +193,6 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
         let decisions = [
             ("renew", renew(current, own, all, wall)),
             ("release", release(current, own, None, wall)),
-            ("linger", release(current, own, Some(Duration::MAX), wall)),
         ];
         let more = match current.kind {
             Kind::RwLock => Some(("downgrade", downgrade(current, own))),

@@ -200,7 +200,7 @@ impl Checker {
     ) {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return };
-        let Some(lease) = record.entry(id).filter(|it| it.released_at.is_none()) else { return };
+        let Some(lease) = record.entry(id) else { return };
         let Some(acquisition) = tracked.acquisitions.get(&id) else { return };
         if acquisition.handoff.is_some() {
             return self.check_unused(now, (lock, id), hosts, events);

@@ -187,7 +187,7 @@ impl Checker {
         let (id, process) = (guard.id, guard.process);
         let record = self.locks[guard.lock].record.as_ref();
         let there = record.and_then(|record| record.entry(id));
-        if there.is_some_and(|lease| lease.released_at.is_none()) && !self.sessions.is_marked(id) {
+        if there.is_some() && !self.sessions.is_marked(id) {
             self.violate(now, "a detached lease is lost only for a reason", || {
                 format!("p{process}'s {id}")
             });
@@ -246,7 +246,7 @@ impl Checker {
                 // A holder in a crowd releases by deleting its ticket.
                 let is_held = there.is_some_and(|lease| {
                     let is_deleted = lease.ticket_id().is_some_and(|it| self.sessions.is_over(it));
-                    lease.released_at.is_none() && !(is_deleted && lease.mode == Mode::Shared)
+                    !(is_deleted && lease.mode == Mode::Shared)
                 });
                 if !is_handoff && is_held {
                     self.violate(now, "a released lock is free", || format!("{id}"));

@@ -121,13 +121,9 @@ impl Checker {
 
             let ended = after.history_entry(lease.id).map(|past| &past.ended);
             let fine = match ended {
-                Some(EndReason::Released) => {
-                    own || lease.released_at.is_some() || (is_deleted && lease.mode == Mode::Shared)
-                }
-                // Only the holder knows this of its work. Others repeat it after a minimum hold.
-                Some(EndReason::Failed | EndReason::Interrupted) => {
-                    own || lease.explanation.is_some()
-                }
+                Some(EndReason::Released) => own || (is_deleted && lease.mode == Mode::Shared),
+                // Only the holder knows this of its work.
+                Some(EndReason::Failed | EndReason::Interrupted) => own,
                 Some(EndReason::Abandoned) => own || is_deleted,
                 Some(EndReason::Expired) => over,
                 Some(EndReason::Broken) => {

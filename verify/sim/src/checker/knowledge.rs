@@ -93,15 +93,14 @@ impl Checker {
         let is_deleted = lease.ticket_id().is_some_and(|ticket| self.sessions.was_deleted(ticket));
         let is_own =
             is_deleted || call.is_none_or(|call| self.calls[call].process == writer.process);
-        match (writer.operator, lease.released_at) {
-            (true, _) => Some(EndReason::Broken),
-            // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
-            // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
-            _ if self.sessions.is_marked(lease.id) => None,
-            (false, Some(_)) => {
-                Some(lease.explanation.as_ref().map_or(EndReason::Released, |it| it.ended.clone()))
-            }
-            (false, None) => (!is_own).then_some(EndReason::Expired),
+        if writer.operator {
+            return Some(EndReason::Broken);
         }
+        // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
+        // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
+        if self.sessions.is_marked(lease.id) {
+            return None;
+        }
+        (!is_own).then_some(EndReason::Expired)
     }
 }

@@ -39,10 +39,10 @@ impl Checker {
         let stores = self.locks.iter().filter(|tracked| tracked.quorum_role == QuorumRole::Member);
         let records = stores.filter_map(|tracked| tracked.record.as_ref());
         let has_it = |record: &&Record| {
-            record.holders.iter().any(|lease| {
-                let is_held = lease.released_at.is_none();
-                is_held && (call_of(&lease.owner), lease.token.get()) == (Some(call), token)
-            })
+            record
+                .holders
+                .iter()
+                .any(|lease| (call_of(&lease.owner), lease.token.get()) == (Some(call), token))
         };
         records.filter(has_it).count()
     }

@@ -21,9 +21,8 @@ pub(crate) fn summary(body: &Bytes) -> String {
             }
             (None, None) => format!("free, token {}", record.token),
             (Some(lease), _) => {
-                let lingers = if lease.released_at.is_some() { " lingering" } else { "" };
                 let (label, renewals) = (&lease.owner.label, lease.renewals);
-                format!("{label} token {} renewals {renewals}{lingers}", lease.token)
+                format!("{label} token {} renewals {renewals}", lease.token)
             }
         },
     }

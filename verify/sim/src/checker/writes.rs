@@ -88,7 +88,7 @@ impl Checker {
     fn shows_life(&self, before: Option<&Record>, after: &Record, hosts: &[Host]) -> bool {
         let Some(before) = before else { return true };
         let is_new_or_renewed = |lease: &HolderEntry| match before.entry(lease.id) {
-            Some(old) => old.renewals != lease.renewals || old.released_at != lease.released_at,
+            Some(old) => old.renewals != lease.renewals,
             None => !self.is_under_lost_ticket(lease, hosts),
         };
         let is_given_back = |lease: &HolderEntry| {

@@ -306,10 +306,12 @@ fn latency(rng: &mut SmallRng, ttl: Duration) -> Latency {
 }
 
 fn habits(rng: &mut SmallRng, ttl: Duration) -> Habits {
+    let store_clock = rng.one_of(&[0, 50, 100, 100]);
+    let manual = rng.one_of(&[0, 0, 20, 60]);
+    rng.skip_draw();
     Habits {
-        store_clock: rng.one_of(&[0, 50, 100, 100]),
-        manual: rng.one_of(&[0, 0, 20, 60]),
-        min_hold: rng.one_of(&[0, 0, 0, 30]),
+        store_clock,
+        manual,
         max_hold: rng.one_of(&[0, 0, 10]),
         heartbeat: rng.one_of(&[0, 0, 10]),
         hold: ttl.mul_f64(rng.one_of(&[0.3, 1.0, 3.0])),

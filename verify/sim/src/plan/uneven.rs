@@ -196,7 +196,7 @@ impl Plan {
     /// The habits of the users of `process`.
     pub(crate) fn habits_of(&self, process: usize) -> Habits {
         let hold = Duration::from_millis(5);
-        let brief = Habits { hold, check_interval: hold, min_hold: 0, max_hold: 0, ..self.habits };
+        let brief = Habits { hold, check_interval: hold, max_hold: 0, ..self.habits };
         match self.processes[process].part {
             Part::Usual => self.habits,
             Part::Busy => Habits { idle: Duration::ZERO, ..brief },

@@ -172,7 +172,7 @@ impl User {
             SessionLock::Fair => self.rng.chance(85),
             _ => false,
         };
-        let lingers = self.rng.chance(habits.min_hold).then(|| self.rng.up_to(ttl));
+        self.rng.skip_draw();
         let limit_hold = |lock: Lock| if limited { lock.max_hold(limit) } else { lock };
         match lock {
             SessionLock::Fair | SessionLock::Plain => {
@@ -182,12 +182,7 @@ impl User {
                 };
                 let lock = if fair { lock.fair() } else { lock };
                 let lock = lock.store_clock(self.rng.chance(habits.store_clock));
-                let lock = match lingers {
-                    Some(time) if !limited => lock.min_hold(time),
-                    _ if limited => lock.max_hold(limit),
-                    _ => lock,
-                };
-                (LockRequest::Lock(lock), limited)
+                (LockRequest::Lock(limit_hold(lock)), limited)
             }
             SessionLock::RwLock => {
                 let lock = match session {
