@@ -64,6 +64,10 @@ pub struct LockInfo {
     /// [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
     #[serde(skip)]
     pub retry_in: Option<Duration>,
+    /// Of work with a schedule: the latest period in which it was called. The state, the result and
+    /// the attempts are those of this period, even if it is over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period: Option<PeriodInfo>,
     /// Up to 16 past holds, oldest first. The [last failure](Self::last_failure) and the
     /// [last success](Self::last_success) stay however old they are, so holds may be missing after
     /// them. The others are the latest.
@@ -203,6 +207,22 @@ pub struct WaiterInfo {
     pub owner: Owner,
 }
 
+/// A period of work that runs once in each period of a schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PeriodInfo {
+    /// The firing time with which the period begins.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub start: SystemTime,
+    /// The next firing time.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub end: SystemTime,
+    /// The schedule, followed by its time zone unless that is UTC.
+    pub schedule: String,
+    /// How many periods in a row have had no success just before this one.
+    pub missed: u32,
+}
+
 /// The result of work that runs once.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -297,6 +317,7 @@ impl LockInfo {
             done: record.done.as_deref().cloned().map(Completed::from),
             attempts: record.attempts,
             retry_in: None,
+            period: record.period.as_deref().map(PeriodInfo::from_entry),
             history: record
                 .history
                 .iter()
@@ -490,6 +511,17 @@ impl HolderInfo {
             remaining,
             identity: entry.identity.as_ref().map(|identity| identity.name.clone()),
             owner: entry.owner.known.clone(),
+        }
+    }
+}
+
+impl PeriodInfo {
+    fn from_entry(period: &record::PeriodEntry) -> Self {
+        Self {
+            start: period.start.into(),
+            end: period.end.into(),
+            schedule: period.schedule.clone(),
+            missed: period.missed,
         }
     }
 }

@@ -196,6 +196,45 @@ impl Store {
         Each::new(Arc::clone(&self.client), Arc::clone(&self.unrecorded), prefix.into())
     }
 
+    /// Work that runs once in each period of `schedule`. Your scheduler makes the calls, on as many
+    /// hosts as you like. A success counts until the next firing time, runs never overlap, and
+    /// [`LockGuard::period`](crate::LockGuard::period) tells a run what it is for.
+    ///
+    /// All periods share one record, which [`once`](Self::once) with the same key can inspect, break
+    /// or forget, but not run. Attempts count within a period, and a retention is refused.
+    ///
+    /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
+    /// firing time, it is for the coming period instead, and waits for that beyond its timeout. A
+    /// host whose clock is far from the store's goes by the store's, and logs a warning.
+    ///
+    /// Beside the errors of [`Once::start`], a call can fail with these:
+    /// - [`Busy`](crate::ErrorKind::Busy), without a holder: a later period has begun while it waited,
+    ///   and its own has no known success.
+    /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key has the result of work without a schedule.
+    /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): a wrong clock has put the record
+    ///   into the future. [`Once::forget`] mends that.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::schedule::Schedule;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn import(_: std::time::SystemTime) -> std::io::Result<u32> { Ok(7) }
+    /// let schedule = Schedule::parse("30 1 * * *", Some("Europe/Berlin"))?;
+    /// let nightly = store.once_per("nightly", schedule).max_attempts(3);
+    /// let outcome = nightly
+    ///     .run(async |guard| import(guard.period().expect("has a schedule").start()).await)
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "schedule")]
+    pub fn once_per(&self, key: impl Into<String>, schedule: crate::schedule::Schedule) -> Once {
+        self.once(key).per(schedule)
+    }
+
     /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024.
     /// The first use checks both arguments, and fails if the name belongs to a lock.
     pub fn latch(&self, name: impl Into<String>, needed: u32) -> Latch {

@@ -126,6 +126,7 @@ fn run_to_forget(
         None if record.attempts > 0 => {
             ("last failure", record.last_failure().map_or(record.token, |hold| hold.token))
         }
+        None if record.period.is_some() => ("period", record.token),
         None => return Err(no_result(key, "the next caller runs the work anyway")),
     };
     match expected {

@@ -30,6 +30,8 @@ use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_
 pub(crate) use crate::lease::state::{lost, lost_or_ended};
 use crate::record::{Explanation, PastHolder, Payload};
 use crate::runtime::tasks::Spawn;
+#[cfg(feature = "schedule")]
+use crate::schedule::Period;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -62,6 +64,9 @@ pub struct LockGuard {
     pub(crate) backend: Arc<dyn LeaseBackend>,
     /// The outcome of a release that has left the guard alive, for those who ask again.
     shared_release: OnceLock<SharedRelease>,
+    /// Of a scheduled run: its period, and how many before it have had no success.
+    #[cfg(feature = "schedule")]
+    period: Option<Box<(Period, u32)>>,
 }
 
 type SharedRelease = Shared<BoxFuture<'static, Result<ReleaseOutcome>>>;
@@ -78,7 +83,32 @@ impl fmt::Debug for LockGuard {
 
 impl LockGuard {
     pub(crate) fn new(state: Arc<LeaseState>, backend: Arc<dyn LeaseBackend>) -> Self {
-        Self { state, backend, shared_release: OnceLock::new() }
+        Self {
+            state,
+            backend,
+            shared_release: OnceLock::new(),
+            #[cfg(feature = "schedule")]
+            period: None,
+        }
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(crate) fn set_period(&mut self, period: Period, missed: u32) {
+        self.period = Some(Box::new((period, missed)));
+    }
+
+    /// The period for which the work of [`Store::once_per`](crate::Store::once_per) runs. It stays
+    /// the same if the work lasts beyond its end. `None` for every other guard.
+    #[cfg(feature = "schedule")]
+    pub fn period(&self) -> Option<&Period> {
+        self.period.as_deref().map(|(period, _)| period)
+    }
+
+    /// How many periods in a row have had no success just before [this one](Self::period), whether
+    /// their runs failed or nobody called. It is 0 without a schedule.
+    #[cfg(feature = "schedule")]
+    pub fn missed_periods(&self) -> u32 {
+        self.period.as_deref().map_or(0, |(_, missed)| *missed)
     }
 
     /// The lock's name.

@@ -62,6 +62,23 @@ pub fn finish(
     Some(record)
 }
 
+/// As [`finish`], but only if the record's period starts at `period`, or both have none.
+///
+/// A run that has lost its entry acquires the key again for its result. The record may have moved on
+/// by then, and the result would make the next period's callers skip their work (hazard H74).
+pub(crate) fn finish_in_period(
+    current: &Record,
+    id: HolderId,
+    period: Option<WallTime>,
+    completion: &Completion,
+    now: WallTime,
+) -> Option<Record> {
+    if current.period_start() != period {
+        return None;
+    }
+    finish(current, id, completion, now)
+}
+
 /// Finds out what has become of the entry `id`, for which [`finish`] has returned `None`.
 pub fn standing(current: Option<&Record>, id: HolderId) -> Standing {
     match current.and_then(|current| current.history_entry(id)) {
@@ -92,6 +109,8 @@ pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record 
     } else {
         record.reset_attempts(request, now);
     }
+    // This is the only way back for a period that a wrong clock has put into the future (hazard H75).
+    record.period = None;
     record
 }
 

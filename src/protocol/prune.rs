@@ -56,8 +56,8 @@ pub enum KeptReason {
     Held,
     /// It has a result of [`Once`](crate::once::Once) whose retention has not passed.
     ResultRetained,
-    /// It has a result without a retention, which is promised forever. No option deletes it, but
-    /// [`Once::forget`](crate::once::Once::forget) erases the result.
+    /// It has a result without a retention, which is promised forever, or the period of a schedule.
+    /// No option deletes it, but [`Once::forget`](crate::once::Once::forget) erases both.
     ResultForever,
     /// It has a payload. See [`PruneOptions::payloads`](crate::prune::PruneOptions::payloads).
     Payload,
@@ -179,6 +179,11 @@ fn hold_of(entry: &HolderEntry, store: StoreTime, sessions: &Sessions, rules: &R
 
 /// What would be lost with an old record that has no holders.
 fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<KeptReason> {
+    // Without its record, a period could succeed twice, and missed ones would go unnoticed (hazard
+    // H73). One record serves all periods, so nothing piles up.
+    if free.period.is_some() {
+        return Some(KeptReason::ResultForever);
+    }
     if let Some(done) = &free.done {
         if done.retention.is_none() {
             return Some(KeptReason::ResultForever);

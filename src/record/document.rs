@@ -31,6 +31,7 @@ use crate::record::once_result::OnceResult;
 use crate::record::owner::OwnerEntry;
 use crate::record::payload::Payload;
 use crate::record::pending_break::PendingBreak;
+use crate::record::period::PeriodEntry;
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -63,6 +64,9 @@ pub struct Record {
     /// How many attempts at work that runs once have gone wrong since its last success or reset.
     #[serde(skip_serializing_if = "is_zero")]
     pub attempts: u32,
+    /// Of work with a schedule: the period to which the holder, the result and the attempts belong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period: Option<Box<PeriodEntry>>,
     /// The members that have opened a latch, in their order and each once. Empty while it is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub arrived: Vec<Arrival>,
@@ -110,6 +114,7 @@ impl Record {
             payload: None,
             done: None,
             attempts: 0,
+            period: None,
             arrived: Vec::new(),
             wanted_since: None,
             unlisted_turns: 0,
@@ -133,6 +138,11 @@ impl Record {
         !self.unknown.is_empty()
             || self.holders.iter().any(HolderEntry::has_unknown_fields)
             || self.done.as_deref().is_some_and(OnceResult::has_unknown_fields)
+    }
+
+    /// The start of the record's period, which identifies it. `None` without a schedule.
+    pub(crate) fn period_start(&self) -> Option<WallTime> {
+        self.period.as_ref().map(|period| period.start)
     }
 
     // Holders
@@ -428,11 +438,11 @@ impl Record {
         });
     }
 
-    /// Resets the count of failed attempts, if there are any.
+    /// Resets the count of failed attempts, if there are any, or if there is a period to forget.
     ///
     /// The history gets an entry with the id, the author and the reason of `request`.
     pub(crate) fn reset_attempts(&mut self, request: PendingBreak, at: WallTime) {
-        if self.attempts == 0 {
+        if self.attempts == 0 && self.period.is_none() {
             return;
         }
         self.attempts = 0;
@@ -561,6 +571,12 @@ impl Record {
             })?,
             _ => None,
         };
+        let period = match kind {
+            Kind::Once => fields.optional("period", |fields, key| {
+                PeriodEntry::decode(fields.object(key)?, token)
+            })?,
+            _ => None,
+        };
 
         let payload = fields.optional("payload", Fields::required)?.map(Payload::from_stored);
         let arrived = match kind {
@@ -586,6 +602,7 @@ impl Record {
             payload,
             done,
             attempts: attempts.unwrap_or(0),
+            period: period.map(Box::new),
             arrived,
             wanted_since,
             unlisted_turns: unlisted_turns.unwrap_or(0),

@@ -32,6 +32,7 @@ mod once_result;
 mod owner;
 mod payload;
 mod pending_break;
+mod period;
 pub(crate) mod salvage;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,9 @@ pub use crate::record::limits::{MAX_MEMBERS, MAX_PERMITS};
 pub use crate::record::once_result::{OnceResult, StoredResult};
 pub use crate::record::payload::Payload;
 pub use crate::record::pending_break::PendingBreak;
+#[cfg(feature = "schedule")]
+pub(crate) use crate::record::period::PastSuccess;
+pub use crate::record::period::PeriodEntry;
 pub(crate) use crate::record::salvage::SalvagedFields;
 pub use crate::record::ticket::Ticket;
 

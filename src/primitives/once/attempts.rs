@@ -45,8 +45,9 @@ impl AttemptLimits {
         Ok(())
     }
 
-    /// Waits until the record allows another attempt, and returns the snapshot that shows it. Without
-    /// limits, this reads nothing and returns `None`.
+    /// Waits until the record allows another attempt, and returns the snapshot that shows it. If the
+    /// caller has just `seen` the record, that saves the first read. Without limits, this reads
+    /// nothing and returns `seen`.
     ///
     /// # Errors
     /// The key is given up, it is still too early when `wait` is over, or a read has failed.
@@ -55,13 +56,17 @@ impl AttemptLimits {
         target: &LockTarget,
         options: &LockOptions,
         wait: Wait,
+        mut seen: Option<Snapshot>,
     ) -> Result<Option<Snapshot>> {
         if self == Self::default() {
-            return Ok(None);
+            return Ok(seen);
         }
         let store = &target.client.store;
         loop {
-            let mut snapshot = look(target, options, wait).await?;
+            let mut snapshot = match seen.take() {
+                Some(snapshot) => snapshot,
+                None => look(target, options, wait).await?,
+            };
             let failed = snapshot.record().map_or(0, |record| record.attempts);
             if self.is_used_up(failed) {
                 return Err(Error::gave_up(*snapshot.info(&target.name)));
@@ -124,18 +129,26 @@ pub(super) async fn look(
 ) -> Result<Snapshot> {
     let request_timeout = target.lease_config(options)?.request_timeout;
     let handle = target.record()?;
-    let store = &target.client.store;
+    let read = || handle.read(Update { request_timeout, ..Update::DEFAULT });
+    let snapshot = retrying(target, wait, read).await?;
+    snapshot.readable(&target.name)?;
+    Ok(snapshot)
+}
 
+/// Repeats `request` for as long as an acquisition with this `wait` would bear failures of the store.
+pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
+    target: &LockTarget,
+    wait: Wait,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let store = &target.client.store;
     let mut outage = StoreOutage::default();
     let mut backoff = store.backoff();
     let mut failures = 0;
     loop {
         target.client.ensure_open()?;
-        let error = match handle.read(Update { request_timeout, ..Update::DEFAULT }).await {
-            Ok(snapshot) => {
-                snapshot.readable(&target.name)?;
-                return Ok(snapshot);
-            }
+        let error = match request().await {
+            Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
 

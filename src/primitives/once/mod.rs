@@ -4,11 +4,14 @@
 //! result, in the same write that releases the lock. From then on, callers get that result instead
 //! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
 //! The record counts such failures, and `attempts` applies the caller's limits to them.
+//! With a schedule, all of this holds for each period, and `periods` moves from one to the next.
 
 mod attempts;
 mod bytes;
 mod missing;
 mod nesting;
+#[cfg(feature = "schedule")]
+mod periods;
 mod run;
 mod success;
 
@@ -28,17 +31,22 @@ use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
-use crate::machine::Wait;
+use crate::machine::{Snapshot, Wait};
 use crate::primitives::methods::flush_method;
 use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
+#[cfg(feature = "schedule")]
+use crate::primitives::once::periods::{Entered, PeriodCall};
 pub use crate::primitives::once::run::Run;
 use crate::primitives::once::run::RunSettings;
 use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
 pub use crate::primitives::once::success::Recording;
 pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
-use crate::record::{Kind, fingerprint};
+use crate::record::{Kind, OnceResult, fingerprint};
+use crate::runtime::clock::WallTime;
+#[cfg(feature = "schedule")]
+use crate::schedule::Schedule;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -85,6 +93,8 @@ pub struct Once {
     is_key_trusted: bool,
     record_timeout: Duration,
     limits: AttemptLimits,
+    #[cfg(feature = "schedule")]
+    schedule: Option<Arc<Schedule>>,
     options: LockOptions,
     unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -128,6 +138,15 @@ pub enum Start {
     Done(Box<Completed>),
 }
 
+/// How one acquisition of a key has ended.
+enum Round {
+    /// The work may run under this guard, as far as the limits on attempts are concerned.
+    Acquired(LockGuard),
+    Done(Box<OnceResult>),
+    /// The caller has to look again.
+    Again,
+}
+
 impl Once {
     pub(crate) fn new(target: LockTarget, unrecorded: Arc<UnrecordedSuccesses>) -> Self {
         Self {
@@ -137,9 +156,17 @@ impl Once {
             is_key_trusted: false,
             record_timeout: DEFAULT_RECORD_TIMEOUT,
             limits: AttemptLimits::default(),
+            #[cfg(feature = "schedule")]
+            schedule: None,
             options: LockOptions::default(),
             unrecorded,
         }
+    }
+
+    /// Lets the work succeed once in each period of `schedule`.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn per(self, schedule: Schedule) -> Self {
+        Self { schedule: Some(Arc::new(schedule)), ..self }
     }
 
     /// The key.
@@ -669,8 +696,8 @@ impl Once {
     /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
     ///
     /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
-    /// counter stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease) stops
-    /// one.
+    /// counter stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease)
+    /// stops one. Work with a schedule also loses its period, and its count of missed periods.
     ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): the work is running, or has neither a result nor failed
@@ -761,52 +788,138 @@ impl Once {
                 .with_hint("give the inner work a key of its own"));
         }
 
-        loop {
-            // Work that this process has done is recorded whatever the limits say, although its
-            // expired lease may count as a failed attempt.
-            let seen = if self.unrecorded.contains(self.key()) {
-                None
-            } else {
-                self.limits.wait_until_allowed(&self.target, &self.options, wait).await?
-            };
+        #[cfg(feature = "schedule")]
+        if let Some(schedule) = &self.schedule {
+            // Boxed, so that this large future does not enlarge every call.
+            return Box::pin(self.contend_in_period(schedule, wait)).await;
+        }
 
-            match self.target.acquire_after_read(&self.options, wait, seen.is_some()).await? {
-                AcquireOutcome::Acquired(guard) => {
-                    // Without a guard, this process has done the work already and is recording
-                    // that now. The next round finds the result.
-                    let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) else {
-                        continue;
-                    };
-                    if self.limits.allow(&guard, seen.as_ref()) {
-                        return Ok(Start::Run(Run::new(guard, self.run_settings(retention))));
-                    }
-                    // If this fails, the entry expires. The next round tells the caller why the work
-                    // has not run, which matters more.
-                    if let Err(error) = guard.abandon().await {
-                        tracing::warn!(key = self.key(), %error, "an unused lease has to expire");
-                    }
+        loop {
+            let seen = self.wait_until_allowed(wait, None).await?;
+            let round = self.acquire(wait, seen).await?;
+
+            // Its result would be that of some period, and ours would end with the next.
+            if self.target.record()?.last_seen().is_some_and(|record| record.period.is_some()) {
+                if let Round::Acquired(guard) = round {
+                    self.abandon(guard).await;
                 }
-                AcquireOutcome::Done(done) => {
-                    self.unrecorded.on_done(self.key());
-                    let done = Completed::from(*done);
-                    self.check_fingerprint(&done)?;
-                    return Ok(Start::Done(Box::new(done)));
+                let message = format!("{:?} is work that runs once in each period", self.key());
+                return Err(Error::new(ErrorKind::WrongKind, message)
+                    .with_hint("give its schedule, or use another key"));
+            }
+            match round {
+                Round::Acquired(guard) => {
+                    return Ok(Start::Run(Run::new(guard, self.run_settings(retention, None))));
                 }
-                AcquireOutcome::Busy(snapshot, _) => {
-                    return Err(Error::busy(*snapshot.info(self.key())));
-                }
+                Round::Done(done) => return self.already_done(*done),
+                Round::Again => {}
             }
         }
     }
 
+    /// Acquires the key for the period of this call, unless that has had its success.
+    #[cfg(feature = "schedule")]
+    async fn contend_in_period(&self, schedule: &Schedule, wait: Wait) -> Result<Start> {
+        if self.retention.is_some() {
+            let message = "work with a schedule has no retention: its success lasts for its period";
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+
+        let mut call = PeriodCall::begin(&self.target, &self.options, schedule, wait).await?;
+        let wait = call.wait;
+        loop {
+            // A success that this process has yet to record must get there before its period goes.
+            let may_advance = !self.unrecorded.contains(self.key());
+            let current = match call.enter(may_advance).await? {
+                Entered::Done(done) => return self.already_done(*done),
+                Entered::Current(snapshot) => Some(*snapshot),
+                Entered::Behind => None,
+            };
+
+            let round = async {
+                // The failed attempts of an earlier period are no reason to give up or to wait.
+                let seen = match current {
+                    Some(snapshot) => self.wait_until_allowed(wait, Some(snapshot)).await?,
+                    None => None,
+                };
+                self.acquire(wait, seen).await
+            };
+            match call.unless_overtaken(round).await {
+                Some(Ok(Round::Acquired(mut guard))) => match call.claim(&mut guard) {
+                    Some(start) => {
+                        let settings = self.run_settings(None, Some(start));
+                        return Ok(Start::Run(Run::new(guard, settings)));
+                    }
+                    None => self.abandon(guard).await,
+                },
+                // A refusal may be about a later period. The next round has the answer for ours.
+                Some(Err(error)) if !call.has_seen_later_period() => return Err(error),
+                // That round also finds out to which period a result belongs.
+                Some(Ok(Round::Done(_) | Round::Again) | Err(_)) | None => {}
+            }
+        }
+    }
+
+    /// Waits until the caller's limits allow an attempt: see [`AttemptLimits::wait_until_allowed`].
+    async fn wait_until_allowed(
+        &self,
+        wait: Wait,
+        seen: Option<Snapshot>,
+    ) -> Result<Option<Snapshot>> {
+        // Work that this process has done is recorded whatever the limits say, although its expired
+        // lease may count as a failed attempt.
+        if self.unrecorded.contains(self.key()) {
+            return Ok(None);
+        }
+        self.limits.wait_until_allowed(&self.target, &self.options, wait, seen).await
+    }
+
+    /// Makes one acquisition. `seen` is what [`wait_until_allowed`](Self::wait_until_allowed) has
+    /// returned, if it was asked.
+    async fn acquire(&self, wait: Wait, seen: Option<Snapshot>) -> Result<Round> {
+        match self.target.acquire_after_read(&self.options, wait, seen.is_some()).await? {
+            AcquireOutcome::Acquired(guard) => {
+                // Without a guard, this process has done the work already and is recording that
+                // now. The next round finds the result.
+                let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) else {
+                    return Ok(Round::Again);
+                };
+                if self.limits.allow(&guard, seen.as_ref()) {
+                    return Ok(Round::Acquired(guard));
+                }
+                self.abandon(guard).await;
+                Ok(Round::Again)
+            }
+            AcquireOutcome::Done(done) => {
+                self.unrecorded.on_done(self.key());
+                Ok(Round::Done(done))
+            }
+            AcquireOutcome::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(self.key()))),
+        }
+    }
+
+    /// Ends a hold under which no work may run. If that fails, the entry expires, and the caller is
+    /// told why the work has not run, which matters more.
+    async fn abandon(&self, guard: LockGuard) {
+        if let Err(error) = guard.abandon().await {
+            tracing::warn!(key = self.key(), %error, "an unused lease has to expire");
+        }
+    }
+
+    fn already_done(&self, done: OnceResult) -> Result<Start> {
+        let done = Completed::from(done);
+        self.check_fingerprint(&done)?;
+        Ok(Start::Done(Box::new(done)))
+    }
+
     /// The settings for a run, with a `retention` that has been checked.
-    fn run_settings(&self, retention: Option<Duration>) -> RunSettings {
+    fn run_settings(&self, retention: Option<Duration>, period: Option<WallTime>) -> RunSettings {
         let Self { target, fingerprint, record_timeout, options, unrecorded, .. } = self.clone();
         // If the success has to acquire the key again, the caller's `dead_if` could remove a run
         // that came first. That risk is only worth taking for work that is still to be done. And no
         // work would send a heartbeat.
         let options = LockOptions { dead_if: None, heartbeat_every: None, ..options };
-        RunSettings { target, options, retention, fingerprint, record_timeout, unrecorded }
+        RunSettings { target, options, retention, fingerprint, period, record_timeout, unrecorded }
     }
 
     /// Refuses a result that was recorded for another request under the same key. The caller would

@@ -15,6 +15,7 @@ use crate::lease::options::LockOptions;
 use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
 use crate::protocol::once::Completion;
 use crate::record::{Explanation, Payload, StoredResult, cut_to_fit};
+use crate::runtime::clock::WallTime;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// What a [`Once`](crate::once::Once) was configured with. A run keeps a copy, to record its result.
@@ -26,6 +27,8 @@ pub(super) struct RunSettings {
     pub(super) retention: Option<Duration>,
     /// The digest of the caller's fingerprint.
     pub(super) fingerprint: Option<String>,
+    /// The start of the period that the record has during the run, if there is a schedule.
+    pub(super) period: Option<WallTime>,
     pub(super) record_timeout: Duration,
     pub(super) unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -103,9 +106,10 @@ impl Run {
             StoredResult::Value(_) => None,
         };
 
-        let RunSettings { target, options, record_timeout, unrecorded, .. } = *settings;
+        let RunSettings { target, period, options, record_timeout, unrecorded, .. } = *settings;
         let client = Arc::clone(&target.client);
-        let recording = unrecorded.record(target, guard, completion, options, record_timeout);
+        let recording =
+            unrecorded.record(target, guard, completion, period, options, record_timeout);
         // In a task of the library, so that it continues if the caller drops this future.
         let Recording { mut outcome, loss } = match client.call(recording.map(Ok)).await {
             Ok(recording) => recording,

@@ -22,7 +22,7 @@ use crate::lease::state::LossReason;
 use crate::machine::{Snapshot, Update, Wait};
 use crate::protocol::lock::why_entry_is_lost;
 use crate::protocol::once::{self, Completion, Standing};
-use crate::runtime::clock::ClockReading;
+use crate::runtime::clock::{ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -48,6 +48,8 @@ pub(crate) struct UnrecordedSuccesses {
 #[derive(Debug)]
 pub(super) struct Success {
     completion: Completion,
+    /// The start of the period in which the work ran, if it has a schedule.
+    period: Option<WallTime>,
     /// The token of the run that did the work.
     token: FencingToken,
     finished_at: ClockReading,
@@ -155,12 +157,14 @@ impl UnrecordedSuccesses {
         target: LockTarget,
         guard: LockGuard,
         completion: Completion,
+        period: Option<WallTime>,
         options: LockOptions,
         timeout: Duration,
     ) -> impl Future<Output = Recording> + Send + 'static {
         let config = &guard.state.config;
         let success = Arc::new(Success {
             completion,
+            period,
             token: guard.token(),
             finished_at: target.client.store.clock.now(),
             entry: Mutex::new(guard.id()),
@@ -249,9 +253,10 @@ impl Success {
         let finish = {
             let name = target.name.clone();
             let completion = self.completion.clone();
+            let period = self.period;
             move |snapshot: &Snapshot, now| {
-                let current = snapshot.readable(&name)?;
-                Ok(current.and_then(|current| once::finish(current, entry, &completion, now)))
+                let Some(current) = snapshot.readable(&name)? else { return Ok(None) };
+                Ok(once::finish_in_period(current, entry, period, &completion, now))
             }
         };
         let updated = target.record()?.update(update, finish).await?;
@@ -305,10 +310,12 @@ impl Success {
     }
 
     /// Asks [`once::is_superseded`] about the record in which this process has just acquired the
-    /// key.
+    /// key. A success is also superseded once the record has left its period (hazard H74).
     fn is_superseded(&self, target: &LockTarget) -> bool {
         let record = target.record().ok().and_then(|handle| handle.last_seen());
-        record.is_some_and(|record| once::is_superseded(&record, self.token))
+        record.is_some_and(|record| {
+            record.period_start() != self.period || once::is_superseded(&record, self.token)
+        })
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod once;
 mod one_process;
 mod options;
 mod outcomes;
+mod periods;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;

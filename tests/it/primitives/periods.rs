@@ -1,0 +1,387 @@
+//! Work that runs once in each period: early and late calls, long runs, and wrong clocks.
+
+mod world;
+mod year;
+
+use std::time::Duration;
+
+use leaselock::once::{Forget, Once, Run, Start};
+use leaselock::prune::{KeptReason, PruneOptions};
+use leaselock::{Break, ErrorKind, LockOptions, Result};
+use leaselock_test_support::bucket::{FailKind, Line};
+use tokio::task::JoinHandle;
+
+use self::world::{World, pass, time};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const YEAR_IN_SECONDS: i64 = 365 * 24 * 3600;
+
+const NIGHTLY: &str = "30 1 * * *";
+
+/// A world at a firing time of all schedules in these tests but the hourly one.
+fn world() -> World {
+    World::starting_at("2026-06-10T01:30:00Z")
+}
+
+#[track_caller]
+fn run_of(start: Result<Start>) -> Run {
+    match start.expect("starts") {
+        Start::Run(run) => run,
+        Start::Done(done) => panic!("done before: {done:?}"),
+    }
+}
+
+/// The start of a run's period, as in `06-10T01:30`.
+fn period_of(run: &Run) -> String {
+    run.guard().period().expect("has a period").start_text()[5..16].to_owned()
+}
+
+/// Lets the job succeed with its period as the result, unless it is done.
+async fn call(job: &Once) -> Result<String> {
+    match job.start().await? {
+        Start::Run(run) => {
+            let period = period_of(&run);
+            run.finish(&period).await?;
+            Ok(format!("ran {period}"))
+        }
+        Start::Done(done) => {
+            Ok(format!("done {}", done.require_result("job")?.deserialize::<String>()?))
+        }
+    }
+}
+
+async fn outcome(job: &Once) -> String {
+    call(job).await.expect("is run or done")
+}
+
+fn in_background(job: Once) -> JoinHandle<Result<Start>> {
+    tokio::spawn(async move { job.start().await })
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_period_succeeds_once_at_the_cost_of_one_more_write() {
+    let world = world();
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
+    pass(DAY).await;
+
+    let first = world.process(0).await;
+    assert_eq!(outcome(&first.job(NIGHTLY)).await, "ran 06-11T01:30");
+    let second = world.process(0).await;
+    assert_eq!(outcome(&second.job(NIGHTLY)).await, "done 06-11T01:30");
+
+    let cost = |counts: leaselock_test_support::bucket::Counts| (counts.reads(), counts.writes());
+    assert_eq!(cost(first.connection.counts()), (1, 3));
+    assert_eq!(cost(second.connection.counts()), (1, 0));
+    let info = first.job(NIGHTLY).inspect().await.expect("reads");
+    assert_eq!(info.history.len(), 2, "only the two runs: {:?}", info.history);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_is_seconds_early_waits_for_the_coming_period() {
+    let world = world();
+    outcome(&world.job(NIGHTLY).await).await;
+
+    world.pass_until(time("2026-06-11T01:29:25Z")).await;
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+
+    pass(10 * SECOND).await;
+    let run = run_of(world.job(NIGHTLY).await.try_start().await);
+    assert_eq!(period_of(&run), "06-11T01:30");
+    assert_eq!(world.now().as_second(), time("2026-06-11T01:30:00Z").as_second());
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_start_is_at_most_a_tenth_of_a_short_period() {
+    let world = world();
+    pass(52 * SECOND).await;
+    assert_eq!(outcome(&world.job("1m").await).await, "ran 06-10T01:30");
+    pass(3 * SECOND).await;
+    assert_eq!(outcome(&world.job("1m").await).await, "ran 06-10T01:31");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_is_hours_late_is_for_the_current_period() {
+    let world = world();
+    pass(23 * HOUR).await;
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
+    pass(HOUR).await;
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_period_waits_for_a_long_run_whose_own_waiters_get_its_result() {
+    let world = world();
+    let long = run_of(world.job("10m").await.start().await);
+    let slow = world.process(0).await;
+    let same = tokio::spawn({
+        let job = slow.job("10m");
+        async move { call(&job).await }
+    });
+    pass(10 * MINUTE).await;
+    let next = in_background(world.job("10m").await);
+    let refused = world.job("10m").await.try_start().await.expect_err("is busy");
+    pass(MINUTE).await;
+    assert_eq!(refused.holder().expect("names the run").token, long.guard().token());
+    assert!(!next.is_finished());
+
+    // The waiter of the same period does not see the record until the next one has begun.
+    slow.connection.set_line(Line::Hanging);
+    let result = period_of(&long);
+    long.finish(&result).await.expect("records");
+    let next = run_of(next.await.expect("no panic"));
+    slow.connection.set_line(Line::Up);
+
+    assert_eq!((period_of(&next).as_str(), next.guard().missed_periods()), ("06-10T01:40", 0));
+    assert_eq!(same.await.expect("no panic").expect("is done"), "done 06-10T01:30");
+    assert!(next.guard().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_repeats_a_failed_run_for_its_own_period_after_that_has_ended() {
+    let world = world();
+    let long = run_of(world.job("10m").await.start().await);
+    let waiter = in_background(world.job("10m").await);
+    pass(11 * MINUTE).await;
+
+    long.fail("exit 1").await.expect("releases");
+
+    let run = run_of(waiter.await.expect("no panic"));
+    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-10T01:30", 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overtaken_waiter_is_told_and_its_period_counts_as_missed() {
+    let world = world();
+    let long = run_of(world.job("10m").await.start().await);
+    let slow = world.process(0).await;
+    let waiter = in_background(slow.job("10m"));
+    pass(11 * MINUTE).await;
+
+    slow.connection.set_line(Line::Hanging);
+    long.fail("exit 1").await.expect("releases");
+    let next = run_of(world.job("10m").await.start().await);
+    assert_eq!((next.attempt(), next.guard().missed_periods()), (1, 1));
+    // The key is free again, so only its period keeps the waiter from running.
+    next.fail("exit 1").await.expect("releases");
+    slow.connection.set_line(Line::Up);
+
+    let error = waiter.await.expect("no panic").expect_err("is overtaken");
+    assert_eq!(error.kind(), ErrorKind::Busy);
+    assert!(error.to_string().contains("2026-06-10T01:40:00Z has already begun"), "{error}");
+    assert_eq!(world.job("10m").await.inspect().await.expect("reads").attempts, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_is_told_how_many_periods_had_no_success() {
+    let world = world();
+    outcome(&world.job(NIGHTLY).await).await;
+    pass(3 * DAY).await;
+    let run = run_of(world.job(NIGHTLY).await.start().await);
+    assert_eq!(run.guard().missed_periods(), 2);
+    run.fail("exit 1").await.expect("releases");
+
+    pass(DAY).await;
+    let run = run_of(world.job(NIGHTLY).await.start().await);
+    assert_eq!(run.guard().missed_periods(), 3);
+    run.finish(&()).await.expect("records");
+
+    pass(DAY).await;
+    assert_eq!(run_of(world.job(NIGHTLY).await.start().await).guard().missed_periods(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_schedule_runs_as_soon_as_its_period_starts_later_than_the_last() {
+    let world = world();
+    pass(2 * HOUR).await;
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
+    assert_eq!(outcome(&world.job("@daily").await).await, "done 06-10T01:30");
+    assert_eq!(outcome(&world.job("@hourly").await).await, "ran 06-10T03:00");
+    // A host that still has the old schedule does not run the job again.
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T03:00");
+
+    pass(DAY).await;
+    let run = run_of(world.job("@daily").await.start().await);
+    assert_eq!((period_of(&run).as_str(), run.guard().missed_periods()), ("06-11T00:00", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_that_is_a_year_off_goes_by_the_clock_of_the_store() {
+    for ahead in [YEAR_IN_SECONDS, -YEAR_IN_SECONDS] {
+        let world = world();
+        let wrong = world.process(ahead).await.job(NIGHTLY);
+        assert_eq!(outcome(&wrong).await, "ran 06-10T01:30");
+        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+
+        pass(DAY).await;
+        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
+        assert_eq!(outcome(&wrong).await, "done 06-11T01:30");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_that_is_minutes_off_runs_the_period_for_which_it_was_started() {
+    let world = world();
+    outcome(&world.job(NIGHTLY).await).await;
+
+    // Its own cron starts a host that is ahead.
+    pass(DAY - 2 * MINUTE).await;
+    assert_eq!(outcome(&world.process(120).await.job(NIGHTLY)).await, "ran 06-11T01:30");
+    // A scheduler with the right time starts a host that is behind.
+    pass(DAY + 2 * MINUTE).await;
+    assert_eq!(outcome(&world.process(-120).await.job(NIGHTLY)).await, "ran 06-12T01:30");
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
+    for has_run in [true, false] {
+        let world = world();
+        let wrong = world.process(YEAR_IN_SECONDS).await.job(NIGHTLY);
+        let run = run_of(wrong.options(LockOptions::new().store_clock(false)).start().await);
+        if has_run {
+            run.finish(&()).await.expect("records");
+        } else {
+            run.abandon().await.expect("releases");
+        }
+
+        let job = world.job(NIGHTLY).await;
+        let error = call(&job).await.expect_err("is refused");
+        assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+        assert!(error.to_string().contains("starts at 2027-06-10T01:30:00Z"), "{error}");
+
+        job.forget(Forget::force()).await.expect("forgets");
+        assert_eq!(outcome(&job).await, "ran 06-10T01:30");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_success_is_not_recorded_for_the_next_period() {
+    let world = world();
+    let late = run_of(world.job("10m").await.start().await);
+    let other = world.job("10m").await;
+    other.break_lease(Break::force().now()).await.expect("breaks");
+    pass(10 * MINUTE).await;
+    run_of(other.start().await).fail("exit 1").await.expect("releases");
+
+    let error = late.finish(&"late".to_owned()).await.expect_err("is too late");
+
+    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert_eq!(outcome(&other).await, "ran 06-10T01:40");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unrecorded_success_never_stands_in_for_the_next_period() {
+    for has_other_host_come in [false, true] {
+        let world = world();
+        let process = world.process(0).await;
+        let job = process.job("10m");
+        let run = run_of(job.start().await);
+        process.connection.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+        let error = run.finish(&"late".to_owned()).await.expect_err("is refused");
+        assert_eq!(error.kind(), ErrorKind::Unconfirmed);
+        process.connection.fail_next_puts(0, FailKind::BeforeDenied);
+
+        world.pass_until(time("2026-06-10T01:40:00Z")).await;
+        if has_other_host_come {
+            run_of(world.job("10m").await.start().await).fail("exit 1").await.expect("releases");
+        }
+        let next = run_of(job.start().await);
+
+        // Unless the record has moved on, the success is first recorded for its own period.
+        assert_eq!(period_of(&next), "06-10T01:40");
+        assert_eq!(next.guard().missed_periods(), u32::from(has_other_host_come));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_attempt_is_used_up_by_a_failure_or_a_crash_until_the_next_period() {
+    let world = world();
+    let job = async || world.job(NIGHTLY).await.max_attempts(1);
+    run_of(job().await.start().await).fail("exit 1").await.expect("releases");
+    assert_eq!(call(&job().await).await.expect_err("gives up").kind(), ErrorKind::GaveUp);
+
+    pass(DAY).await;
+    for is_called_again in [true, false] {
+        let crashing = world.process(0).await;
+        let run = run_of(crashing.job(NIGHTLY).max_attempts(1).start().await);
+        crashing.connection.set_line(Line::Down);
+        drop(run);
+        if is_called_again {
+            assert_eq!(call(&job().await).await.expect_err("gives up").kind(), ErrorKind::GaveUp);
+        }
+        pass(DAY).await;
+    }
+
+    // The last crash only gets on record now, but does not count for this period.
+    let run = run_of(job().await.try_start().await);
+    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-13T01:30", 1));
+    assert_eq!(run.guard().previous().expect("is known").ended.as_str(), "expired");
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_are_spaced_within_a_period_but_not_across_its_end() {
+    let world = world();
+    let job = async || world.job("10m").await.retry_after(7 * MINUTE);
+    run_of(job().await.start().await).fail("exit 1").await.expect("releases");
+    assert_eq!(job().await.try_start().await.expect_err("is early").kind(), ErrorKind::Busy);
+
+    let second = run_of(job().await.start().await);
+    assert!(world.now() >= time("2026-06-10T01:37:00Z"));
+    assert_eq!((period_of(&second).as_str(), second.attempt()), ("06-10T01:30", 2));
+    second.fail("exit 1").await.expect("releases");
+    let third = in_background(job().await);
+
+    world.pass_until(time("2026-06-10T01:40:00Z")).await;
+    let next = run_of(job().await.try_start().await);
+    assert_eq!((period_of(&next).as_str(), next.attempt()), ("06-10T01:40", 1));
+    assert_eq!(third.await.expect("no panic").expect_err("is overtaken").kind(), ErrorKind::Busy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hosts_that_begin_a_period_together_run_it_once_although_answers_get_lost() {
+    let world = world();
+    for period in ["06-10T01:30", "06-11T01:30"] {
+        let mut calls = Vec::new();
+        for _ in 0..3 {
+            let process = world.process(0).await;
+            process.connection.fail_next_puts(1, FailKind::AfterGeneric);
+            calls.push(tokio::spawn(async move { outcome(&process.job(NIGHTLY)).await }));
+        }
+        let mut outcomes = futures::future::try_join_all(calls).await.expect("no panic");
+        outcomes.sort();
+        assert_eq!(outcomes, ["done", "done", "ran"].map(|word| format!("{word} {period}")));
+        pass(DAY).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_is_either_scheduled_or_not() {
+    let world = world();
+    let plain = world.process(0).await.store.once("job");
+    let scheduled = world.job(NIGHTLY).await;
+    run_of(plain.start().await).finish(&()).await.expect("records");
+    assert_eq!(scheduled.start().await.expect_err("is refused").kind(), ErrorKind::WrongKind);
+
+    plain.forget(Forget::force()).await.expect("forgets");
+    run_of(scheduled.start().await).fail("exit 1").await.expect("releases");
+    assert_eq!(plain.start().await.expect_err("is refused").kind(), ErrorKind::WrongKind);
+    assert_eq!(outcome(&scheduled).await, "ran 06-10T01:30");
+    assert_eq!(plain.start().await.expect_err("is refused").kind(), ErrorKind::WrongKind);
+
+    let refused = scheduled.retention(DAY).start().await.expect_err("is refused");
+    assert_eq!(refused.kind(), ErrorKind::InvalidOptions);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pruning_keeps_the_record_of_a_period() {
+    let world = world();
+    run_of(world.job("@yearly").await.start().await).abandon().await.expect("releases");
+    pass(60 * DAY).await;
+
+    let store = world.process(0).await.store;
+    let report = store.prune("", &PruneOptions::new().older_than(DAY)).await.expect("prunes");
+
+    assert_eq!(report.kept.get(&KeptReason::ResultForever), Some(&1), "{report:?}");
+}
