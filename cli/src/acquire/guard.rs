@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use leaselock::inspect::PastHolder;
 use leaselock::once::Run;
+use leaselock::schedule::Period;
 use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
 use crate::acquire::shards::ShardSet;
@@ -103,6 +104,12 @@ impl AnyGuard {
             Self::Run(run) => Some(run.attempt()),
             Self::Lock(_) | Self::Locks(_) | Self::Shards(_) => None,
         }
+    }
+
+    /// With `--once-per`: the run's period, and how many before it have had no success.
+    pub(crate) fn period(&self) -> Option<(&Period, u32)> {
+        let Self::Run(run) = self else { return None };
+        Some((run.guard().period()?, run.guard().missed_periods()))
     }
 
     /// Completes when the work should make way. For locks, that is when another process waits for

@@ -89,6 +89,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         ))
         .hint("check that every variable in the key is set"));
     }
+    // A wrong schedule is reported before the store is opened, which may be slow or fail.
+    let is_scheduled = args.schedule.parse()?.is_some();
     // Four stores need three for a majority, so they survive one failure just as three do, and have
     // one more store that can fail. No store at all means the single default store.
     if stores > 1 && stores.is_multiple_of(2) {
@@ -110,6 +112,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         (args.exclusive, "--exclusive"),
         (args.limit.is_some(), "--limit"),
         (args.shards.is_some(), "--shards"),
+        (is_scheduled, "--once-per"),
         (args.once, "--once"),
         (args.identity.is_some(), "--identity"),
     ] {
@@ -204,7 +207,11 @@ impl AcquireRequest {
         // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`,
         // so the order of these tests does not matter.
         if args.once {
-            let once = store.once(name).options(options);
+            let once = match args.schedule.parse()? {
+                Some(schedule) => store.once_per(name, schedule),
+                None => store.once(name),
+            };
+            let once = once.options(options);
             let mut once = once.trust_key(args.trust_key).record_timeout(args.max_pause);
             if let Some(time) = args.retention {
                 once = once.retention(time);

@@ -8,8 +8,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use clap::{ArgGroup, Args, ValueEnum};
 use leaselock::HolderId;
+use leaselock::schedule::Schedule;
 
 use super::values::{DEFAULT_TTL, duration, holder, not_empty};
 use crate::output::exit;
@@ -101,6 +103,29 @@ impl OwnerArgs {
     }
 }
 
+/// The schedule of work that runs once in each period.
+#[derive(Args, Debug, Default)]
+pub(crate) struct ScheduleArgs {
+    /// Like --once, but the work succeeds once in each period, from one firing time of SCHEDULE to
+    /// the next. SCHEDULE is a cron expression such as '30 1 * * *', a word such as @daily, or a
+    /// duration such as 10m
+    #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
+    once_per: Option<String>,
+
+    /// With --once-per: the time zone of SCHEDULE, such as Europe/Berlin. The host's own zone is
+    /// never used, because all hosts have to agree [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
+}
+
+impl ScheduleArgs {
+    /// The schedule of `--once-per`, if that is given.
+    pub(crate) fn parse(&self) -> leaselock::Result<Option<Schedule>> {
+        let parse = |text| Schedule::parse(text, self.zone.as_deref());
+        self.once_per.as_deref().map(parse).transpose()
+    }
+}
+
 #[derive(Args, Debug, Default)]
 #[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "shards", "once"]))]
 pub(crate) struct RunArgs {
@@ -124,7 +149,7 @@ pub(crate) struct RunArgs {
     /// process is waiting for the lock
     #[arg(long, value_name = "DUR", value_parser = duration)]
     // Whoever waits for a key wants the same work, so yielding would only start it again.
-    #[arg(conflicts_with = "once")]
+    #[arg(conflicts_with_all = ["once", "once_per"])]
     pub(crate) yield_after: Option<Duration>,
 
     /// Hold LOCK as a reader: together with other --shared commands, but never with an --exclusive
@@ -162,12 +187,16 @@ pub(crate) struct RunArgs {
 
     /// Run CMD only if this work has not yet succeeded on any host, and otherwise exit with 0. LOCK
     /// is then a key: a name that you choose for the piece of work, such as payments/42
-    #[arg(long)]
+    // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
+    #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     pub(crate) once: bool,
+
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleArgs,
 
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
     /// After that time, a call with the same key runs CMD again, and `leaselock prune` may delete
-    /// the key [default: forever]
+    /// the key. For a job that should run every day, use --once-per instead [default: forever]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
 
@@ -288,8 +317,12 @@ pub(crate) struct HoldArgs {
 
     /// Treat LOCK as a key: a name for a piece of work that must succeed only once. The first event
     /// is `held` if your program should do the work, or `done` if the work has succeeded before
-    #[arg(long)]
+    // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
+    #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     pub(crate) once: bool,
+
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleArgs,
 
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
     /// After that time, a call with the same key runs the work again, and `leaselock prune` may

@@ -75,12 +75,13 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
 /// clap's `requires` is not enough: it is waived if the missing option conflicts with any that is
 /// given. So `--retention 1h --fair` would pass, and run the work each time.
 pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
-    const DEPENDENCIES: [(&str, &str); 7] = [
+    const DEPENDENCIES: [(&str, &str); 8] = [
         ("retention", "once"),
         ("max-attempts", "once"),
         ("retry-after", "once"),
         ("fingerprint", "once"),
         ("trust-key", "once"),
+        ("zone", "once-per"),
         ("permits", "limit"),
         ("every", "watch"),
     ];
@@ -93,7 +94,8 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
             && matches.value_source(&name) == Some(ValueSource::CommandLine)
     };
     for (option, needed) in DEPENDENCIES {
-        if is_given(option) && !is_given(needed) {
+        let is_implied = needed == "once" && is_given("once-per");
+        if is_given(option) && !is_given(needed) && !is_implied {
             return Err(CliError::new(
                 exit::USAGE,
                 format!("--{option} works only with --{needed}"),

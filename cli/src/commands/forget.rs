@@ -56,6 +56,7 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
                     done.token
                 )
             }
+            (None, 0) => "its period is".to_owned(),
             (None, 1) => "1 failed attempt is".to_owned(),
             (None, several) => format!("{several} failed attempts are"),
         };
@@ -76,6 +77,11 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
         let question = "The next caller will begin with attempt 1.\nForget the failed attempts?";
         let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
         return Ok(is_confirmed.then_some(failure.token));
+    }
+    if info.state == LockState::Free && info.period.is_some() {
+        let question = "The next caller will begin the current period anew.\nForget this period?";
+        let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+        return Ok(info.token.filter(|_| is_confirmed));
     }
     let Some(done) = &info.done else {
         // An unreadable record may well have a success. It needs an operator, so a script must not

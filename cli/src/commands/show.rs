@@ -3,9 +3,12 @@
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
-use leaselock::inspect::{Completed, HolderInfo, Kind, LockInfo, PastHolder, WaiterInfo};
+use leaselock::inspect::{
+    Completed, HolderInfo, Kind, LockInfo, PastHolder, PeriodInfo, WaiterInfo,
+};
 
 use crate::args::{GlobalArgs, ShowArgs};
+use crate::clock;
 use crate::commands::lookup::{self, Namespace};
 use crate::config::open;
 use crate::output::exit::CliError;
@@ -53,6 +56,9 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
         lines.push(field("written", &time_and_age(time)));
     }
 
+    if let Some(period) = &info.period {
+        lines.extend(period_lines(period));
+    }
     for holder in &info.holders {
         lines.extend(holder_lines(holder, kind));
     }
@@ -66,11 +72,30 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
         lines.push(field("payload", &format::printable(&payload.to_json())));
     }
     if let Some(done) = &info.done {
-        lines.extend(done_lines(done));
+        lines.extend(done_lines(done, info.period.is_some()));
     }
     if !info.history.is_empty() {
         lines.push("history".to_owned());
         lines.extend(info.history.iter().map(past_holder_line));
+    }
+    lines
+}
+
+/// The latest period in which a key of `--once-per` was called. We say if it is over, or the state
+/// `done` would look healthy for a job that nothing starts any more.
+fn period_lines(period: &PeriodInfo) -> Vec<String> {
+    let start = humantime::format_rfc3339_seconds(period.start);
+    let end = if clock::age(period.end).is_zero() {
+        humantime::format_rfc3339_seconds(period.end).to_string()
+    } else {
+        time_and_age(period.end)
+    };
+    let mut lines = vec![
+        field("period", &format!("{start} to {end}")),
+        field("  schedule", &format::printable(&period.schedule)),
+    ];
+    if period.missed > 0 {
+        lines.push(field("  missed", &format!("{} before this one", period.missed)));
     }
     lines
 }
@@ -133,9 +158,13 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
 }
 
 /// The success of a key of `--once`. Its retention is how long it keeps the work from running
-/// again. Without one, that lasts until someone uses `forget`.
-fn done_lines(done: &Completed) -> Vec<String> {
-    let kept = done.retention.map_or_else(|| "forever".to_owned(), format::exact_duration);
+/// again. Without one, that lasts until the next period, or until someone uses `forget`.
+fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
+    let kept = match done.retention {
+        Some(retention) => format::exact_duration(retention),
+        None if has_period => "for its period".to_owned(),
+        None => "forever".to_owned(),
+    };
     // A success is recorded even if its result could not be stored, and then says why.
     let result = match &done.result {
         Some(result) => result.to_json(),

@@ -1,5 +1,5 @@
 //! The log of `-v` and `LEASELOCK_LOG`: the library's `tracing` events, on stderr. Without them,
-//! we print only the library's alerts about the check of the store.
+//! we print only the library's alerts about the check of the store and about schedules.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -15,6 +15,8 @@ use crate::output::stderr;
 /// The target of the library's events about a store that has failed the repeat of its check, whose
 /// check is long overdue, or that is a replica. The job goes on, so nothing else would tell the user.
 const STORE_CHECK_TARGET: &str = "leaselock::store_check";
+/// The target of its events about missed periods, a changed schedule or a wrong clock.
+const SCHEDULE_TARGET: &str = "leaselock::schedule";
 
 /// Starts the log if it is asked for, or else only the alerts.
 ///
@@ -45,9 +47,12 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints the events of [`STORE_CHECK_TARGET`] like the command's own messages, even with `-q`.
+/// Prints the events of [`STORE_CHECK_TARGET`] and [`SCHEDULE_TARGET`] like the command's own
+/// messages, even with `-q`.
 fn start_alerts() {
-    let filter = Targets::new().with_target(STORE_CHECK_TARGET, LevelFilter::WARN);
+    let filter = Targets::new()
+        .with_target(STORE_CHECK_TARGET, LevelFilter::WARN)
+        .with_target(SCHEDULE_TARGET, LevelFilter::WARN);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

@@ -127,6 +127,8 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::GaveUp => (GAVE_UP, None),
+        // A later period of `--once-per` has come first. The commands handle a busy lock themselves.
+        ErrorKind::Busy => (BUSY, None),
         ErrorKind::Lost => (LOST, None),
         // The store did not respond, or only with errors, until the library gave up retrying.
         ErrorKind::Unavailable => (
@@ -161,9 +163,8 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::OutsideRoot => {
             (CONFIGURATION, Some("remove the link, or name the real directory in --store"))
         }
-        // Kinds that a command should have handled itself, such as `Busy`, that it should never
-        // meet, such as `Fenced`, or that the library adds later. The user can do nothing about any
-        // of them.
+        // Kinds that a command should never meet, such as `Fenced`, or that the library adds later.
+        // The user can do nothing about any of them.
         _ => (INTERNAL, None),
     }
 }

@@ -145,6 +145,15 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_ATTEMPT", guard.attempt().map(|number| number.to_string()));
     }
 
+    /// Tells the child of `--once-per` its period. Other runs do not remove the variables, so that
+    /// they stay valid under an inner lock.
+    pub(super) fn set_period(&mut self, guard: &AnyGuard) {
+        let Some((period, missed)) = guard.period() else { return };
+        self.set("LEASELOCK_PERIOD", period.start_text());
+        self.set("LEASELOCK_PERIOD_END", period.end_text());
+        self.set("LEASELOCK_MISSED_PERIODS", missed.to_string());
+    }
+
     /// Tells the child of a shard worker which shards to work on, one number a line. For any other
     /// guard the variable is removed.
     pub(super) fn set_shards(&mut self, guard: &AnyGuard) {

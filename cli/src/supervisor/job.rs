@@ -180,6 +180,7 @@ impl Job<'_> {
         }
         environment.set_previous_holder(guard);
         environment.set_attempt(guard);
+        environment.set_period(guard);
         environment.set_shards(guard);
         environment.into_changes()
     }

@@ -65,6 +65,7 @@ mod once;
 mod one_host;
 mod outcomes;
 mod pause;
+mod periods;
 mod process_limit;
 mod prompt;
 mod prune;

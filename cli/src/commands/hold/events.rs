@@ -27,6 +27,11 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     if let Some(number) = guard.attempt() {
         event["attempt"] = number.into();
     }
+    if let Some((period, missed)) = guard.period() {
+        event["period"] = period.start_text().into();
+        event["period_end"] = period.end_text().into();
+        event["missed_periods"] = missed.into();
+    }
     // Several locks have a token each. `token` is then `null`, and this object has them by name.
     if let Some(tokens) = tokens.to_json() {
         event["tokens"] = tokens;

@@ -54,6 +54,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         limit: args.limit,
         fair: args.fair,
         once: args.once,
+        schedule: args.schedule,
         retention: args.retention,
         max_attempts: args.max_attempts,
         retry_after: args.retry_after,

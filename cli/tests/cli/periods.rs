@@ -1,0 +1,131 @@
+//! `run --once-per`. The library's tests have the early and late calls, in virtual time.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Output, Stdio};
+
+use serde_json::Value;
+
+use crate::schema::Schema;
+use crate::support::{Sandbox, assert_code, finish, stderr, stdout};
+
+/// Ten years, so that no period ends during a test.
+const DECADE: &str = "3650d";
+
+/// Prints what the job is told.
+const JOB: &str = "echo $LEASELOCK_PERIOD $LEASELOCK_PERIOD_END $LEASELOCK_MISSED_PERIODS";
+
+fn arguments<'a>(options: &[&'a str], script: &'a str) -> Vec<&'a str> {
+    [&["-q", "run", "--once-per"], options, &["a", "--", "sh", "-c", script]].concat()
+}
+
+fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
+    sandbox.output(&arguments(options, script))
+}
+
+#[test]
+fn job_is_told_its_period_and_runs_once_in_it() {
+    let sandbox = Sandbox::new();
+    let options = [DECADE, "--zone", "Asia/Kolkata"];
+
+    let first = run(&sandbox, &options, JOB);
+    let second = run(&sandbox, &options, JOB);
+
+    let told = stdout(&first);
+    let [start, end, "0"] = told.split_whitespace().collect::<Vec<_>>()[..] else {
+        panic!("{told:?} {}", stderr(&first))
+    };
+    assert!(start < end && [start, end].iter().all(|time| time.ends_with("T00:00:00+05:30")));
+    assert_code(&second, 0);
+    assert_eq!([stdout(&second), stderr(&second), stderr(&first)], ["", "", ""]);
+
+    Schema::read().check("lock", &sandbox.show("a"));
+    let shown = stdout(&sandbox.output(&["show", "a"]));
+    assert!(shown.contains("  schedule  3650d (Asia/Kolkata)\n"), "{shown}");
+    assert!(shown.contains("for its period"), "{shown}");
+}
+
+#[test]
+fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
+    let sandbox = Sandbox::new();
+    assert_code(&run(&sandbox, &[DECADE], "exit 3"), 3);
+    // As if the failure had been in another schedule's period, which ended in 1970.
+    let record = sandbox.object("a.once");
+    let mut json: Value = serde_json::from_str(&record.text()).unwrap();
+    json["period"]["start"] = "1970-01-01T00:00:00Z".into();
+    json["period"]["end"] = "1970-01-02T00:00:00Z".into();
+    json["period"]["schedule"] = "@daily".into();
+    record.write(json.to_string());
+
+    let output = run(&sandbox, &[DECADE], "echo $LEASELOCK_MISSED_PERIODS");
+
+    let missed: u32 = stdout(&output).trim().parse().unwrap();
+    let text = stderr(&output);
+    assert!(missed >= 5, "{missed}");
+    assert!(text.contains(&format!("leaselock: a: no success in the {missed} periods")), "{text}");
+    assert!(text.contains(r#"a: the schedule has changed from "@daily" to "3650d""#), "{text}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
+fn host_whose_clock_is_far_ahead_warns_and_leaves_the_record_in_the_present() {
+    let sandbox = Sandbox::new();
+    let twenty_years = format!("{} 0", 20 * 365 * 24 * 3_600_000_u64);
+    let mut wrong = sandbox.leaselock(&arguments(&[DECADE], JOB));
+
+    let output = finish(wrong.env("LEASELOCK_TEST_CLOCK", twenty_years));
+
+    assert_code(&output, 0);
+    assert!(stderr(&output).contains("going by the store's"), "{}", stderr(&output));
+    let next = run(&sandbox, &[DECADE], JOB);
+    assert_code(&next, 0);
+    assert_eq!(stdout(&next), "");
+}
+
+#[test]
+fn single_attempt_is_not_repeated_until_it_is_forgotten() {
+    let sandbox = Sandbox::new();
+    let options = [DECADE, "--max-attempts", "1"];
+    assert_code(&run(&sandbox, &options, "exit 3"), 3);
+
+    let refused = run(&sandbox, &options, JOB);
+    assert_code(&refused, 123);
+    assert_eq!(stdout(&refused), "");
+
+    assert_code(&sandbox.output(&["forget", "a", "--force"]), 0);
+    assert_ne!(stdout(&run(&sandbox, &options, JOB)), "");
+}
+
+#[test]
+fn wrong_options_are_refused_before_anything_is_stored() {
+    let sandbox = Sandbox::new();
+    for (options, word) in [
+        (&["61 * * * *"][..], "61"),
+        (&["@daily", "--zone", "Europe/Atlantis"], "Atlantis"),
+        (&["@daily", "--retention", "1d"], "--retention"),
+        (&["@daily", "--shared"], "--shared"),
+        (&["@daily", "--yield-after", "1s"], "--yield-after"),
+        (&["@daily", "b"], "--once-per works with one LOCK"),
+    ] {
+        let output = run(&sandbox, options, JOB);
+        assert_code(&output, 64);
+        assert!(stderr(&output).contains(word), "{}", stderr(&output));
+    }
+    assert_code(&sandbox.output(&["run", "--zone", "UTC", "a", "--", "true"]), 64);
+    assert_eq!(sandbox.stored(), [""; 0]);
+}
+
+#[test]
+fn hold_tells_the_period_in_its_event() {
+    let sandbox = Sandbox::new();
+    let mut command = sandbox.leaselock(&["hold", "--once-per", DECADE, "a"]);
+    let mut hold = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(hold.stdout.take().unwrap()).lines();
+
+    let held: Value = serde_json::from_str(&events.next().unwrap().unwrap()).unwrap();
+    writeln!(hold.stdin.as_mut().unwrap(), "finish").unwrap();
+
+    assert!(hold.wait().unwrap().success());
+    Schema::read().check("event", &held);
+    assert!(held["period"].as_str().unwrap().ends_with("T00:00:00+00:00"), "{held}");
+    assert_eq!(stdout(&run(&sandbox, &[DECADE], JOB)), "");
+}
