@@ -54,6 +54,7 @@ from ._leaselock import (
     Latch as Latch,
     Lock as Lock,
     Objects as Objects,
+    Period as Period,
     Polling as Polling,
     PruneProgress as PruneProgress,
     Quorum as Quorum,

@@ -34,15 +34,17 @@ ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, Caller], ...]] = ContextVar("l
 
 
 class Once(NativeOnce):
-    """Work that runs once per key. `Store.once` makes it.
+    """Work that runs once per key. `Store.once` and `Store.once_per` make it.
 
     Pass your function to `run`, or decorate the function with this object. The
     first call that succeeds records its result in the store. Later calls with
     the same key get that result without running the work.
     """
 
-    def __init__(self, store: Store, key: str, **options: Any) -> None:
+    def __init__(self, store: Store, key: str, schedule: tuple[str, str | None] | None = None, /, **options: Any) -> None:
         self._store = store
+        # The arguments `schedule` and `zone` of `Store.once_per`.
+        self._schedule = schedule
         self._options = options
         # Whether the decorator has made the key from a template.
         self._is_filled_in = False
@@ -50,7 +52,7 @@ class Once(NativeOnce):
     def __reduce__(self) -> tuple[Any, ...]:
         import functools
 
-        return functools.partial(self._store.once, self.key, **self._options), ()
+        return functools.partial(Once, self._store, self.key, self._schedule, **self._options), ()
 
     def run(self, work: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
         """Call `work` with the arguments, unless it has already succeeded.
@@ -173,7 +175,7 @@ class Once(NativeOnce):
             request = options["fingerprint"](*arguments, **named)
             # As an option, None would mean "no fingerprint", and match every request.
             options["fingerprint"] = "null" if request is None else request
-        return Once(self._store, key, **options)
+        return Once(self._store, key, self._schedule, **options)
 
     def _check_key(self) -> None:
         """Refuse a key that identifies nothing. The native `start` calls this."""

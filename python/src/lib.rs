@@ -55,6 +55,7 @@ mod _leaselock {
             lock::Lock,
             objects::Objects,
             once::NativeOnce,
+            period::Period,
             prune::PruneProgress,
             run::Run,
             session::Session,

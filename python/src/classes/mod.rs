@@ -20,6 +20,7 @@ pub(crate) mod leased;
 pub(crate) mod lock;
 pub(crate) mod objects;
 pub(crate) mod once;
+pub(crate) mod period;
 pub(crate) mod prune;
 mod quorum;
 pub(crate) mod run;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leaselock::once::Start;
+use leaselock::schedule::Schedule;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -41,6 +42,7 @@ pub(crate) struct NativeOnce {
     /// The key of the work.
     #[pyo3(get)]
     key: String,
+    schedule: Option<Schedule>,
     options: Options,
 }
 
@@ -48,7 +50,11 @@ impl NativeOnce {
     /// Builds the library's object anew for each call, so that this one works in a forked child.
     fn build(&self, py: Python<'_>) -> PyResult<leaselock::once::Once> {
         let store = self.store.get_or_reopen(py)?;
-        let mut once = store.once(&self.key).options(self.options.for_library(py)?);
+        let once = match &self.schedule {
+            Some(schedule) => store.once_per(&self.key, schedule.clone()),
+            None => store.once(&self.key),
+        };
+        let mut once = once.options(self.options.for_library(py)?);
         if let Some(time) = self.options.retention {
             once = once.retention(time);
         }
@@ -68,11 +74,12 @@ impl NativeOnce {
 #[pymethods]
 impl NativeOnce {
     #[new]
-    #[pyo3(signature = (store, key, **options))]
+    #[pyo3(signature = (store, key, schedule = None, /, **options))]
     fn new(
         py: Python<'_>,
         store: &Store,
         key: String,
+        schedule: Option<(String, Option<String>)>,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Self> {
         let options = Options::parse(options, ONCE_OPTIONS)?;
@@ -85,7 +92,10 @@ impl NativeOnce {
             let message = "pass both encode and decode, so that later callers get the same result";
             return Err(PyTypeError::new_err(message));
         }
-        Ok(Self { store: Arc::clone(&store.shared), key, options })
+
+        let schedule = schedule.map(|(text, zone)| Schedule::parse(&text, zone.as_deref()));
+        let schedule = schedule.transpose().map_err(errors::from_library)?;
+        Ok(Self { store: Arc::clone(&store.shared), key, schedule, options })
     }
 
     /// Begins an attempt at the work. Use it instead of `run` if your work is

@@ -19,6 +19,7 @@ use crate::calls::call::Call;
 use crate::classes::fence::{self, Fence};
 use crate::classes::leased::{Leased, WorkOutcome};
 use crate::classes::objects::Objects;
+use crate::classes::period::Period;
 use crate::convert::marks::Mark;
 use crate::convert::options::Options;
 use crate::convert::{errors, once_result, values};
@@ -49,6 +50,14 @@ pub(crate) struct Run {
     #[pyo3(get)]
     attempt: u32,
     previous: Option<PastHolder>,
+    /// The `Period` for which the work runs, if it comes from `Store.once_per`.
+    /// Otherwise None.
+    #[pyo3(get)]
+    period: Option<Period>,
+    /// How many periods in a row have had no success just before this one.
+    /// It is 0 without a schedule.
+    #[pyo3(get)]
+    missed_periods: u32,
     options: Options,
     store: Arc<SharedStore>,
     lease: Arc<LeaseView>,
@@ -70,6 +79,8 @@ impl Run {
             token: run.guard().token().get(),
             attempt: run.attempt(),
             previous: run.guard().previous(),
+            period: run.guard().period().cloned().map(Period::from),
+            missed_periods: run.guard().missed_periods(),
             options,
             store,
             lease: Arc::clone(&lease),

@@ -281,6 +281,37 @@ impl Store {
         Ok(class.call((slf, key), options)?.unbind())
     }
 
+    /// Returns a `Once` whose work succeeds once in each period of `schedule`.
+    /// A period lasts from one firing time to the next. leaselock starts
+    /// nothing: let your scheduler call `run`, on as many hosts as you like.
+    /// Runs never overlap, and each finds its period in `Run.period`.
+    ///
+    /// A call up to 30 seconds before a firing time, and within a tenth of the
+    /// period, waits for that time beyond its `timeout`. A call that is still
+    /// waiting when a later period begins gets the result of its own period, or
+    /// raises `Timeout` if none is known.
+    ///
+    /// - schedule: a cron expression such as "30 1 * * *", a word such as
+    ///   "@daily", or a duration such as "10m".
+    /// - zone: the name of the schedule's time zone, such as "Europe/Berlin".
+    ///   The default is UTC and not the host's zone, because hosts must agree.
+    /// - `Store.once` explains the other options. Attempts count within a
+    ///   period, and there is no `retention`.
+    #[pyo3(
+        signature = (key, schedule, *, zone = None, **options),
+        text_signature = "($self, key, schedule, *, zone=None, **options)",
+    )]
+    fn once_per(
+        slf: &Bound<'_, Self>,
+        key: &str,
+        schedule: &str,
+        zone: Option<&str>,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let class = slf.py().import("leaselock._once")?.getattr("Once")?;
+        Ok(class.call((slf, key, (schedule, zone)), options)?.unbind())
+    }
+
     /// Opens a `Session`, which is one lease that many locks share. If you hold
     /// a hundred locks through a session, leaselock renews only that one lease
     /// instead of a hundred. Use the session in a `with` block, or `close` it.

@@ -1,0 +1,77 @@
+"""Work that runs once in each period. The library's own tests have the early and late calls."""
+
+import asyncio
+import pickle
+from datetime import timedelta
+
+import pytest
+
+import leaselock
+from leaselock.testing import FakeStore
+
+#: So long that no period ends during a test.
+DECADE = "3650d"
+
+
+def never():
+    raise AssertionError("the work must not run")
+
+
+def test_decorated_work_is_told_its_period_and_runs_once_in_it(url):
+    periods = []
+
+    @leaselock.open(url).once_per("nightly", DECADE, zone="Asia/Kolkata")
+    def nightly(guard):
+        periods.append(guard.period)
+        return len(periods)
+
+    assert [nightly(), nightly()] == [1, 1]
+    [period] = periods
+    assert period.end - period.start == timedelta(days=3650)
+    assert (period.start.hour, period.start.utcoffset()) == (0, timedelta(hours=5, minutes=30))
+    assert str(period) == period.start.isoformat()
+
+
+def test_later_period_runs_again_and_is_told_of_the_missed_ones():
+    with FakeStore() as fake:
+        job = fake.store.once_per("job", DECADE)
+        job.run(lambda: 1)
+        fake.advance(timedelta(days=3 * 3650))
+
+        with job.start() as run:
+            assert run.missed_periods == 2
+            run.finish(2)
+        assert job.run(never) == 2
+        assert job.inspect()["period"]["missed"] == 2
+
+
+def test_coroutine_and_pickle_keep_the_schedule(store):
+    async def work():
+        return "first"
+
+    job = pickle.loads(pickle.dumps(store.once_per("job", DECADE, zone="Europe/Berlin", ttl=60)))
+
+    assert asyncio.run(job.run_async(work)) == "first"
+    assert job.inspect()["period"]["schedule"] == "3650d (Europe/Berlin)"
+    with pytest.raises(leaselock.WrongKind):
+        store.once("job").run(never)
+
+
+def test_single_attempt(store):
+    job = store.once_per("job", DECADE, max_attempts=1)
+    with pytest.raises(ZeroDivisionError):
+        job.run(lambda: 1 / 0)
+    with pytest.raises(leaselock.GaveUp):
+        job.run(never)
+
+
+def test_run_without_a_schedule_has_no_period(store):
+    with store.once("job").start() as run:
+        assert (run.period, run.missed_periods) == (None, 0)
+        run.finish(None)
+
+
+@pytest.mark.parametrize(("schedule", "zone"), [("61 * * * *", None), ("@daily", "Europe/Atlantis")])
+def test_wrong_schedule_is_refused_at_once(store, schedule, zone):
+    with pytest.raises(leaselock.InvalidOptions):
+        store.once_per("job", schedule, zone=zone)
