@@ -10,6 +10,7 @@ import json
 import os
 import pathlib
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -25,6 +26,7 @@ import yaml
 RECIPES = pathlib.Path(__file__).resolve().parent
 LEASELOCK = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/debug/leaselock").resolve()
 BUCKET = "s3://BUCKET/PREFIX"
+GAVE_UP = 123
 passed, skipped = [], []
 # Background jobs ignore INT, and their children would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -89,13 +91,12 @@ class Sandbox:
         return self.show(lock)["state"]
 
     def last_end(self, lock):
-        """How the last hold has ended, even if it stays for its minimum hold. None while the lock is in use."""
+        """How the last hold has ended. None while the lock is in use."""
         shown = self.show(lock)
-        holds = shown["history"] + shown["holders"]
-        return holds[-1]["ended"] if holds else None
+        return shown["history"][-1]["ended"] if shown["history"] and not shown["holders"] else None
 
-    def held(self, lock):
-        """A context in which another process holds the lock."""
+    def held(self, *lock):
+        """A context in which another process holds the lock, which options may precede."""
         return Held(self, lock)
 
 
@@ -105,7 +106,7 @@ class Held:
 
     def __enter__(self):
         self.process = subprocess.Popen(
-            [LEASELOCK, "run", self.lock, "--", "sh", "-c", "echo held; exec sleep 60"],
+            [LEASELOCK, "run", *self.lock, "--", "sh", "-c", "echo held; exec sleep 60"],
             env=self.sandbox.env, stdout=subprocess.PIPE, text=True,
         )
         assert self.process.stdout.readline() == "held\n"
@@ -127,6 +128,11 @@ def text(name):
     return (RECIPES / name).read_text()
 
 
+def in_one_period(recipe):
+    """Replaces the schedule after --once-per by one of ten years, because a period must not end in the middle of a check."""
+    return re.sub(r"""(--once-per,? )('[^']*'|"[^"]*"|\w+)""", r"\g<1>3650d", recipe)
+
+
 def expect(found, expected, what):
     if found != expected:
         sys.exit(f"docs/recipes/check.py: {what}: expected {expected!r}, found {found!r}")
@@ -145,7 +151,7 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
     """Runs `command` with a program `job` that fails, and then with one that is stopped.
 
     A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
-    a minimum hold forbids that, and then it must not report a success. The stop goes to the process of `command`, or to
+    its attempts are used up, and then it must not report a success. The stop goes to the process of `command`, or to
     its whole group. `prelude` is the beginning of each job's script.
     """
 
@@ -154,7 +160,7 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
         wait_for(lambda: sandbox.last_end(lock) is not None, f"the end of the hold of {lock}")
         expect(sandbox.last_end(lock), ended, f"the history of {lock}")
         sandbox.script(job, f"{prelude}\ntouch repeated")
-        expect(sandbox.run(command), 0 if is_retried else 75, f"the call of {job} after one that {ended}")
+        expect(sandbox.run(command), 0 if is_retried else GAVE_UP, f"the call of {job} after one that {ended}")
         expect((sandbox.folder / "repeated").exists(), is_retried, f"whether {job} runs again after it {ended}")
 
     sandbox = Sandbox()
@@ -176,7 +182,7 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
 @recipe
 def cron():
     sandbox = Sandbox()
-    for name in ("nightly", "close-the-day", "sync-orders", "complain"):
+    for name in ("nightly", "close-the-day", "sync-orders"):
         sandbox.stub(name)
     variables, jobs = {}, []
     for line in text("crontab").splitlines():
@@ -184,7 +190,11 @@ def cron():
             name, value = line.split("=", 1)
             variables[name] = value
         elif line and not line.startswith("#"):
-            jobs.append(re.split(r"\s+", line, maxsplit=5)[5])
+            *times, job = line.split(maxsplit=5)
+            words = shlex.split(job)
+            schedule = words[words.index("--once-per") + 1].replace("10m", "*/10 * * * *")
+            expect(schedule, " ".join(times), "the schedule after --once-per")
+            jobs.append(in_one_period(job))
     expect(variables["LEASELOCK_STORE"], BUCKET, "the store in crontab")
     expect(len(jobs), 3, "jobs in crontab")
     # The command is where `cargo install` puts it.
@@ -210,25 +220,21 @@ def cron():
     expect([run(close), run(close)], [0, 0], "close-the-day, twice")
     expect(len(sandbox.lines()), 1, "runs of close-the-day")
     sandbox.clear()
+    with sandbox.held("--once-per", "3650d", "sync/orders"):
+        expect(run(sync), 0, "sync-orders beside a run")
+    expect(sandbox.lines(), [], "runs of sync-orders beside a run")
     expect(run(sync), 0, "sync-orders")
-    with sandbox.held("sync/orders"):
-        run(sync)
-    expect(sandbox.lines(), ["sync-orders  held=sync/orders"], "no complaint about a busy lock")
-    sandbox.stub("sync-orders", code=3)
-    run(sync)
-    expect(sandbox.lines()[-1], "complain sync/orders 3 held=", "a complaint about a failure")
+    expect(sandbox.lines(), ["sync-orders  held=sync/orders"], "runs of sync-orders")
 
-    # The date must not change in the middle of a check.
-    close = close.replace(r"$(date +\%F)", "today")
-    fails_and_stops(["bash", "-c", close], "close-the-day", "close/today", is_once=True)
-    fails_and_stops(["bash", "-c", nightly], "nightly", "etl/nightly", is_retried=False)
-    fails_and_stops(["bash", "-c", sync.split("||")[0]], "sync-orders", "sync/orders")
+    fails_and_stops(["bash", "-c", close], "close-the-day", "close", is_once=True)
+    fails_and_stops(["bash", "-c", nightly], "nightly", "etl/nightly", is_once=True, is_retried=False)
+    fails_and_stops(["bash", "-c", sync], "sync-orders", "sync/orders", is_once=True)
 
 
 def command_of_unit(unit):
     """The command of a service, with its programs taken from PATH."""
     command = re.search(r"^ExecStart=(.*)$", text(unit), re.M).group(1)
-    return re.sub(r"/usr(/local)?/bin/", "", command).split()
+    return shlex.split(in_one_period(re.sub(r"/usr(/local)?/bin/", "", command)))
 
 
 def verify_units(sandbox, *units):
@@ -250,12 +256,13 @@ def systemd_timer():
     (sandbox.folder / "nightly.service").write_text(service)
     (sandbox.folder / "nightly.timer").write_text(text("nightly.timer"))
     command = re.search(r"^ExecStart=(.*)$", service, re.M).group(1)
-    expect(sandbox.run(command.split()), 0, "ExecStart")
-    expect(sandbox.run(command.split()), 0, "ExecStart on a second host")
+    expect("'0 3 * * *' --zone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule")
+    expect(sandbox.run(shlex.split(in_one_period(command))), 0, "ExecStart")
+    expect(sandbox.run(shlex.split(in_one_period(command))), 0, "ExecStart on a second host")
     expect("SuccessExitStatus" in service, False, "whether systemd takes an exit code of the job for a success")
     expect(sandbox.lines(), ["nightly  held=etl/nightly"], "nightly runs on one host")
     verify_units(sandbox, "nightly.service", "nightly.timer")
-    fails_and_stops(command_of_unit("nightly.service"), "nightly", "etl/nightly", is_retried=False)
+    fails_and_stops(command_of_unit("nightly.service"), "nightly", "etl/nightly", is_once=True)
 
 
 # A service that reports its readiness to systemd.
@@ -519,7 +526,10 @@ def airflow():
 def kubernetes():
     sandbox = Sandbox()
     sandbox.stub("nightly")
-    manifest = yaml.safe_load(text("kubernetes-cronjob.yaml"))
+    spec = yaml.safe_load(text("kubernetes-cronjob.yaml"))["spec"]
+    options = f'--once-per, "{spec["schedule"]}", --zone, {spec["timeZone"]},'
+    expect(options in text("kubernetes-cronjob.yaml"), True, "whether the command has the CronJob's schedule")
+    manifest = yaml.safe_load(in_one_period(text("kubernetes-cronjob.yaml")))
     job = manifest["spec"]["jobTemplate"]["spec"]
     [container] = job["template"]["spec"]["containers"]
     [variable] = container["env"]
@@ -533,7 +543,7 @@ def kubernetes():
     sandbox.stub("nightly", code=3)
     is_complete = any(sandbox.run(container["command"]) == 0 for _ in range(1 + job["backoffLimit"]))
     expect(is_complete, False, "whether a Job whose work has failed is complete")
-    fails_and_stops(container["command"], "nightly", "etl/nightly", is_retried=False)
+    fails_and_stops(container["command"], "nightly", "etl/nightly", is_once=True)
 
 
 @recipe

@@ -4,14 +4,15 @@ metadata:
   name: nightly
 spec:
   schedule: "0 3 * * *"
+  timeZone: Europe/Berlin
   # Forbid is no lock, even in one cluster. A job started by hand, or a pod on a silent node, can run beside the next.
   # The lock covers these cases, and other clusters and hosts.
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 600
   jobTemplate:
     spec:
-      # No retries. After a failure, a second pod would not run the work because of --min-hold, and exit with 75.
-      backoffLimit: 0
+      # A further pod runs the work only if it has not succeeded in this period.
+      backoffLimit: 2
       template:
         spec:
           restartPolicy: Never
@@ -21,7 +22,7 @@ spec:
           containers:
             - name: nightly
               image: IMAGE-WITH-LEASELOCK
-              command: [leaselock, run, --require-store, --skip-if-busy, --min-hold, 5m, etl/nightly, --, nightly]
+              command: [leaselock, run, --require-store, --once-per, "0 3 * * *", --zone, Europe/Berlin, etl/nightly, --, nightly]
               env:
                 - name: LEASELOCK_STORE
                   value: s3://BUCKET/PREFIX
