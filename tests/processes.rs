@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use leaselock::Store;
+use leaselock::{ErrorKind, Store};
 use leaselock_test_support::busy::BusyResult;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -93,7 +93,11 @@ fn contend() {
             }
             let after = last();
             assert!(after == token || !guard.is_held(), "token {after} while {token} holds");
-            guard.release().await.unwrap();
+            // The test freezes processes for longer than their TTL, also while they hold the lock.
+            if let Err(error) = guard.release().await {
+                assert_eq!(error.kind(), ErrorKind::Lost, "{error:?}");
+                continue;
+            }
             acquisitions += 1;
         }
         println!("acquisitions {acquisitions}");

@@ -1,9 +1,10 @@
 //! A bucket that stops being the one that was checked, while processes are using it (hazard H52).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::{ErrorKind, LockGuard, Store};
-use leaselock_test_support::clock::{eventually, eventually_async};
+use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
@@ -179,10 +180,14 @@ async fn h52_waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
 async fn h52_late_renewal_that_shows_the_change_does_not_continue_an_overdue_lease() {
     let bucket = Bucket::new();
     let other = bucket.process().await;
-    let store = Store::builder(&bucket.url).late_renewals(true).open().await.expect("opens");
+    let clock = ManualClock::new();
+    let builder = Store::builder(&bucket.url).clock(Arc::new(clock.clone())).late_renewals(true);
+    let store = builder.open().await.expect("opens");
     use_lock(&store).await;
     let lock = store.lock("x").ttl(EXPIRING_TTL).auto_renew(false);
     let paused = lock.acquire().await.expect("acquires");
+    // On this clock no request times out, although the lease is short.
+    clock.advance(EXPIRING_TTL);
     let successor = other.lock("x").acquire().await.expect("takes over");
 
     bucket.turn_versioning_on_like_ceph();
