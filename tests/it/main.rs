@@ -14,4 +14,5 @@ mod architecture;
 mod faults;
 mod format;
 mod primitives;
+mod queue_world;
 mod stores;

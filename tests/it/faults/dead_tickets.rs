@@ -10,85 +10,24 @@ use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
 use leaselock::internals::id_from_random;
 use leaselock::internals::record::{Kind, PendingBreak, Record};
-use leaselock::{Break, ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Result, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use leaselock::{Break, ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Result};
+use leaselock_test_support::bucket::{FailKind, Fate, Request, Verb};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::ManualClock;
-use leaselock_test_support::record::{record_in, tickets_in};
+use leaselock_test_support::record::tickets_in;
 use object_store::ObjectStoreExt;
-use object_store::memory::InMemory;
 use tokio::task::JoinHandle;
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::queue_world::{Process, SECOND, World};
+
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const ROUND_TRIP: Duration = Duration::from_millis(60);
 /// More processes than may have leases of their own in one record.
 const CROWD: usize = 8;
 
-struct World {
-    clock: ManualClock,
-    /// The store below `objects`, for requests that are not slow.
-    raw: Arc<InMemory>,
-    objects: Bucket,
-    processes: AtomicU32,
-}
-
-struct Process {
-    store: Store,
-    /// The requests of this process alone.
-    objects: Bucket,
-}
-
 impl World {
-    fn new() -> Self {
-        let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-        let objects = Bucket::new(Arc::clone(&raw) as _);
-        objects.stamp_by(&clock);
-        objects.answer_after(&clock, ROUND_TRIP);
-        Self { clock, raw, objects, processes: AtomicU32::new(0) }
-    }
-
-    async fn process(&self) -> Process {
-        let objects = Bucket::new(self.objects.as_store()).ignoring(".leaselock/time");
-        let seed = self.processes.fetch_add(1, SeqCst).into();
-        let store = self.clock.process(objects.as_store()).seed(seed).open().await.expect("opens");
-        Process { store, objects }
-    }
-
-    async fn processes(&self, count: usize) -> Vec<Process> {
-        join_all((0..count).map(|_| self.process())).await
-    }
-
-    /// Lets `time` pass in steps that are shorter than a request.
-    async fn pass(&self, time: Duration) {
-        let end = self.clock.now().boot.plus(time);
-        let mut is_idle = false;
-        while self.clock.now().boot < end {
-            if !is_idle {
-                for _ in 0..16 {
-                    tokio::task::yield_now().await;
-                }
-            }
-            is_idle = !self.clock.advance_and_wake(ROUND_TRIP / 4);
-        }
-    }
-
-    /// Lets time pass until `work` is done, and fails if that takes longer than `limit`.
-    async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> T {
-        tokio::select! {
-            biased;
-            output = work => output,
-            () = self.pass(limit) => panic!("not done within {limit:?}: {:?}", self.record()),
-        }
-    }
-
     async fn hold(&self, lock: Lock) -> LockGuard {
         self.within(5 * SECOND, lock.acquire()).await.expect("acquires")
-    }
-
-    async fn release(&self, guard: LockGuard) {
-        self.within(2 * SECOND, guard.release()).await.expect("releases");
     }
 
     /// Lets each of `locks` take a ticket.
@@ -125,19 +64,11 @@ impl World {
         self.within(5 * SECOND, writer.try_acquire()).await.acquired().is_some()
     }
 
-    fn record(&self) -> Record {
-        record_in(&self.raw, "x.lock").expect("is there")
-    }
-
     /// The body of the ticket with this `name`.
     async fn ticket(&self, name: &str) -> Record {
         let key = format!(".leaselock/queue/x.lock/{name}.session");
         let body = self.raw.get(&key.into()).await.expect("is there").bytes().await.expect("reads");
         Record::decode_of(Kind::Session, &body).expect("is valid")
-    }
-
-    fn tickets(&self) -> usize {
-        tickets_in(&self.raw).len()
     }
 }
 
@@ -148,12 +79,6 @@ impl Process {
 
     fn writer(&self) -> Lock {
         self.store.rwlock("x").writer()
-    }
-
-    /// From now on, the store sees no change from this process.
-    fn crash(&self) {
-        self.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-        self.objects.deny_deletes();
     }
 }
 
@@ -168,7 +93,7 @@ fn is_broken(guard: &LockGuard) -> bool {
 #[tokio::test]
 async fn dead_readers_delay_a_writer_for_a_minute_even_after_their_admission() {
     for (count, are_admitted) in [(1, false), (1, true), (CROWD, false), (CROWD, true)] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let writer = world.dead_readers_behind_writer(count).await;
         let next = world.process().await;
         if are_admitted {
@@ -185,7 +110,7 @@ async fn dead_readers_delay_a_writer_for_a_minute_even_after_their_admission() {
 
 #[tokio::test]
 async fn crowd_has_its_whole_ttl_without_writing_the_record() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let writer = world.hold(world.process().await.writer()).await;
     let readers = world.processes(CROWD).await;
     let waiting = world.queue(readers.iter().map(|it| it.reader().ttl(HOUR))).await;
@@ -216,7 +141,7 @@ async fn crowd_has_its_whole_ttl_without_writing_the_record() {
 
 #[tokio::test]
 async fn lone_reader_from_the_queue_does_not_rely_on_its_short_ticket() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let writer = world.hold(world.process().await.writer()).await;
     let reader = world.process().await;
     let waiting = world.queue([reader.reader().ttl(HOUR)]).await.remove(0);
@@ -232,7 +157,7 @@ async fn lone_reader_from_the_queue_does_not_rely_on_its_short_ticket() {
 
 #[tokio::test]
 async fn no_guard_is_made_before_the_extension_is_acknowledged() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let writer = world.hold(world.process().await.writer()).await;
     let readers = world.processes(CROWD).await;
     let waiting = world.queue(readers.iter().map(|it| it.reader().ttl(HOUR))).await;
@@ -249,7 +174,7 @@ async fn no_guard_is_made_before_the_extension_is_acknowledged() {
 
 #[tokio::test]
 async fn worker_of_shards_has_its_whole_ttl() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let process = world.process().await;
     let group = process.store.shards("x", 1).ttl(HOUR);
     let worker = world.within(5 * SECOND, group.join()).await.expect("joins");
@@ -267,7 +192,7 @@ async fn worker_of_shards_has_its_whole_ttl() {
 #[tokio::test]
 async fn dead_if_removes_dead_waiters_and_stops_at_a_living_one() {
     for limit in [Duration::ZERO, 10 * SECOND] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let _writer = world.dead_readers_behind_writer(2).await;
         let writer = world.process().await.writer();
 
@@ -286,7 +211,7 @@ async fn dead_if_removes_dead_waiters_and_stops_at_a_living_one() {
 
 #[tokio::test]
 async fn dead_if_does_not_show_a_long_wait_as_an_expired_lease() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let _reader = world.hold(world.process().await.reader()).await;
     let waiting = world.process().await;
     let _waiter = world.queue([waiting.writer()]).await;
@@ -307,7 +232,7 @@ async fn dead_if_does_not_show_a_long_wait_as_an_expired_lease() {
 
 #[tokio::test]
 async fn dead_holder_is_replaced_although_its_ticket_cannot_be_deleted() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let writer = world.dead_readers_behind_writer(1).await;
     world.release(writer).await;
     let next = world.process().await;
@@ -320,7 +245,7 @@ async fn dead_holder_is_replaced_although_its_ticket_cannot_be_deleted() {
 
 #[tokio::test]
 async fn forced_break_of_a_free_lock_removes_dead_waiters_and_keeps_living_ones() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let writer = world.dead_readers_behind_writer(30).await;
     let living = world.queue([world.process().await.writer()]).await.remove(0);
     let lock = world.process().await.writer();
@@ -336,7 +261,7 @@ async fn forced_break_of_a_free_lock_removes_dead_waiters_and_keeps_living_ones(
 #[tokio::test]
 async fn forced_break_of_waiters_outlasts_failed_writes_and_spares_a_holder_that_comes_meanwhile() {
     for is_taken_meanwhile in [false, true] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let writer = world.dead_readers_behind_writer(2).await;
         let operator = world.process().await;
         let lock = operator.writer();
@@ -369,7 +294,7 @@ async fn forced_break_of_waiters_outlasts_failed_writes_and_spares_a_holder_that
 
 #[tokio::test]
 async fn distant_operator_breaks_a_crowd_that_keeps_changing() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let _guards = world.read_together(&world.processes(3).await, MINUTE).await;
     let reader = world.process().await.reader();
     let busy = tokio::spawn(async move {
@@ -390,7 +315,7 @@ async fn distant_operator_breaks_a_crowd_that_keeps_changing() {
 
 #[tokio::test]
 async fn supervisor_removes_the_ticket_of_its_dead_waiter_and_no_other() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let _writer = world.hold(world.process().await.writer()).await;
     let waiters = world.processes(2).await;
     world.queue(waiters.iter().map(Process::reader)).await;
@@ -407,7 +332,7 @@ async fn supervisor_removes_the_ticket_of_its_dead_waiter_and_no_other() {
 #[tokio::test]
 async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
     for way in ["break", "dead_if"] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let writer = world.dead_readers_behind_writer(30).await;
         world.release(writer).await;
         assert_eq!(world.record().holders.len(), 30);
@@ -430,7 +355,7 @@ async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
 
 #[tokio::test]
 async fn ticket_stays_while_another_task_holds_the_lock_under_it() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let process = world.process().await;
     let reader = process.reader();
     let reads = try_join_all((0..CROWD).map(|_| reader.acquire()));
@@ -448,7 +373,7 @@ async fn ticket_stays_while_another_task_holds_the_lock_under_it() {
 
 #[tokio::test]
 async fn break_outlasts_failed_requests_of_every_kind() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let readers = world.processes(12).await;
     let guards = world.read_together(&readers, 6 * SECOND).await;
     let operator = world.process().await;
@@ -470,7 +395,7 @@ async fn break_outlasts_failed_requests_of_every_kind() {
 
 #[tokio::test]
 async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_session() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let holder = world.process().await;
     let session = holder.store.session().ttl(6 * SECOND);
     let session = world.within(SECOND, session.open()).await.expect("opens");
@@ -495,7 +420,7 @@ async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_session() {
 
 #[tokio::test]
 async fn crowd_of_one_process_is_broken_with_the_longest_reason() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let reader = world.process().await.reader();
     let reads = try_join_all((0..100).map(|_| reader.acquire()));
     let guards = world.within(5 * SECOND, reads).await.expect("acquires");
@@ -516,7 +441,7 @@ async fn crowd_of_one_process_is_broken_with_the_longest_reason() {
 
 #[tokio::test]
 async fn break_of_the_largest_crowd_fits_into_one_ticket() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let _writer = world.dead_readers_behind_writer(1).await;
     let mut ticket = world.ticket(tickets_in(&world.raw)[0].name()).await;
     let text = Some("t".repeat(1024));
@@ -533,7 +458,7 @@ async fn break_of_the_largest_crowd_fits_into_one_ticket() {
 #[tokio::test]
 async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
     for has_renewed in [false, true] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let first = world.hold(world.process().await.store.lock("x")).await;
         let lock = world.process().await.store.lock("x").ttl(HOUR).auto_renew(false).fair();
         let waiting = world.queue([lock]).await.remove(0);
@@ -558,7 +483,7 @@ async fn limit_on_deletions_costs_nobody_their_turn() {
 }
 
 async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (clock, recent) = (world.clock.clone(), Mutex::new(Vec::new()));
     let refused = Arc::new(AtomicBool::new(false));
     let has_refused = Arc::clone(&refused);
@@ -601,7 +526,7 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
 #[tokio::test]
 async fn ticket_that_cannot_be_deleted_is_closed_and_delays_nobody() {
     for refusal in [Fate::DENIED, Fate::THROTTLED] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let holder = world.hold(world.process().await.writer()).await;
         let leaving = world.process().await;
         let waiting = world.queue([leaving.writer()]).await.remove(0);

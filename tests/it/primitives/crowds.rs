@@ -12,89 +12,29 @@ use leaselock::inspect::{EndReason, LockState};
 use leaselock::internals::id_from_random;
 use leaselock::internals::record::{Record, Ticket};
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, Store,
-    StoreBuilder, TaskRuntime,
+    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, TaskRuntime,
 };
 use leaselock_test_support::bucket::{Bucket, Counted, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::loss::is_held_after_pause;
-use leaselock_test_support::record::{record_in, tickets_in};
+use leaselock_test_support::record::tickets_in;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 use object_store::ObjectStoreExt;
-use object_store::memory::InMemory;
 use tokio::task::JoinHandle;
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::queue_world::{Process, SECOND, World};
+
 const TTL: Duration = Duration::from_secs(30);
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Far more processes than may have leases of their own in one record.
 const CROWD: usize = 24;
 
-struct World {
-    clock: ManualClock,
-    /// The store below `objects`, for requests that are neither counted nor slow.
-    raw: Arc<InMemory>,
-    /// The requests of all processes.
-    objects: Bucket,
-    processes: AtomicU32,
-}
-
-struct Process {
-    store: Store,
-    /// The requests of this process alone.
-    objects: Bucket,
-}
-
 impl World {
-    fn new() -> Self {
-        let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-        let objects = Bucket::new(Arc::clone(&raw) as _);
-        objects.stamp_by(&clock);
-        objects.answer_after(&clock, ROUND_TRIP);
-        Self { clock, raw, objects, processes: AtomicU32::new(0) }
-    }
-
-    async fn process(&self) -> Process {
-        self.process_with(|builder| builder).await
-    }
-
-    async fn process_with(&self, options: impl Fn(StoreBuilder) -> StoreBuilder) -> Process {
-        // Each process reads the store's time from an object. Real stores send it with each response.
-        let objects = Bucket::new(self.objects.as_store()).ignoring(".leaselock/time");
-        let seed = self.processes.fetch_add(1, SeqCst).into();
-        let store =
-            options(self.clock.process(objects.as_store()).seed(seed)).open().await.expect("opens");
-        Process { store, objects }
-    }
-
     async fn crowd(&self) -> Vec<Process> {
-        join_all((0..CROWD).map(|_| self.process())).await
-    }
-
-    /// Lets `time` pass in steps that are shorter than a request.
-    async fn pass(&self, time: Duration) {
-        let end = self.clock.now().boot.plus(time);
-        let mut is_idle = false;
-        while self.clock.now().boot < end {
-            if !is_idle {
-                for _ in 0..16 {
-                    tokio::task::yield_now().await;
-                }
-            }
-            is_idle = !self.clock.advance_and_wake(ROUND_TRIP / 4);
-        }
-    }
-
-    /// Lets time pass until `work` is done, and fails if that takes longer than `limit`.
-    async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> T {
-        tokio::select! {
-            biased;
-            output = work => output,
-            () = self.pass(limit) => panic!("not done within {limit:?}: {:?}", self.record()),
-        }
+        self.processes(CROWD).await
     }
 
     /// A new process acquires the free lock.
@@ -114,27 +54,6 @@ impl World {
         assert_eq!(self.tickets(), before + 1);
         (process, waiting)
     }
-
-    async fn release(&self, guard: LockGuard) {
-        let outcome = self.within(SECOND, guard.release()).await;
-        assert_eq!(outcome.expect("releases"), ReleaseOutcome::Released);
-    }
-
-    fn record(&self) -> Record {
-        record_in(&self.raw, "x.lock").expect("is there")
-    }
-
-    fn tickets(&self) -> usize {
-        tickets_in(&self.raw).len()
-    }
-}
-
-impl Process {
-    /// From now on, the store sees no change from this process.
-    fn crash(&self) {
-        self.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-        self.objects.deny_deletes();
-    }
 }
 
 /// Lets all processes ask for the read lock at the same moment, and waits until they all hold it.
@@ -153,7 +72,7 @@ async fn release_together(world: &World, guards: Vec<LockGuard>, limit: Duration
 
 #[tokio::test]
 async fn crowd_of_readers_gets_in_at_once_with_four_writes_each() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let readers = world.crowd().await;
     let guards = read_together(&world, &readers, 2 * SECOND).await;
     let tokens: BTreeSet<_> = guards.iter().map(LockGuard::token).collect();
@@ -173,7 +92,7 @@ async fn crowd_of_readers_gets_in_at_once_with_four_writes_each() {
 
 #[tokio::test]
 async fn readers_in_a_crowd_keep_a_writer_out_without_writing_the_record() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let mut guards = read_together(&world, &world.crowd().await, 2 * SECOND).await;
     let writer = world.process().await.store.rwlock("x");
     let writing = tokio::spawn(async move { writer.writer().acquire().await });
@@ -200,7 +119,7 @@ async fn readers_in_a_crowd_keep_a_writer_out_without_writing_the_record() {
 #[tokio::test]
 async fn crowd_gets_its_permits_in_rounds_and_never_exceeds_the_limit() {
     const LIMIT: u32 = 8;
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (held, most) = (AtomicU32::new(0), AtomicU32::new(0));
     let hold = 5 * SECOND;
     let work = async |process: &Process| {
@@ -223,7 +142,7 @@ async fn crowd_gets_its_permits_in_rounds_and_never_exceeds_the_limit() {
 
 #[tokio::test]
 async fn crowd_gets_a_plain_lock_in_the_order_of_arrival() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, first) = world.holder().await;
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
@@ -250,7 +169,7 @@ async fn crowd_gets_a_plain_lock_in_the_order_of_arrival() {
 #[tokio::test]
 async fn throttled_record_is_no_outage() {
     let throttled_world = || {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         world.objects.limit_writes(&world.clock, SECOND);
         world.objects.configure(|profile| profile.limits.counted = Counted::Served);
         world
@@ -271,7 +190,7 @@ async fn throttled_record_is_no_outage() {
 
 #[tokio::test]
 async fn dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, first) = world.holder().await;
     let mut dead = Vec::new();
     for _ in 0..6 {
@@ -289,7 +208,7 @@ async fn dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted() {
 
 #[tokio::test]
 async fn waiter_whose_ticket_has_expired_is_passed_over() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, first) = world.holder().await;
     let (dead, _) = world.waiter().await;
     let (_alive, waiting) = world.waiter().await;
@@ -305,7 +224,7 @@ async fn waiter_whose_ticket_has_expired_is_passed_over() {
 
 #[tokio::test]
 async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, first) = world.holder().await;
     let (_left, leaving) = world.waiter().await;
     let (_next, waiting) = world.waiter().await;
@@ -329,7 +248,7 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
 /// The others release by deleting their tickets, and enter the history only when the writer comes.
 #[tokio::test]
 async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let crowd = world.crowd().await;
     let reads =
         crowd.iter().map(async |process| process.store.rwlock("x").reader().acquire().await);
@@ -357,7 +276,7 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
 /// The next holder may have to repair what the crashed one has left half done.
 #[tokio::test]
 async fn waiter_that_left_does_not_hide_an_earlier_crash() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, crashed) = world.holder().await;
     let (left, leaving) = world.waiter().await;
     let (_next, waiting) = world.waiter().await;
@@ -384,7 +303,7 @@ async fn waiter_that_left_does_not_hide_an_earlier_crash() {
 /// Without its ticket, the entry would count as one that no work had ever used.
 #[tokio::test]
 async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, first) = world.holder().await;
     let records = Bucket::new(world.objects.as_store()).ignoring(".leaselock/");
     let store = world.clock.process(records.as_store()).seed(99).open().await.expect("opens");
@@ -407,7 +326,7 @@ async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
 
 #[tokio::test]
 async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let process = world.process_with(|builder| builder.late_renewals(true)).await;
     let table = process.store.rwlock("x").reader();
     let reading = try_join_all((0..6).map(|_| table.acquire()));
@@ -432,7 +351,7 @@ async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
 #[tokio::test]
 async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for_the_queue() {
     for deny in [Bucket::deny_lists, Bucket::deny_deletes] {
-        let world = World::new();
+        let world = World::new(ROUND_TRIP);
         let (other, user) = (world.process().await, world.process().await);
         deny(&user.objects);
         let hold_all = async {
@@ -470,7 +389,7 @@ async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for
 
 #[tokio::test]
 async fn tasks_of_one_process_wait_in_their_order_behind_one_ticket() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let other = world.process().await.store.semaphore("x", 3);
     let mut held = world.within(SECOND, other.permits(2).acquire()).await.expect("is free");
     let licences = world.process().await.store.semaphore("x", 3);
@@ -493,7 +412,7 @@ async fn tasks_of_one_process_wait_in_their_order_behind_one_ticket() {
 /// The holder is still under its ticket, so the break has to reach it there.
 #[tokio::test]
 async fn next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_stopped() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (operator, first) = world.holder().await;
     let (_broken, admitted) = world.waiter().await;
     let (_next, waiting) = world.waiter().await;
@@ -515,7 +434,7 @@ async fn next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_st
 
 #[tokio::test]
 async fn holder_from_the_queue_can_detach_its_lease() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, first) = world.holder().await;
     let process = world.process().await;
     let lock = process.store.lock("x").auto_renew(false);
@@ -581,7 +500,7 @@ async fn paused_readers_in_a_crowd_on_minio_cannot_continue_after_a_takeover() {
 
 #[tokio::test]
 async fn restarted_holder_takes_over_at_once_although_others_wait() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let crashed = world.process().await;
     let lock = crashed.store.lock("x").identity("worker-7");
     let first = world.within(SECOND, lock.acquire()).await.expect("is free");
@@ -604,7 +523,7 @@ async fn restarted_holder_takes_over_at_once_although_others_wait() {
 
 #[tokio::test]
 async fn waiter_that_may_not_list_does_not_leave_its_sign_behind() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, first) = world.holder().await;
     let user = world.process().await;
     holder.objects.deny_lists();
@@ -621,7 +540,7 @@ async fn waiter_that_may_not_list_does_not_leave_its_sign_behind() {
 
 #[tokio::test]
 async fn inspection_hides_only_holders_whose_tickets_are_really_gone() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let observer = world.process().await;
     let stale = world.process().await;
     world.within(SECOND, stale.objects.freeze_listings()).await;
@@ -640,7 +559,7 @@ async fn inspection_hides_only_holders_whose_tickets_are_really_gone() {
 
 #[tokio::test]
 async fn dead_holder_under_a_ticket_is_shown_as_expired() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, first) = world.holder().await;
     let (dead, waiting) = world.waiter().await;
     world.release(first).await;
@@ -662,7 +581,7 @@ async fn dead_holder_under_a_ticket_is_shown_as_expired() {
 /// Once the history has forgotten its turn, that ticket would look like the oldest waiter.
 #[tokio::test]
 async fn broken_holder_deletes_its_ticket_after_its_release() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, first) = world.holder().await;
     let (_next, waiting) = world.waiter().await;
     world.release(first).await;
@@ -684,7 +603,7 @@ async fn broken_holder_deletes_its_ticket_after_its_release() {
 
 #[tokio::test]
 async fn waiter_that_is_admitted_after_a_resize_is_told_of_the_new_limit() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (holder, waiter) = (world.process().await, world.process().await);
     let semaphore = holder.store.semaphore("x", 1);
     let first = world.within(SECOND, semaphore.permits(1).acquire()).await.expect("is free");
@@ -705,7 +624,7 @@ async fn waiter_that_is_admitted_after_a_resize_is_told_of_the_new_limit() {
 
 #[tokio::test]
 async fn waiter_that_loses_its_ticket_in_an_outage_gives_up_in_the_usual_time() {
-    let world = World::new();
+    let world = World::new(ROUND_TRIP);
     let (_holder, _first) = world.holder().await;
     let (cut_off, waiting) = world.waiter().await;
     cut_off.crash();
