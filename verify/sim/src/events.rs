@@ -9,6 +9,7 @@ use std::collections::BinaryHeap;
 
 use leaselock::HolderId;
 
+use crate::checker::HandoffGroup;
 use crate::clock::Time;
 use crate::objects::DatedReply;
 
@@ -122,4 +123,7 @@ pub(crate) struct Vacancy {
     pub(crate) is_takeover: bool,
     /// When it has to be taken, unless other waiters hold up the queue.
     pub(crate) due: Time,
+    /// The group of a guard that is still trusted, because an operator has freed the lock at once.
+    /// Its other users wait in memory behind that guard, until it learns of the break.
+    pub(crate) unaware: Option<HandoffGroup>,
 }

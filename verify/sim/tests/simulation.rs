@@ -14,7 +14,9 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned. 63,038,936: a ticket
 /// whose deletion was denied held up the queue until it expired. 12 and 126: an old listing reset the count of
 /// unlisted turns. 505: a release made its process forget a priority ticket. 1,609: without times, a dead ticket
-/// that had gone ahead of a waiter was timed too late.
+/// that had gone ahead of a waiter was timed too late. The checker overlooked a task that waits behind a guard
+/// which has not noticed a forced break (64,043,408), a group's ticket that could be neither deleted nor closed
+/// (65,003,917), and the timeout of a write that was applied (65,010,317).
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -27,6 +29,9 @@ const REGRESSIONS: &[u64] = &[
     64_010_702,
     64_012_438,
     64_014_978,
+    64_043_408,
+    65_003_917,
+    65_010_317,
     63_011_619,
     63_003_991,
     63_013_944,

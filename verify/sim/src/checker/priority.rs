@@ -22,7 +22,7 @@ impl Checker {
         races.last_sent = now;
     }
 
-    /// The store has applied that write, and nothing keeps its sender from learning that.
+    /// The store has applied that write, and its answer has reached the sender in time.
     pub(crate) fn write_won(&mut self, process: usize, key: &str) {
         let Some(lock) = self.lock_of(key) else { return };
         let races = self.locks[lock].races.entry(process).or_default();

@@ -76,10 +76,19 @@ impl Checker {
             served: None,
             passes: 0,
             unneeded_since: None,
+            is_given_up: false,
         };
         self.tickets.insert(id, tracked);
         self.counts.add("tickets");
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
+    }
+
+    /// `process` sends a deletion of the object at `key`, which may fail.
+    pub(crate) fn deletion_sent(&mut self, process: usize, key: &str) {
+        let Some((_, ticket)) = ticket_at(key) else { return };
+        if let Some(tracked) = self.tickets.get_mut(&ticket.id) {
+            tracked.is_given_up |= tracked.process == process;
+        }
     }
 
     /// Counts the first deletion of a ticket.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use leaselock::internals::record::{HolderEntry, Kind};
 
 use super::Checker;
+use super::guards::trusts;
 use super::ledger::locks::QuorumRole;
 use super::ledger::sessions::TrackedTicket;
 use super::ledger::users::{CallState, HandoffGroup, Mode, call_of};
@@ -55,7 +56,8 @@ impl Checker {
                 Some(_) => session_delay(lease.ttl),
                 None => takeover_delay(lease.ttl),
             });
-            self.expect_successor(now, lock, true, delays.max().unwrap_or_default(), events);
+            let wait = delays.max().unwrap_or_default();
+            self.expect_successor(now, lock, true, wait, hosts, events);
         }
     }
 
@@ -67,7 +69,7 @@ impl Checker {
         let is_vacant = record.holders.iter().all(|lease| self.is_under_lost_ticket(lease, hosts));
         if is_vacant && tracked.kind != Kind::Once && tracked.quorum_role == QuorumRole::None {
             // A process that has handed the lock on among its tasks leaves it to others for a poll.
-            self.expect_successor(now, lock, false, POLL + BENEFIT_OF_DOUBT, events);
+            self.expect_successor(now, lock, false, POLL + BENEFIT_OF_DOUBT, hosts, events);
         }
     }
 
@@ -77,14 +79,31 @@ impl Checker {
         lock: usize,
         is_takeover: bool,
         wait: Duration,
+        hosts: &[Host],
         events: &mut Events,
     ) {
         // The 100 ms allow for late timers.
         let bound = (wait + POLL + Duration::from_millis(100)).mul_f64(self.slow_second);
         // A waiter with a ticket also has to list the queue.
         let due = now + bound + self.round_trip * 5;
-        let vacancy = Vacancy { lock, since: now, is_takeover, due };
+        let unaware = self.group_unaware_of_break(now, lock, hosts);
+        let vacancy = Vacancy { lock, since: now, is_takeover, due, unaware };
         events.add(due, Event::Check(Check::Successor(vacancy)));
+    }
+
+    /// The group whose guard of `lock` is trusted although an operator has removed its entry.
+    fn group_unaware_of_break(
+        &self,
+        now: Time,
+        lock: usize,
+        hosts: &[Host],
+    ) -> Option<HandoffGroup> {
+        let in_use = self.guards.iter().filter(|guard| guard.lock == lock && !guard.over);
+        in_use
+            .filter(|guard| trusts(guard, now, hosts))
+            .filter_map(|guard| self.locks[lock].acquisitions.get(&guard.id))
+            .filter(|acquisition| acquisition.excused.is_some())
+            .find_map(|acquisition| Some(acquisition.handoff.as_ref()?.group))
     }
 
     /// Whether the process for which the entry was made has died.
@@ -128,8 +147,10 @@ impl Checker {
             // not put the check off until the lease has ended.
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
+            let is_behind_guard = call.group.is_some() && call.group == vacancy.unaware;
             call.lock == lock
                 && call.mode == Mode::Forever
+                && !is_behind_guard
                 && call.with.is_none()
                 && call.state == CallState::Pending
                 && call.began < since
@@ -198,6 +219,7 @@ impl Checker {
             let ttl = self.sessions.ttl(id);
             let is_unused = renewal.sent + ttl < vacancy.since
                 || tracked.unneeded_since.is_some()
+                || tracked.is_given_up
                 || self.sessions.is_copy(id);
             let has_left = self.sessions.is_over(id);
             if is_dead || is_unused || has_left {

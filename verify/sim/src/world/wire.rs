@@ -74,8 +74,10 @@ impl World {
             self.events.add(self.now + after, Event::Answer { request: number, reply });
         }
         self.count_route(&route);
-        if let Operation::Put { key, .. } = &operation {
-            self.checker.write_sent(self.now, process, key.as_ref());
+        match &operation {
+            Operation::Put { key, .. } => self.checker.write_sent(self.now, process, key.as_ref()),
+            Operation::Delete { key } => self.checker.deletion_sent(process, key.as_ref()),
+            _ => {}
         }
         let request = Request {
             process,
@@ -321,8 +323,6 @@ impl World {
                 request.applied = true;
                 if given_up {
                     self.counts.add("late writes that were applied");
-                } else if request.route.plain {
-                    self.checker.write_won(request.process, operation.key());
                 }
             }
             (Err(_), true) => self.counts.add("duplicates refused after their own commit"),
@@ -392,6 +392,11 @@ impl World {
         let host = &self.hosts[process];
         if host.incarnation != incarnation || host.state == State::Dead {
             return None;
+        }
+        // After a timeout the sender reads the record back, and if that has changed again, it cannot tell
+        // its write from one that has lost the race.
+        if request.applied && request.route.plain && !sender.is_closed() {
+            self.checker.write_won(process, request.operation.key());
         }
         self.note(Some(process), Kind::Answered, || format!("#{number}"));
         Some((process, sender))

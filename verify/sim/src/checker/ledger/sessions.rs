@@ -161,6 +161,9 @@ pub(crate) struct TrackedTicket {
     pub(crate) passes: u32,
     /// The first of the checks in a row at which nothing needed it.
     pub(crate) unneeded_since: Option<Time>,
+    /// Whether its owner has tried to delete it. The calls of a group share their tickets, so nothing
+    /// else shows that a later call does not need this one.
+    pub(crate) is_given_up: bool,
 }
 
 impl TrackedTicket {
