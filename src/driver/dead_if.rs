@@ -16,9 +16,9 @@ use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
 use crate::driver::{list, tickets};
 use crate::inspect::HolderInfo;
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DeadIf};
+use crate::lease::options::DeadIf;
 use crate::machine::{Snapshot, Update, Wait};
-use crate::protocol::admission::queue::{ListedTicket, Listing};
+use crate::protocol::admission::queue::ListedTicket;
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
 use crate::record::{Mode, PendingBreak, SessionAddress};
@@ -113,15 +113,8 @@ impl DeadIf {
             return Ok(());
         };
         // If we cannot list the queue, the acquisition cannot either, and reports that itself.
-        let listed = list::tickets(
-            store,
-            record.key(),
-            current.queue_from,
-            snapshot.store_time(),
-            DEFAULT_REQUEST_TIMEOUT,
-        );
-        let mut listing = Listing::new(listed.await.unwrap_or_default(), current.token);
-        listing.compare_with(current);
+        let listing =
+            list::queue_or_empty(store, record.key(), current, snapshot.store_time()).await;
 
         for ListedTicket { ticket, age } in listing.waiting() {
             // Such a ticket names no owner, and soon goes by itself.

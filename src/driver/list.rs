@@ -171,6 +171,20 @@ async fn deleted_tickets(
     reads.try_filter_map(|id| ready(Ok(id))).try_collect().await
 }
 
+/// Lists the queue of the lock at `key`, for a caller that has just read its `record`. A listing that
+/// fails counts as empty.
+pub(crate) async fn queue_or_empty(
+    store: &RecordStore,
+    key: &Path,
+    record: &Record,
+    store_time: Option<StoreTimeBounds>,
+) -> Listing {
+    let listed = tickets(store, key, record.queue_from, store_time, DEFAULT_REQUEST_TIMEOUT).await;
+    let mut listing = Listing::new(listed.unwrap_or_default(), record.token);
+    listing.compare_with(record);
+    listing
+}
+
 /// Lists the queue of the lock at `key`, and works out for how long each ticket has not been
 /// renewed. Tickets from before the time `from` may be left out. `store_time` is what the caller has
 /// learned of the store's clock.

@@ -300,7 +300,7 @@ impl RecordMachine {
         }
         self.promote_local_waiters(cx);
         if !self.in_flight.is_writing() {
-            self.priority.advance(self.has_holders(), &self.snapshot, &self.tickets, cx);
+            self.priority.advance(self.has_participants(), &self.snapshot, &self.tickets, cx);
         }
         self.advance_tickets();
     }
@@ -334,14 +334,14 @@ impl RecordMachine {
 
         if !self.in_flight.is_writing() {
             self.queue.remove_dead(&self.snapshot, DEFAULT_REQUEST_TIMEOUT, &mut self.outbox);
-            if !self.has_holders() {
+            if !self.has_participants() {
                 self.queue.on_idle();
             }
         }
     }
 
     /// Whether this process holds the lock, contends for it, or has yet to remove an entry.
-    fn has_holders(&self) -> bool {
+    fn has_participants(&self) -> bool {
         !(self.acquirers.is_empty() && self.leases.is_empty() && self.cleanups.is_empty())
     }
 

@@ -25,7 +25,6 @@ use crate::driver::{fetch_store_time, initial_token, list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
-use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
 use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
 use crate::record::{
@@ -314,10 +313,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             return;
         }
         let Ok(key) = key::key_of(Kind::Lock, &self.store.prefix, self.name) else { return };
-        let (from, time) = (current.queue_from, snapshot.store_time());
-        let listed = list::tickets(self.store, &key, from, time, DEFAULT_REQUEST_TIMEOUT).await;
-        let mut listing = Listing::new(listed.unwrap_or_default(), current.token);
-        listing.compare_with(current);
+        let listing = list::queue_or_empty(self.store, &key, current, snapshot.store_time()).await;
 
         let tickets = listing.waiting().iter().map(|listed| &listed.ticket);
         let waiters: Vec<_> = tickets.filter(|ticket| !ticket.has_priority()).collect();

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use crate::lease::options::PollPolicy;
-use crate::protocol::admission::queue::{ListedTicket, ticket_ttl};
+use crate::protocol::admission::queue::ListedTicket;
 use crate::record::{Kind, Mode, Record, Ticket, hold_times};
 use crate::runtime::rng::Randomness;
 use crate::types::time::BootTime;
@@ -98,7 +98,7 @@ impl Outlook {
 /// Others may give it the lock at any time, and all then wait until it notices. So it polls at least
 /// as often as it renews that ticket, which costs it far more anyway.
 pub(in crate::machine) fn longest_pause_with(ticket: &Ticket) -> Duration {
-    ticket_ttl(Mode::Exclusive, ticket.ttl) / 3
+    ticket.waiting_ttl() / 3
 }
 
 /// The polls of the waiters in one process.

@@ -129,10 +129,10 @@ impl Priority {
     }
 
     /// Ends the run if nobody is going to write any more, or if its ticket has become useless.
-    /// `has_holders` says whether the machine still has a lease, a cleanup or an acquisition.
+    /// `has_participants` says whether the machine still has a lease, a cleanup or an acquisition.
     pub(in crate::machine) fn advance(
         &mut self,
-        has_holders: bool,
+        has_participants: bool,
         snapshot: &Snapshot,
         tickets: &OwnTickets,
         cx: &mut Context<'_>,
@@ -147,7 +147,7 @@ impl Priority {
                 is_lost || is_unseen || cx.poll_deadline(run.ends)
             }
         };
-        if is_over || (run.writer == Writer::Holder && !has_holders) {
+        if is_over || (run.writer == Writer::Holder && !has_participants) {
             self.run = None;
         }
     }
