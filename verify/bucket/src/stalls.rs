@@ -132,10 +132,12 @@ impl Samples {
     fn summary(&self) -> Result<Summary> {
         let all = self.all.borrow();
         let failed = all.iter().filter(|it| !it.is_answered).count();
-        let Some(median) = self.median().filter(|_| failed < all.len() / 2) else {
-            return Err(
-                format!("{failed} of {} requests to {} failed", all.len(), self.name).into()
-            );
+        let median = match self.median() {
+            Some(median) if failed < all.len() / 2 => median,
+            _ => {
+                let (sent, name) = (all.len(), self.name);
+                return Err(format!("{failed} of {sent} requests to {name} failed").into());
+            }
         };
 
         let stalls = || all.iter().filter(|it| it.took >= median + STALL);

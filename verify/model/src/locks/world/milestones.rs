@@ -51,9 +51,10 @@ impl World {
 
     /// Notes what a listing for this process is about to show.
     pub(super) fn note_listing(&mut self, state: &State, process: u8) {
-        let Some(record) = state.record(Key::Lock(0)).filter(|_| state.waits(process)) else {
+        if !state.waits(process) {
             return;
-        };
+        }
+        let Some(record) = state.record(Key::Lock(0)) else { return };
         let is_quiet = record.holders.is_empty() && record.wanted_since.is_none();
         let are_others = state.stored_tickets().map(|id| id.process != process).min();
         self.milestones.note(is_quiet && are_others == Some(true), Milestone::SeenWithoutSign);

@@ -193,7 +193,8 @@ impl World {
         for process in self.processes() {
             if !state.waits(process) {
                 let this = state.process_mut(process);
-                (this.has_news, this.last_requests) = (false, 0);
+                this.has_news = false;
+                this.last_requests = 0;
             }
             let program = self.config.program(process);
             let session = Address::owner_of(AcquisitionId::session(process));

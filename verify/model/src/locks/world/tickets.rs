@@ -64,7 +64,7 @@ impl World {
     }
 
     pub(super) fn on_ticket_extended(&mut self, state: &mut State, id: AcquisitionId, is_ok: bool) {
-        let extended = state.ticket(id).filter(|_| is_ok).map(|own| own.ticket.id);
+        let extended = if is_ok { state.ticket(id).map(|own| own.ticket.id) } else { None };
         let result = extended.ok_or_else(|| Error::new(ErrorKind::Unavailable, ""));
         let response = Response::Query(result.map(QueryResult::TicketExtended));
         self.respond(state, Address::lock(id.process), response);
