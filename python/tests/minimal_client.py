@@ -97,6 +97,8 @@ def parse(key, body):
         require(past, f"history[{index}].", id=ID, token=TOKEN, to=TIME, ended=text(".*"), **{"from": TIME})
         require_owner(past, f"history[{index}].")
 
+    if record["kind"] == "once" and record.get("attempts") is not None:
+        require(record, "", attempts=whole(1, 2**32 - 1))
     if record["kind"] == "once" and (done := record.get("done")) is not None:
         if record["holders"]:
             raise Unreadable("done")
@@ -121,6 +123,10 @@ def remove_entry(record, ended):
         past.update(by=pending.get("by"), reason=pending.get("reason"))
         if ended != "finished":
             past["ended"] = "broken"
+    if past["ended"] == "finished":
+        record.pop("attempts", None)
+    elif record["kind"] == "once" and past["ended"] != "released":
+        record["attempts"] = (record.get("attempts") or 0) + 1
     record["history"] = [*record["history"], past][-16:]
     record.pop("place", None)
 

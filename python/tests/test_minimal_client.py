@@ -254,7 +254,10 @@ def test_command_takes_over_from_a_client_that_does_not_renew(world):
 
 def test_work_that_one_side_has_done_is_not_done_by_the_other(world):
     client = world.client()
+    assert world.run("run", "--once", "ours", "--", "false")[0] == 1
+    assert world.record("ours.once")["attempts"] == 1
     client.try_acquire("ours", TTL, "once").finish({"receipt": 7})
+    assert "attempts" not in world.record("ours.once")
     assert world.run("run", "--once", "ours", "--", "false")[0] == 0
     assert leaselock.open(world.url, check=False).once("ours").run(lambda: None) == {"receipt": 7}
 

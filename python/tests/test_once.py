@@ -171,7 +171,7 @@ def test_work_that_has_not_run_is_not_recorded_as_done(store):
     ]:
         with pytest.raises(TypeError, match="coroutine|generator|awaited"):
             call()
-    assert once.inspect()["state"] == "free"
+    assert once.inspect()["state"] == "failed"
 
 
 def test_future_that_the_work_returns_is_part_of_the_work(store):
@@ -530,3 +530,64 @@ def test_keys_are_listed(store):
     with store.once("payments/2").start(), store.lock("payments/3"):
         found = {info["name"]: info["state"] for info in store.list_once("payments/")}
     assert found == {"payments/1": "done", "payments/2": "held"}
+
+
+def fail_with_key_error():
+    raise KeyError
+
+
+def test_key_is_given_up_after_its_attempts_until_it_is_forgotten(store):
+    seen = []
+
+    @store.once("k", max_attempts=2)
+    def work(guard):
+        seen.append((guard.attempt, guard.previous and guard.previous["ended"]))
+        raise KeyError
+
+    for _ in range(2):
+        with pytest.raises(KeyError):
+            work()
+    with pytest.raises(leaselock.GaveUp, match="2 attempts") as raised:
+        work()
+    with pytest.raises(leaselock.GaveUp):
+        asyncio.run(store.once("k", max_attempts=2).start_async())
+
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.attempts, error.last_failure["reason"]) == (2, "KeyError")
+    info = store.once("k").inspect()
+    assert (info["state"], info["attempts"]) == ("failed", 2)
+
+    assert store.once("k").forget(expect=error.last_failure["token"]) == {"attempts": 2}
+    with pytest.raises(KeyError):
+        work()
+    assert seen == [(1, None), (2, "failed"), (1, "failed")]
+
+
+def test_key_is_busy_until_it_may_be_retried(store):
+    with pytest.raises(KeyError):
+        store.once("k").run(fail_with_key_error)
+    with pytest.raises(leaselock.Timeout, match="may be tried again in"):
+        store.once("k", retry_after=datetime.timedelta(hours=1), timeout=0).run(never)
+    assert store.once("k", retry_after=0.2).run(lambda: 7) == 7
+
+
+@pytest.mark.parametrize(("limit", "error"), [(0, leaselock.InvalidOptions), (-1, leaselock.InvalidOptions), (True, TypeError), (2.5, TypeError)])
+def test_limit_on_attempts_is_a_positive_whole_number(store, limit, error):
+    with pytest.raises(error):
+        store.once("k", max_attempts=limit)
+
+
+def test_fence_of_a_run_refuses_an_earlier_attempt(store):
+    once = store.once("k")
+    first = once.start()
+    late = first.fence()
+    once.break_lease(force=True, now=True)
+    with once.start() as second:
+        second.fence().put_fenced("out/k", b"second")
+        second.finish(None)
+
+    with pytest.raises((leaselock.Fenced, leaselock.Lost)):
+        late.put_fenced("out/k", b"first")
+    assert store.objects().read("out/k") == b"second"
+    with pytest.raises(leaselock.LeaselockError):
+        second.fence()

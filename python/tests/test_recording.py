@@ -87,7 +87,7 @@ def test_exit_waits_for_a_success_or_names_its_key(tmp_path, store_returns):
 def assert_unfinished(store, running):
     with pytest.raises(TypeError, match="does not count as done"):
         store.once("k").run(lambda: running)
-    assert store.once("k").inspect()["state"] == "free"
+    assert store.once("k").inspect()["state"] == "failed"
 
 
 def test_running_process_is_not_done(store):

@@ -155,9 +155,11 @@ fn job_that_said_it_is_done_is_recorded_after_the_death_of_the_watchdog() {
 #[test]
 fn watchdog_records_a_job_only_if_it_said_it_is_done() {
     let options = ["--fingerprint", "10 euros"];
+    // The crash uses up the attempts, which must not keep the success from being recorded.
+    let limited = [&options[..], &["--max-attempts", "1", "--retry-after", "1h"]].concat();
     for (declaration, next) in [(SAY_DONE, "already_done"), ("true", "completed")] {
         let sandbox = Sandbox::new();
-        let running = once(&sandbox, &options, &format!("{declaration}; {JOB}; exec sleep 1000"));
+        let running = once(&sandbox, &limited, &format!("{declaration}; {JOB}; exec sleep 1000"));
         line_of(&sandbox.file("runs"));
         running.signal(Signal::SIGKILL);
 
@@ -391,6 +393,69 @@ fn success_can_be_shown_and_forgotten() {
     assert!(history.contains("forgotten") && history.contains("refund"), "{history}");
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
     assert_eq!(runs(&sandbox), 2);
+}
+
+#[test]
+fn key_is_given_up_after_its_attempts_until_it_is_forgotten() {
+    let sandbox = Sandbox::new();
+    let script = r#"echo "$LEASELOCK_ATTEMPT $LEASELOCK_PREVIOUS" >> runs; exit 3"#;
+    let limit = ["--max-attempts", "2"];
+    assert_code(&run_once(&sandbox, &limit, script), 3);
+    assert_code(&run_once(&sandbox, &limit, script), 3);
+
+    let refused = run_once(&sandbox, &["--max-attempts", "2", "-q", "--skip-if-busy"], script);
+    assert_code(&refused, 123);
+    for part in ["is given up: 2 attempts", "exit 3", "leaselock forget"] {
+        assert!(stderr(&refused).contains(part), "{part} is not in {}", stderr(&refused));
+    }
+    let text = stdout(&sandbox.output(&["show", "a"]));
+    assert!(text.contains("2 failed attempts (last: exit 3)"), "{text}");
+    Schema::read().check("lock", &sandbox.show("a"));
+
+    let forgotten = stdout(&sandbox.output(&["forget", "a", "--force"]));
+    assert!(forgotten.contains("2 failed attempts are forgotten"), "{forgotten}");
+    assert_code(&run_once(&sandbox, &limit, script), 3);
+    assert_eq!(fs::read_to_string(sandbox.file("runs")).unwrap(), "1 none\n2 failed\n1 failed\n");
+}
+
+#[test]
+fn key_is_busy_until_it_may_be_retried() {
+    let sandbox = Sandbox::new();
+    assert_code(&run_once(&sandbox, &[], "exit 3"), 3);
+
+    let early = run_once(&sandbox, &["--retry-after", "1h", "-n"], JOB);
+    assert_ended(&early, "busy", 75);
+    assert!(stderr(&early).contains("(last: exit 3); the next may begin in"), "{}", stderr(&early));
+    assert_ended(&run_once(&sandbox, &["--retry-after", "200ms"], JOB), "completed", 0);
+    assert_eq!(runs(&sandbox), 1);
+}
+
+#[test]
+fn limits_on_attempts_need_once_and_allow_at_least_one() {
+    let sandbox = Sandbox::new();
+    for options in ["--max-attempts 3", "--retry-after 1m", "--once --max-attempts 0"] {
+        let line = format!("run {options} a -- true");
+        assert_code(&sandbox.output(&line.split(' ').collect::<Vec<_>>()), 64);
+    }
+}
+
+#[test]
+fn failed_keys_are_listed_with_totals() {
+    let sandbox = Sandbox::new();
+    for (key, program) in [("good/1", "true"), ("good/2", "true"), ("bad", "false")] {
+        sandbox.output(&["run", "--once", key, "--", program]);
+    }
+    sandbox.output(&["run", "lock", "--", "false"]);
+
+    let listed = sandbox.output(&["ls", "--failed"]);
+    let table = stdout(&listed);
+    let [_heading, row] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
+    assert!(row.starts_with("bad   failed"), "{row}");
+    assert!(row.ends_with("[once, 1 failed attempt (last: exit 1)]"), "{row}");
+    assert_eq!(stderr(&listed), "leaselock: 3 keys: 2 done, 1 failed\n");
+
+    let plain = stderr(&sandbox.output(&["ls"]));
+    assert!(plain.contains("2 keys of --once, 1 failed key"), "{plain}");
 }
 
 /// Starts a job that succeeds when the file `go` appears, and waits until it runs. Its lease outlasts the test.

@@ -53,6 +53,7 @@ fn golden_once_files_survive_a_rewrite() {
     assert_eq!(done.token.get(), 1_795_227_959_644_001);
     assert_eq!(done.retention.expect("is kept for 30 days").as_secs(), 30 * 24 * 60 * 60);
     assert_eq!(decode_once(ONCE_RUNNING).expect("is a record").done, None);
+    assert_eq!(decode_once(ONCE_RUNNING).expect("is a record").attempts, 2);
 }
 
 #[test]

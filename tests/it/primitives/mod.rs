@@ -1,5 +1,6 @@
 //! What each primitive does for its users, and what it costs.
 
+mod attempts;
 mod bad_input;
 mod blocking;
 mod breaks;

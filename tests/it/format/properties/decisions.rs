@@ -328,8 +328,19 @@ fn check_history(
         let mut without_note = Owner::clone(&entry.owner);
         without_note.note = None;
         prop_assert_eq!(&*last.owner, &without_note);
-        let room = 15.min(before.len());
-        before = before.split_off(before.len() - room);
+        if before.len() == 16 {
+            // The oldest hold goes that is not the last one used, failure or success.
+            let ends: Vec<_> = before.iter().map(|hold| &hold.ended).chain([ended]).collect();
+            let is_last = |place: usize, is_alike: &dyn Fn(&EndReason) -> bool| {
+                ends.iter().rposition(|ended| is_alike(ended)) == Some(place)
+            };
+            let stays = |place| {
+                is_last(place, &|it| !matches!(it, EndReason::Abandoned | EndReason::Reset))
+                    || is_last(place, &EndReason::may_be_half_done)
+                    || is_last(place, &|it| it.is_success_of(current.kind))
+            };
+            before.remove((0..16).find(|place| !stays(*place)).expect("at most three stay"));
+        }
     }
     prop_assert_eq!(after, before);
     Ok(())
