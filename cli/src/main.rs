@@ -3,13 +3,14 @@
 //! `main` parses the command line, merges it with the configuration, and calls one of the
 //! [`commands`]. Most of them are a single process. `run` and `elect` are three: the [`supervisor`]
 //! holds the lock, and the [`watchdog`] keeps the user's command, the child, within the lease.
+//! `each` has these three for each of its jobs.
 //!
 //! Each folder imports only those that come after it in this list, which a test checks:
 //! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`metrics`], [`args`],
 //! [`sys`], [`output`], [`clock`].
 //!
 //! Supervising a child takes Unix's forks, process groups and signals. The build for Windows
-//! therefore lacks `run`, `elect` and `--dead-if`.
+//! therefore lacks `run`, `elect`, `each` and `--dead-if`.
 
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
@@ -18,11 +19,11 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 
 use crate::args::Command;
-#[cfg(unix)]
-use crate::commands::run;
 use crate::commands::{
     break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, prune, show,
 };
+#[cfg(unix)]
+use crate::commands::{each, run};
 use crate::config::log;
 use crate::output::{exit, format, stderr};
 use crate::sys::runtime::block_on;
@@ -56,14 +57,16 @@ fn main() -> ExitCode {
     log::start(global);
 
     let result = match cli.command {
-        // These two fork their watchdog, so nothing up to here may start a thread or a runtime.
-        // They return in both processes.
+        // These three fork, so nothing up to here may start a thread or a runtime. They return in
+        // every process.
         #[cfg(unix)]
         Command::Run(args) => run::run(global, &args),
         #[cfg(unix)]
         Command::Elect(args) => run::elect(global, args),
+        #[cfg(unix)]
+        Command::Each(args) => each::each(cli.global, args),
         #[cfg(windows)]
-        Command::Run(_) | Command::Elect(_) => Err(needs_unix()),
+        Command::Run(_) | Command::Elect(_) | Command::Each(_) => Err(needs_unix()),
         Command::Hold(args) => block_on(hold::hold(global, args)),
         Command::Acquire(args) => block_on(handle::acquire(global, &args)),
         Command::Renew(args) => block_on(handle::renew(global, &args)),
@@ -98,11 +101,14 @@ fn main() -> ExitCode {
     ExitCode::from(exit_code)
 }
 
-/// The error of `run` and `elect` on Windows.
+/// The error of `run`, `elect` and `each` on Windows.
 #[cfg(windows)]
 fn needs_unix() -> exit::CliError {
-    exit::CliError::new(exit::USAGE, "`run` and `elect` need Unix, to stop a command at a loss")
-        .hint("let your program start `leaselock hold`: see `leaselock hold --help`")
+    exit::CliError::new(
+        exit::USAGE,
+        "`run`, `elect` and `each` need Unix, to stop a command at a loss",
+    )
+    .hint("let your program start `leaselock hold`: see `leaselock hold --help`")
 }
 
 /// Prints what clap has to say, which may also be the help or the version, and returns the exit

@@ -156,7 +156,7 @@ class ContentionOnAzure(Contention, unittest.TestCase):
 
 class Command(Sandbox, unittest.TestCase):
     def test_what_needs_unix_says_so(self):
-        for line in ["run a -- cmd", "elect a -- cmd"]:
+        for line in ["run a -- cmd", "elect a -- cmd", "each a -- cmd"]:
             self.assertIn("leaselock hold", self.leaselock(WINDOWS, line, 64).stderr)
         self.assertIn("needs Unix", self.leaselock(WINDOWS, "hold --dead-if check a", 64).stderr)
         self.assertIn("on Windows", self.leaselock(WINDOWS, "--store file:///C:/locks ls", 64).stderr)

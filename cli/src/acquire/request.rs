@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use leaselock::each::Each;
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
 use leaselock::once::{Once, Start};
 use leaselock::quorum::{Quorum, QuorumLock};
@@ -147,6 +148,22 @@ fn lock_options(args: &RunArgs) -> LockOptions {
     options
 }
 
+/// The list of `each`, whose items get the options that a key of `--once` would.
+pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
+    let mut each = store.each(prefix).options(lock_options(args)).record_timeout(args.max_pause);
+    each = each.trust_key(args.trust_key);
+    if let Some(time) = args.retention {
+        each = each.retention(time);
+    }
+    if let Some(attempts) = args.max_attempts {
+        each = each.max_attempts(attempts);
+    }
+    if let Some(time) = args.retry_after {
+        each = each.retry_after(time);
+    }
+    each
+}
+
 impl AcquireRequest {
     /// Chooses and configures the primitive. `locks` are the names from [`lock_names`], and the
     /// options must have passed [`check`].
@@ -176,10 +193,13 @@ impl AcquireRequest {
         Self::with_options(args, options, locks, stores)
     }
 
-    /// This request without `--max-attempts` and `--retry-after`, which only limit new work.
-    pub(crate) fn without_limits_on_attempts(self) -> Self {
+    /// This request without what only limits new work: `--max-attempts`, `--retry-after`, and the
+    /// refusal of words such as `null`, which an item of `each` may have.
+    pub(crate) fn for_finished_work(self) -> Self {
         match self {
-            Self::Once(once) => Self::Once(once.max_attempts(u32::MAX).retry_after(Duration::ZERO)),
+            Self::Once(once) => {
+                Self::Once(once.max_attempts(u32::MAX).retry_after(Duration::ZERO).trust_key(true))
+            }
             other => other,
         }
     }

@@ -15,6 +15,7 @@ use crate::args::store::StoreSettings;
 use crate::output::exit::{self, CliError};
 
 mod acquire;
+mod each;
 mod inspect;
 mod latch;
 mod prune;
@@ -25,6 +26,7 @@ pub(crate) use acquire::{
     AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, OwnerArgs, ReleaseArgs,
     RenewArgs, RunArgs,
 };
+pub(crate) use each::EachArgs;
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
     ManualArgs, ShowArgs,
@@ -86,7 +88,11 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
         ("every", "watch"),
     ];
 
-    let Some((_, matches)) = matches.subcommand() else { return Ok(()) };
+    let Some((subcommand, matches)) = matches.subcommand() else { return Ok(()) };
+    // It has options of `--once`, which it implies.
+    if subcommand == "each" {
+        return Ok(());
+    }
     // clap panics if it is asked for an option that the subcommand does not have.
     let is_given = |option: &str| {
         let name = option.replace('-', "_");
@@ -119,7 +125,8 @@ pub(crate) fn with_missing_dashes(words: &[String]) -> Option<String> {
         let mut line = words.to_vec();
         line.insert(place, "--".to_owned());
         let Ok(cli) = Cli::try_parse_from(line) else { return false };
-        matches!(cli.command, Command::Run(_) | Command::Elect(_)) && !words[place].starts_with('-')
+        matches!(cli.command, Command::Run(_) | Command::Elect(_) | Command::Each(_))
+            && !words[place].starts_with('-')
     };
     let (ours, command) = words.split_at((1..words.len()).find(is_start_of_command)?);
 
@@ -240,6 +247,9 @@ pub(crate) enum Command {
     /// the leader and runs CMD, while the other hosts wait to take over.
     #[command(after_help = EXIT_CODES, after_long_help = help!("elect"))]
     Elect(ElectArgs),
+    /// Run a command once for each line of stdin, and share that work with other hosts
+    #[command(after_help = include_str!("help/each.txt"))]
+    Each(EachArgs),
     /// Hold a lock for a program in any language, by talking to it over stdin and stdout
     #[command(after_help = EXIT_CODES, after_long_help = help!("hold"))]
     Hold(HoldArgs),

@@ -1,11 +1,13 @@
 //! One module for each subcommand. `main` calls exactly one of them, which returns the exit code.
 //!
-//! All of them run in the process that the user started. Only `run` and `elect` fork: that process
-//! then becomes the supervisor, and its copy the watchdog.
+//! All of them run in the process that the user started. When `run` and `elect` fork, that process
+//! becomes the supervisor, and its copy the watchdog. `each` first forks its workers.
 
 pub(crate) mod break_lock;
 pub(crate) mod config;
 pub(crate) mod doctor;
+#[cfg(unix)]
+pub(crate) mod each;
 pub(crate) mod escape;
 pub(crate) mod forget;
 pub(crate) mod handle;

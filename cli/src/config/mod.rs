@@ -185,6 +185,13 @@ impl Settings {
                 args.kill_grace = self.duration("kill-grace");
                 args.on_lost = self.on_lost();
             }
+            // Nor does it to a list, which is only done when the items of others are.
+            Command::Each(args) => {
+                args.owner.owner = owner;
+                args.ttl = self.duration("ttl").unwrap_or(args.ttl);
+                args.kill_grace = self.duration("kill-grace");
+                args.on_lost = self.on_lost();
+            }
             Command::Hold(args) => {
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);

@@ -22,7 +22,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
 }
 
 /// The URL of the only store. If none is set, this creates the default store.
-fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
+pub(crate) fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
     match global.stores().as_slice() {
         [url] => Ok((*url).to_owned()),
         // The user has asked for this error, because a host that lacks the setting would otherwise

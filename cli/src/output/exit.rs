@@ -4,6 +4,7 @@
 //! rarely use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
 
 use leaselock::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
 
 use crate::output::format;
 use crate::output::redact;
@@ -46,7 +47,7 @@ pub(crate) fn for_signal(signal: i32) -> u8 {
 }
 
 /// An error that ends the command: what went wrong, what to do about it, and the exit code.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CliError {
     pub(crate) code: u8,
     pub(crate) message: String,

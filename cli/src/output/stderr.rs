@@ -44,7 +44,7 @@ pub(crate) fn allow_thread() {
 pub(crate) fn write(text: String) {
     // It is too early for a thread, or none could be started, so nobody would empty the queue.
     if !ensure_writer() {
-        write_when_ready(&text, Some(ORDERING_TIMEOUT));
+        write_when_ready(text.as_bytes(), Some(ORDERING_TIMEOUT));
         return;
     }
 
@@ -60,6 +60,12 @@ pub(crate) fn write(text: String) {
     if messages.len() == 1 {
         wait_until_written(messages, ORDERING_TIMEOUT);
     }
+}
+
+/// Writes `text` directly, and waits for the reader for as long as it takes. It is only for a
+/// process that holds no lease.
+pub(crate) fn write_all(text: &[u8]) {
+    write_when_ready(text, None);
 }
 
 /// Waits for the queued messages, but not for long. Call it before the exit, which would lose them.
@@ -113,7 +119,7 @@ fn run_writer() {
         let text = std::mem::take(&mut queue[0]);
         // The write may block, and senders must not block on the mutex meanwhile.
         drop(queue);
-        write_when_ready(&text, None);
+        write_when_ready(text.as_bytes(), None);
 
         messages().pop_front();
         CHANGED.notify_all();
@@ -124,7 +130,7 @@ fn run_writer() {
 ///
 /// We poll instead of making stderr non-blocking, because the child shares that flag with us.
 #[cfg(unix)]
-fn write_when_ready(text: &str, timeout: Option<Duration>) {
+fn write_when_ready(text: &[u8], timeout: Option<Duration>) {
     use std::os::fd::AsFd;
 
     use nix::errno::Errno;
@@ -138,7 +144,7 @@ fn write_when_ready(text: &str, timeout: Option<Duration>) {
     // A larger write could block in spite of the poll, which only matters if there is a timeout.
     let max_chunk = if timeout.is_none() { usize::MAX } else { MIN_PIPE_BUF };
 
-    let mut rest = text.as_bytes();
+    let mut rest = text;
     while !rest.is_empty() {
         let ready = poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], timeout);
         // The timeout has passed. After an error of the poll we try the write, which decides.
@@ -162,9 +168,9 @@ fn write_when_ready(text: &str, timeout: Option<Duration>) {
 /// Windows cannot tell whether a write would block, so this waits for as long as it takes. A direct
 /// write then delays its sender, but once a store is open the writer takes over.
 #[cfg(windows)]
-fn write_when_ready(text: &str, _timeout: Option<Duration>) {
+fn write_when_ready(text: &[u8], _timeout: Option<Duration>) {
     use std::io::Write;
 
     // There is nowhere to report a failure.
-    let _ = io::stderr().write_all(text.as_bytes());
+    let _ = io::stderr().write_all(text);
 }

@@ -11,7 +11,6 @@ use leaselock::Store;
 
 use crate::acquire::guard::{AnyGuard, Tokens};
 use crate::acquire::nested;
-use crate::acquire::request::AcquireRequest;
 use crate::args::GlobalArgs;
 use crate::output::format;
 use crate::sys::process::Environment;
@@ -103,9 +102,14 @@ impl ChildEnvironment {
 
     /// Says how many permits of a semaphore the child holds. Other kinds of lock have none, and the
     /// variable is then removed.
-    pub(super) fn set_permits(&mut self, request: &AcquireRequest) {
-        let permits = request.permits().map(|permits| permits.to_string());
-        self.set_or_remove("LEASELOCK_PERMITS", permits);
+    pub(super) fn set_permits(&mut self, permits: Option<u32>) {
+        self.set_or_remove("LEASELOCK_PERMITS", permits.map(|permits| permits.to_string()));
+    }
+
+    /// Names the item of `each`. A `run` does not remove the variable, so that work on the item can
+    /// take a lock.
+    pub(super) fn set_item(&mut self, item: &str) {
+        self.set("LEASELOCK_ITEM", item);
     }
 
     /// Sets the term of an election, which is its fencing token. Unlike the other variables, a

@@ -1,4 +1,5 @@
 //! A *job* is one invocation of `run` or `elect`: which command runs under which locks, and how.
+//! `each` has a job for its whole list, and derives one from it for each item.
 //!
 //! It is made before the fork, so the supervisor and the watchdog each have a copy, and it never
 //! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
@@ -10,9 +11,10 @@ use futures::future::{BoxFuture, join_all};
 use leaselock::{HolderId, LeaseStatus, Store};
 
 use crate::acquire::guard::{AnyGuard, Tokens};
-use crate::acquire::request::AcquireRequest;
 use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
+use crate::config::open;
+use crate::metrics;
 use crate::output::exit::CliError;
 use crate::output::{format, redact};
 use crate::supervisor::environment::{ChildEnvironment, outer_done_file};
@@ -24,6 +26,7 @@ use crate::sys::signals::Signals;
 use crate::watchdog;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::handle::WatchdogHandle;
+use crate::watchdog::protocol::Item;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JobKind {
@@ -43,9 +46,40 @@ pub(crate) struct Job<'a> {
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) status_directory: StatusDirectory,
+    /// Set in the job for one item of `each`.
+    pub(crate) item: Option<String>,
 }
 
 impl Job<'_> {
+    /// The `run --once` that `each` makes for `item`.
+    pub(crate) fn for_item(&self, item: &Item) -> Self {
+        Self {
+            locks: vec![item.key.clone()],
+            name: item.key.clone(),
+            status_directory: self.status_directory.numbered(item.number),
+            item: Some(item.text.clone()),
+            ..*self
+        }
+    }
+
+    /// The first step of a supervisor: it begins to handle signals, and to count.
+    pub(crate) fn listen(&self, watchdog: &WatchdogHandle) -> Result<Signals, CliError> {
+        // We listen before the metrics start their thread, in which an early signal could be lost.
+        let mut signals = Signals::listen()?;
+        signals.reap_children(watchdog.pid());
+        metrics::start(self.global, &self.name);
+        Ok(signals)
+    }
+
+    /// Opens the stores for the supervisor.
+    pub(crate) async fn open_stores(&self) -> Result<Vec<Store>, CliError> {
+        // The library normally gives a lease up at its deadline. It may go on renewing if the work
+        // is stopped meanwhile, which the watchdog's pause sees to. Without pauses (`--max-pause 0`
+        // or `--on-lost warn`) it must not, since it would then not report a loss at the deadline.
+        let may_pause = !self.policy.max_pause().is_zero();
+        open::open_all_with(self.global, |store| store.late_renewals(may_pause)).await
+    }
+
     /// Prints a line about this job, except with `-q`.
     pub(crate) fn inform(&self, text: &str) {
         if !self.global.quiet {
@@ -71,7 +105,7 @@ impl Job<'_> {
     pub(crate) async fn run_child(
         &self,
         stores: &[Store],
-        request: &AcquireRequest,
+        permits: Option<u32>,
         guard: &AnyGuard,
         signals: &mut Signals,
         watchdog: &WatchdogHandle,
@@ -90,7 +124,7 @@ impl Job<'_> {
 
         let tokens = guard.tokens(&self.name);
         let status_file = self.create_status_file(&tokens, &status, deadlines);
-        let environment = self.environment(stores, request, guard, &tokens, status_file.as_ref());
+        let environment = self.environment(stores, permits, guard, &tokens, status_file.as_ref());
         let config = SupervisorConfig {
             name: &self.name,
             policy: self.policy,
@@ -158,7 +192,7 @@ impl Job<'_> {
     fn environment(
         &self,
         stores: &[Store],
-        request: &AcquireRequest,
+        permits: Option<u32>,
         guard: &AnyGuard,
         tokens: &Tokens,
         status_file: Option<&StatusFile>,
@@ -172,7 +206,10 @@ impl Job<'_> {
             environment.set_done_file(status_file.map(StatusFile::done_file));
         }
         environment.set_held_locks(tokens);
-        environment.set_permits(request);
+        environment.set_permits(permits);
+        if let Some(item) = &self.item {
+            environment.set_item(item);
+        }
         // Only an election sets `LEASELOCK_TERM`. A `run` inside the child of an election would
         // otherwise replace the term of that election by the token of an unrelated lock.
         if self.kind == JobKind::Election {

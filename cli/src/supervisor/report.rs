@@ -70,6 +70,10 @@ impl Report {
         self.outcome = outcome;
     }
 
+    pub(crate) fn work_end(&self) -> &WorkEnd {
+        &self.work_end
+    }
+
     pub(crate) fn set_work_end(&mut self, end: WorkEnd) {
         self.work_end = end;
     }

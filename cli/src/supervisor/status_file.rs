@@ -56,6 +56,17 @@ impl StatusDirectory {
         Self { candidates: parents.map(|parent| parent.join(&name)).collect() }
     }
 
+    /// The directory for one of many runs of different work. If they shared one, a done file that
+    /// has outlived its run would pass for the success of the next.
+    pub(crate) fn numbered(&self, number: u64) -> Self {
+        let mut candidates = self.candidates.clone();
+        for candidate in &mut candidates {
+            // The name has to stay one that `is_name_of_a_directory` knows.
+            candidate.as_mut_os_string().push(format!("{number:08x}"));
+        }
+        Self { candidates }
+    }
+
     /// Whether the child has created its done file, for the watchdog, which does not know which
     /// candidate the supervisor has used. Another user may have created any of the others, so only
     /// a directory of our own counts.

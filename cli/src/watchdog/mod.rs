@@ -44,7 +44,7 @@ use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::enforcer::Enforcer;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::process_tree::ProcessTree;
-use crate::watchdog::protocol::{FromWatchdog, Receiver, ToWatchdog};
+use crate::watchdog::protocol::{FromWatchdog, Item, Receiver, ToWatchdog};
 
 mod child;
 pub(crate) mod deadlines;
@@ -96,6 +96,8 @@ pub(crate) struct Leftovers {
     pub(crate) holders: Vec<HolderId>,
     /// Its tickets, if it was waiting for the lock.
     pub(crate) tickets: Vec<HolderId>,
+    /// The item of `each` whose key the holders belong to.
+    pub(crate) item: Option<Item>,
 }
 
 /// The watchdog's ends of the two pipes.
@@ -109,9 +111,10 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Serves the supervisor until it dies, and then ends the tree.
     ///
-    /// One watchdog starts `command` once for each term of an election. After a normal end the
-    /// supervisor kills the watchdog, so this function returns only after a crash. It then returns
-    /// what may be removed from the store, which is nothing if work may still go on.
+    /// One watchdog starts `command` once for each term of an election, and the command of an
+    /// [`Item`] in its place. After a normal end the supervisor kills the watchdog, so this function
+    /// returns only after a crash. It then returns what may be removed from the store, which is
+    /// nothing if work may still go on.
     pub(crate) async fn serve(
         &self,
         lock_name: &str,
@@ -135,6 +138,7 @@ impl Watchdog {
                 message = messages.next() => match (message, &mut running) {
                     // The pipe has closed: the supervisor is dead.
                     (None, _) => break,
+                    (Some(ToWatchdog::Item(item)), _) => leftovers.item = Some(item),
                     (Some(ToWatchdog::Start { environment, gets_terminal, deadlines }), _) => {
                         // From now on, only the list of holders says what may be freed.
                         leftovers.tickets.clear();
@@ -143,6 +147,7 @@ impl Watchdog {
                         // warn`, not even our death may stop the child.
                         let dies_with_parent = policy.stops_child();
                         let setup = ChildSetup { environment, gets_terminal, dies_with_parent };
+                        let command = leftovers.item.as_ref().map_or(command, |item| &item.command);
                         match self.start_child(command, setup, policy, deadlines) {
                             Ok(enforcer) => running = Some(enforcer),
                             Err(CliError { code, message, .. }) => {
@@ -192,8 +197,12 @@ impl Watchdog {
 
         // Freeing the lock lets the next holder start at once. If any of our work may still go on,
         // we leave the lease to expire instead (hazard H42).
-        let work_is_over = end_after_supervisor_died(running, lock_name, policy).await;
-        Ok(if work_is_over { leftovers } else { Leftovers::default() })
+        let lock_name = leftovers.item.as_ref().map_or(lock_name, |item| &item.key);
+        if !end_after_supervisor_died(running, lock_name, policy).await {
+            leftovers.holders.clear();
+            leftovers.tickets.clear();
+        }
+        Ok(leftovers)
     }
 
     /// Starts the child, and returns the enforcer for its tree.

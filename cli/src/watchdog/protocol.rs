@@ -4,7 +4,10 @@
 //! [`FromWatchdog::NotStarted`] or [`FromWatchdog::Ended`]. No message is acknowledged, and none
 //! says goodbye: the end of a pipe means that the other process has died. The watchdog is a fork of
 //! the supervisor, so both always have the same version, and the format may change freely.
+//!
+//! The workers of `each` talk to their parent in the same way.
 
+use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::marker::PhantomData;
 
@@ -19,6 +22,8 @@ use crate::watchdog::deadlines::SignalDeadlines;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ToWatchdog {
+    /// From now on, the lock and the command are those of this item of `each`.
+    Item(Item),
     /// The lock is held: start the child.
     Start {
         environment: Environment,
@@ -36,6 +41,17 @@ pub(crate) enum ToWatchdog {
     Tickets(Vec<HolderId>),
     /// Forward this signal to the child.
     Signal(i32),
+}
+
+/// One run of an item of `each`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Item {
+    pub(crate) text: String,
+    pub(crate) key: String,
+    /// The user's command with the item in it.
+    pub(crate) command: Vec<OsString>,
+    /// Tells this run from the others of its worker.
+    pub(crate) number: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +77,7 @@ pub(crate) enum FromWatchdog {
 }
 
 /// Writes one message. It blocks while the pipe is full.
-pub(super) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
+pub(crate) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
     // Only defensive: our messages are plain data, which always serializes.
     if let Ok(line) = serde_json::to_string(message) {
         // An error means that the other process is dead. We learn that from our own `Receiver`, so
@@ -79,7 +95,7 @@ pub(crate) struct Receiver<T> {
 
 impl<T: DeserializeOwned> Receiver<T> {
     /// Registers a duplicate of `pipe` with the runtime, so it must be called within one.
-    pub(super) fn new(pipe: &PipeReader) -> io::Result<Self> {
+    pub(crate) fn new(pipe: &PipeReader) -> io::Result<Self> {
         let pipe = pipe::Receiver::from_owned_fd(pipe.try_clone()?.into())?;
         Ok(Self { lines: BufReader::new(pipe).lines(), message: PhantomData })
     }

@@ -47,6 +47,7 @@ mod credentials;
 mod dead_if;
 mod deleted;
 mod doctor;
+mod each;
 mod elect;
 mod exclusion;
 mod exit_codes;

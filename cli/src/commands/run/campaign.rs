@@ -2,7 +2,7 @@
 //!
 //! One such round is a *term*, and all terms of a job are its *campaign*. A plain `run` has a
 //! single term. `elect` begins another whenever it has lost its lease, and `run --shards` whenever
-//! the shards of this worker have changed.
+//! the shards of this worker have changed. `each` has a loop of its own, with a [`Term`] for each item.
 //!
 //! While the child runs, signals are forwarded to it. Before that, a *termination signal*, such as
 //! INT or TERM, ends the opening of the stores or the wait for the lock.
@@ -27,7 +27,6 @@ use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
 use crate::clock::{self, Timestamp};
-use crate::config::open;
 use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
@@ -45,10 +44,10 @@ const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(1);
 
 /// What a campaign leaves behind for the exit of the process, even if it ends with an error.
 #[derive(Debug, Default)]
-pub(super) struct Summary {
-    pub(super) report: Report,
+pub(crate) struct Summary {
+    pub(crate) report: Report,
     /// Set if the user ended the wait or the child by typing ^C.
-    pub(super) ctrl_c: Option<CtrlC>,
+    pub(crate) ctrl_c: Option<CtrlC>,
 }
 
 impl Summary {
@@ -67,7 +66,7 @@ impl Summary {
 
 /// How a term ended, as far as that decides what comes next.
 #[derive(Clone, Copy, Debug)]
-enum TermEnd {
+pub(crate) enum TermEnd {
     /// There is nothing more to do: the child has finished, or we did not get the lock.
     Finished { exit_code: u8 },
     /// The child was asked to end because this worker should have other shards.
@@ -102,22 +101,14 @@ pub(super) async fn run(
     identity_lock: Option<&IdentityLock>,
     summary: &mut Summary,
 ) -> Result<u8, CliError> {
-    // We listen before the metrics start their thread, in which an early signal could be lost.
-    let mut signals = Signals::listen()?;
-    signals.reap_children(watchdog.pid());
-    metrics::start(job.global, &job.name);
-
-    // The library normally gives a lease up at its deadline. It may go on renewing if the work is
-    // stopped meanwhile, which the watchdog's pause sees to. Without pauses (`--max-pause 0` or
-    // `--on-lost warn`) it must not, since it would then not report a loss at the deadline.
-    let may_pause = !job.policy.max_pause().is_zero();
+    let mut signals = job.listen(watchdog)?;
 
     // Opening a store can take long, so it can be interrupted, and counts as waiting.
     let started = Timestamp::now();
     let stores = tokio::select! {
         biased;
         signal = signals.termination_signal() => return Ok(summary.on_wait_interrupted(signal)),
-        opened = open::open_all_with(job.global, |store| store.late_renewals(may_pause)) => opened?,
+        opened = job.open_stores() => opened?,
     };
     summary.report.add_wait(started.elapsed());
 
@@ -224,21 +215,12 @@ impl Campaign<'_> {
     async fn run_term(&mut self) -> Result<TermEnd, CliError> {
         let wait_started = Timestamp::now();
         let acquired = self.acquire().await;
-        let wait_ended = Timestamp::now();
         // A wait that ends with an error is reported too.
         self.summary.report.add_wait(wait_started.elapsed());
 
         let exit_code = match acquired? {
             AcquireOutcome::Acquired(guard) => {
-                let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
-                let term = self.hold(guard).await;
-                // `hold` has set the outcome. Both of these mean that we lost the lock while the
-                // child ran, whether or not we stopped it.
-                if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
-                    metrics::count(metrics::LOST);
-                }
-                self.summary.report.add_hold(wait_ended.elapsed());
-                return term;
+                return self.term().run(guard).await;
             }
             AcquireOutcome::Busy(_) => self.on_busy(),
             // With `--once`, an earlier run has succeeded. The work is done, so a caller that
@@ -311,7 +293,7 @@ impl Campaign<'_> {
                 // has been done under it, so we try again, with the same timeout, instead of
                 // failing.
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
-                    self.release(guard, WorkEnd::Succeeded).await;
+                    self.term().release(guard, WorkEnd::Succeeded).await;
                 }
                 // We hold the lock, or the wait has ended without it.
                 outcome => return Ok(outcome),
@@ -344,12 +326,50 @@ impl Campaign<'_> {
         exit_code
     }
 
-    /// Runs the child under `guard`, and gives the lock up afterwards.
+    fn term(&mut self) -> Term<'_> {
+        Term {
+            job: self.job,
+            stores: &self.stores,
+            permits: self.request.permits(),
+            signals: &mut self.signals,
+            watchdog: self.watchdog,
+            summary: self.summary,
+        }
+    }
+}
+
+/// The part of a term in which we have the lock.
+pub(crate) struct Term<'a> {
+    pub(crate) job: &'a Job<'a>,
+    pub(crate) stores: &'a [Store],
+    /// How many permits we hold, if the lock is a semaphore.
+    pub(crate) permits: Option<u32>,
+    pub(crate) signals: &'a mut Signals,
+    pub(crate) watchdog: &'a WatchdogHandle,
+    pub(crate) summary: &'a mut Summary,
+}
+
+impl Term<'_> {
+    /// Runs the child under `guard`, gives the lock up afterwards, and notes both in the summary.
+    pub(crate) async fn run(mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
+        let started = Timestamp::now();
+        let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
+        let end = self.hold(guard).await;
+
+        // `hold` has set the outcome. Both of these mean that we lost the lock while the child ran,
+        // whether or not we stopped it.
+        if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
+            metrics::count(metrics::LOST);
+        }
+        self.summary.report.add_hold(started.elapsed());
+        end
+    }
+
     async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
         self.summary.report.set_tokens(&guard.tokens(&self.job.name));
 
-        let signals = &mut self.signals;
-        let run = self.job.run_child(&self.stores, &self.request, &guard, signals, self.watchdog);
+        let run =
+            self.job.run_child(self.stores, self.permits, &guard, self.signals, self.watchdog);
         match run.await {
             Ok(Outcome::ChildEnded(child)) => self.on_child_ended(guard, &child).await,
             Ok(Outcome::WatchdogDied { holders_to_free, has_said_done }) => {
@@ -381,7 +401,7 @@ impl Campaign<'_> {
         std::mem::forget(guard);
 
         tokio::select! {
-            () = self.job.free_after_crash(&self.stores, holders_to_free) => {}
+            () = self.job.free_after_crash(self.stores, holders_to_free) => {}
             // The user need not wait for a slow store, since the lease expires anyway.
             _ = self.signals.repeated_termination_signal() => {}
         }
@@ -500,8 +520,7 @@ impl Campaign<'_> {
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
         let result = result_of_success();
-        let recording =
-            recording::record(run, Ok(&result), &mut self.signals, self.job.global.quiet);
+        let recording = recording::record(run, Ok(&result), self.signals, self.job.global.quiet);
         let Recording { outcome, loss, .. } = recording.await.map_err(|error| {
             error.hint("to record the success later, repeat this with `true` in place of CMD")
         })?;

@@ -31,7 +31,7 @@ use crate::watchdog::deadlines::StopPolicy;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
-mod campaign;
+pub(super) mod campaign;
 
 /// Runs the child once under the lock, or with `--shards` once for each set of shards, and returns
 /// the exit code. Call it before any thread or runtime exists, because it forks. It returns in the
@@ -84,7 +84,7 @@ fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, Cli
 }
 
 /// Checks the options, and works out what both processes need to know.
-fn plan_job<'a>(
+pub(super) fn plan_job<'a>(
     kind: JobKind,
     global: &'a GlobalArgs,
     args: &'a RunArgs,
@@ -107,6 +107,7 @@ fn plan_job<'a>(
         locks,
         policy: policy.with_max_pause(args.max_pause),
         status_directory: StatusDirectory::choose(),
+        item: None,
     })
 }
 
@@ -146,13 +147,19 @@ fn run_supervisor(
 
 /// The main function of the watchdog. It gets past `serve` only if the supervisor has crashed, and
 /// then cleans up in its place.
-async fn run_watchdog(
+pub(super) async fn run_watchdog(
     job: &Job<'_>,
     watchdog: &Watchdog,
     identity_lock: Option<IdentityLock>,
 ) -> Result<u8, CliError> {
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
-    let Leftovers { holders: holders_to_free, tickets } = served.map_err(watchdog_error)?;
+    let Leftovers { holders: holders_to_free, tickets, item } = served.map_err(watchdog_error)?;
+
+    // The metrics of `each` are those of its whole list. All else concerns the last item.
+    let metrics_label = &job.name;
+    let item_job = item.map(|item| job.for_item(&item));
+    let job = item_job.as_ref().unwrap_or(job);
+
     let has_said_done = job.args.once && job.status_directory.has_done_file();
     job.status_directory.remove();
 
@@ -163,7 +170,7 @@ async fn run_watchdog(
     // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
     // was in a queue, we then have no reason to open a store.
     if !holders_to_free.is_empty() {
-        metrics::start(job.global, &job.name);
+        metrics::start(job.global, metrics_label);
         metrics::count(metrics::LOST);
         let stores = open::open_all(job.global).await?;
         job.free_after_crash(&stores, &holders_to_free).await;
@@ -191,7 +198,7 @@ async fn record_after_crash(
     holders: &[HolderId],
 ) -> Result<bool, CliError> {
     // The crash counts as a failed attempt, which must not keep the success out of the record.
-    let request = AcquireRequest::new(job.args, &job.locks, stores)?.without_limits_on_attempts();
+    let request = AcquireRequest::new(job.args, &job.locks, stores)?.for_finished_work();
 
     // The supervisor may have been frozen for long before it was killed. If the key has been used
     // since, our success could undo a `forget`.
@@ -210,6 +217,6 @@ async fn record_after_crash(
 
 /// The watchdog could not be forked or set up, for example because the host is out of processes or
 /// file descriptors. No child has been started.
-fn watchdog_error(error: io::Error) -> CliError {
+pub(super) fn watchdog_error(error: io::Error) -> CliError {
     CliError::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
 }

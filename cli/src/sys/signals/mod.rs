@@ -39,6 +39,8 @@ pub(crate) struct Signals {
     asked_to_end: bool,
     /// Restarts with each termination signal that we return.
     debounce: Debounce,
+    last_termination_signal: Option<i32>,
+    drops_duplicates: bool,
 }
 
 impl Signals {
@@ -51,7 +53,13 @@ impl Signals {
         let handlers = Handlers::install().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
         })?;
-        Ok(Self { handlers, asked_to_end: false, debounce: Debounce::default() })
+        Ok(Self {
+            handlers,
+            asked_to_end: false,
+            debounce: Debounce::default(),
+            last_termination_signal: None,
+            drops_duplicates: false,
+        })
     }
 
     /// Whether any signal so far, forwarded or not, has [asked the job to end](asks_to_end).
@@ -91,6 +99,7 @@ impl Signals {
     fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         let signal = ready!(self.handlers.poll_termination(cx));
         self.asked_to_end |= asks_to_end(signal);
+        self.last_termination_signal = Some(signal);
         Poll::Ready(signal)
     }
 }
@@ -106,6 +115,17 @@ impl Signals {
     /// From now on, [`JOB_CONTROL`] signals are events for the child and do not stop this process.
     pub(crate) fn listen_for_job_control(&mut self) {
         self.handlers.listen_for_job_control();
+    }
+
+    /// From now on, a termination signal is not passed on to the child if it is a duplicate of the
+    /// one before. Many programs take a second INT as an order to exit without cleaning up.
+    pub(crate) fn drop_duplicates(&mut self) {
+        self.drops_duplicates = true;
+    }
+
+    /// The latest termination signal that any method here has consumed.
+    pub(crate) fn last_termination_signal(&self) -> Option<i32> {
+        self.last_termination_signal
     }
 
     /// Whether any signal so far was INT. If the child has died of INT, this tells whether we got
@@ -132,10 +152,18 @@ impl Signals {
                 return Poll::Ready(event);
             }
 
+            let signal = loop {
+                let previous = self.last_termination_signal;
+                let signal = ready!(self.poll_termination(cx));
+                let is_duplicate = previous == Some(signal) && self.debounce.is_duplicate();
+                if !(is_duplicate && self.drops_duplicates) {
+                    break signal;
+                }
+            };
+
             // We note the time, or a duplicate that arrives after the child has ended would count
             // as repeated, and would abort the release. The signals above end no wait, and so do
             // not count.
-            let signal = ready!(self.poll_termination(cx));
             self.debounce.restart();
             Poll::Ready(SignalEvent::Forward(signal))
         })

@@ -191,6 +191,10 @@ impl SignalSet {
             if process::is_ignored(number) {
                 continue;
             }
+            // Job control is added anew for each child, which would get one copy for each stream.
+            if self.streams.iter().any(|(known, _)| *known == number) {
+                continue;
+            }
             // Emulators and debuggers keep some real-time signals for themselves. We can do without
             // those, so that is no reason to fail.
             if let Ok(stream) = signal(SignalKind::from_raw(number)) {

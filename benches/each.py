@@ -1,0 +1,304 @@
+#!/usr/bin/env python3
+"""Shares a list among worker processes with `each`, and with the loops over `once` that it replaces. Needs Linux.
+
+    localstack/up.sh minio && eval "$(localstack/env.sh)"
+    cargo build --profile verify -p leaselock-test-support --bin fault-proxy
+    benches/each.py --new COMMAND PACKAGE --old COMMAND PACKAGE
+
+COMMAND is a build of `leaselock`, and PACKAGE a folder from which Python can import the package. In a checkout,
+`cargo build --release -p leaselock-cli` makes the first, and `pip install --target PACKAGE ./python` the second.
+
+The part `requests` counts all requests of a batch in `fault-proxy`. Some workers are killed in the middle of an item,
+with all their processes as in a power failure, and are replaced. The old build runs the loop that loses no item:
+each worker shuffles the list, skips busy keys, and returns to them later.
+
+The part `time` compares six workers with one, on items of 1 s. Here the old build runs the obvious loop, which takes
+the items in order and waits for each. By default no worker is killed, because the takeover of its item can add
+half a minute, whatever the length of the list.
+
+Exits with 1 if a worker fails, or if an item was not done exactly once.
+"""
+
+import argparse
+import collections
+import contextlib
+import dataclasses
+import http.client
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+PARTS = ["requests", "time"]
+LANGUAGES = ["python", "shell"]
+
+# The work on the item $1. If `fatal/ITEM` exists, its first attempt moves that file to `kill/WORKER`, and hangs.
+SHELL_WORK = """\
+if [ -e "fatal/$1" ]; then mv "fatal/$1" "kill/$WORKER"; sleep 600; fi
+sleep "$WORK_SECONDS"
+echo "$1" >> done
+"""
+PYTHON_WORK = """\
+import os, random, time
+import leaselock
+
+def work(item):
+    if os.path.exists(f"fatal/{item}"):
+        os.rename(f"fatal/{item}", f"kill/{os.environ['WORKER']}")
+        time.sleep(600)
+    time.sleep(float(os.environ["WORK_SECONDS"]))
+    with open("done", "a") as done:
+        done.write(item + "\\n")
+
+store = leaselock.open(os.environ["LEASELOCK_STORE"])
+items = open("items").read().split()
+"""
+
+# The programs of the workers, by language and method.
+PROGRAMS = {
+    ("python", "each"): 'store.each("job", max_attempts=3).run(items, work)',
+    ("python", "in order"): 'for item in items: store.once(f"job/{item}").run(work, item)',
+    ("python", "shuffled"): """
+random.shuffle(items)
+while items:
+    busy = []
+    for item in items:
+        try:
+            store.once(f"job/{item}", timeout=0).run(work, item)
+        except leaselock.Timeout:
+            busy.append(item)
+    items = busy
+    time.sleep(1 if busy else 0)
+""",
+    ("shell", "each"): '"$COMMAND" -q each --max-attempts 3 job -- sh work {} < items',
+    ("shell", "in order"): 'for item in $(cat items); do "$COMMAND" -q run --once "job/$item" -- sh work "$item" || exit; done',
+    ("shell", "shuffled"): """
+items=$(shuf items)
+while [ -n "$items" ]; do
+  busy=
+  for item in $items; do
+    "$COMMAND" -q run --once --no-wait "job/$item" -- sh work "$item"
+    case $? in 0) ;; 75) busy="$busy $item" ;; *) exit 1 ;; esac
+  done
+  items=$busy
+  [ -z "$busy" ] || sleep 1
+done
+""",
+}
+
+
+@dataclasses.dataclass(frozen=True)
+class Build:
+    label: str
+    command: Path
+    package: Path
+
+
+@dataclasses.dataclass(frozen=True)
+class Trial:
+    build: Build
+    language: str
+    method: str
+    workers: int
+    items: int
+    kills: int
+    work_seconds: float
+
+    def __str__(self):
+        return f"{self.language:7} {self.build.label} {self.method:9} {self.workers:7}"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--new", nargs=2, type=Path, metavar=("COMMAND", "PACKAGE"), required=True)
+    parser.add_argument("--old", nargs=2, type=Path, metavar=("COMMAND", "PACKAGE"), help="by default, no comparison")
+    parser.add_argument("--only", choices=PARTS, help="by default, both parts")
+    parser.add_argument("--language", choices=LANGUAGES, help="by default, both")
+    parser.add_argument("--items", type=int, default=2000, help="in the part `requests` (default: 2000)")
+    parser.add_argument("--kills", type=int, default=8, help="in the part `requests` (default: 8)")
+    parser.add_argument("--timed-items", type=int, default=60, help="in the part `time` (default: 60)")
+    parser.add_argument("--timed-kills", type=int, default=0, help="in the part `time` (default: 0)")
+    parser.add_argument("--limit", type=float, default=3600, help="give a batch up after these seconds (default: 3600)")
+    parser.add_argument("--proxy", type=Path, default=ROOT / "target/verify/fault-proxy", help="the program fault-proxy")
+    parser.add_argument(
+        "--emulator",
+        default=os.environ.get("LEASELOCK_TEST_MINIO", ""),
+        help="the URL of a bucket on an emulator of S3 (default: $LEASELOCK_TEST_MINIO)",
+    )
+    options = parser.parse_args()
+    if not re.search(r"aws_endpoint=http://", options.emulator):
+        parser.error("--emulator needs a URL with an aws_endpoint")
+    if not options.proxy.exists():
+        parser.error(f"{options.proxy} is missing; --help says how to build it")
+
+    new = Build("new", *(path.resolve() for path in options.new))
+    old = options.old and Build("old", *(path.resolve() for path in options.old))
+    languages = [options.language] if options.language else LANGUAGES
+
+    # Unwinding ends the workers, which are in sessions of their own.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    with Bucket(options.emulator, options.proxy) as bucket:
+        if options.only != "time":
+            compare_requests(bucket, old, new, languages, options)
+        if options.only != "requests":
+            compare_times(bucket, old, new, languages, options)
+    print(f"load of this host: {os.getloadavg()[0]:.1f}")
+
+
+def compare_requests(bucket, old, new, languages, options):
+    print(f"{options.items} items of 50 ms, {options.kills} workers killed")
+    print(f"{'':21} workers  seconds  requests  for an item")
+    methods = [(old, "shuffled", 6)] if old else []
+    methods += [(new, "each", 6), (new, "each", 32)]
+    for language in languages:
+        for build, method, workers in methods:
+            trial = Trial(build, language, method, workers, options.items, options.kills, 0.05)
+            seconds, requests = measure(trial, bucket, options.limit)
+            print(f"{trial} {seconds:8.1f} {requests:9} {requests / trial.items:12.2f}", flush=True)
+    print()
+
+
+def compare_times(bucket, old, new, languages, options):
+    print(f"{options.timed_items} items of 1 s, {options.timed_kills} workers killed")
+    print(f"{'':21} workers  seconds  one worker  ratio")
+    methods = [(old, "in order")] if old else []
+    methods += [(new, "each")]
+    for language in languages:
+        for build, method in methods:
+            trial = Trial(build, language, method, 6, options.timed_items, options.timed_kills, 1)
+            seconds, _ = measure(trial, bucket, options.limit)
+            alone, _ = measure(dataclasses.replace(trial, workers=1), bucket, options.limit)
+            print(f"{trial} {seconds:8.1f} {alone:11.1f} {seconds / alone:6.2f}", flush=True)
+    print()
+
+
+def measure(trial, bucket, limit):
+    """Runs one batch under a new prefix, and returns its seconds and its requests."""
+    items = [f"file-{number}.csv" for number in range(trial.items)]
+    url = bucket.new_store()
+    # This leaves the cached result of the store's check, as on a bucket that is in use.
+    subprocess.run([trial.build.command, "-q", "--config=", "--store", url, "run", "first", "--", "true"], check=True)
+
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        (folder / "items").write_text("\n".join(items) + "\n")
+        (folder / "work").write_text(SHELL_WORK)
+        (folder / "done").touch()
+        (folder / "kill").mkdir()
+        (folder / "fatal").mkdir()
+        for item in random.sample(items, trial.kills):
+            (folder / "fatal" / item).touch()
+
+        requests_before = bucket.requests()
+        started = time.monotonic()
+        kills = run_workers(trial, url, folder, started + limit)
+        seconds = time.monotonic() - started
+
+        runs = collections.Counter((folder / "done").read_text().split())
+        if wrong := {item: runs[item] for item in items if runs[item] != 1}:
+            sys.exit(f"{trial}: these items were not done exactly once: {wrong}")
+        if kills != trial.kills:
+            sys.exit(f"{trial}: {kills} workers were killed instead of {trial.kills}")
+        return seconds, bucket.requests() - requests_before
+
+
+def run_workers(trial, url, folder, deadline):
+    """Kills and replaces the workers that ask for it, until all have succeeded. Returns the number of kills."""
+    running = {}
+    kills = 0
+    try:
+        for number in range(trial.workers):
+            running[number] = start_worker(trial, url, folder, number)
+
+        while running:
+            if time.monotonic() > deadline:
+                sys.exit(f"{trial}: not done in time")
+            time.sleep(0.05)
+
+            for request in list((folder / "kill").iterdir()):
+                kill_session(running.pop(int(request.name)))
+                request.unlink()
+                replacement = trial.workers + kills
+                running[replacement] = start_worker(trial, url, folder, replacement)
+                kills += 1
+
+            for number, worker in list(running.items()):
+                if worker.poll() is not None:
+                    del running[number]
+                    if worker.returncode != 0:
+                        sys.exit(f"{trial}: a worker has exited with {worker.returncode}")
+        return kills
+    finally:
+        for worker in running.values():
+            kill_session(worker)
+
+
+def start_worker(trial, url, folder, number):
+    # Processes of one host wake each other through this directory. With one of its own, each is like a host.
+    runtime_directory = folder / f"host-{number}"
+    runtime_directory.mkdir(mode=0o700)
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(trial.build.package),
+        "PYTHONDONTWRITEBYTECODE": "1",
+        "COMMAND": str(trial.build.command),
+        "LEASELOCK_CONFIG": "",
+        "LEASELOCK_STORE": url,
+        "XDG_RUNTIME_DIR": str(runtime_directory),
+        "WORKER": str(number),
+        "WORK_SECONDS": str(trial.work_seconds),
+    }
+    program = PROGRAMS[trial.language, trial.method]
+    command = [sys.executable, "-c", PYTHON_WORK + program] if trial.language == "python" else ["sh", "-c", program]
+    return subprocess.Popen(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+
+
+def kill_session(worker):
+    """Kills all processes of a worker. We stop them first, or the survivors would free the item."""
+    for number in [signal.SIGSTOP, signal.SIGKILL]:
+        for entry in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                if os.getsid(int(entry.name)) == worker.pid:
+                    os.kill(int(entry.name), number)
+    worker.wait()
+
+
+class Bucket:
+    """A bucket of the emulator, behind `fault-proxy`."""
+
+    def __init__(self, url, program):
+        upstream = re.search(r"aws_endpoint=http://([^&/]+)", url)[1]
+        # It runs until its standard input closes.
+        self.proxy = subprocess.Popen([program, "--upstream", upstream], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.address = self.proxy.stdout.readline().removeprefix("listening on ").strip()
+        if not self.address:
+            sys.exit("the proxy has not started")
+        self.url = url.replace(upstream, self.address)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.proxy.kill()
+        self.proxy.wait()
+
+    def new_store(self):
+        bucket, query = self.url.split("?", 1)
+        return f"{bucket}/each-{uuid.uuid4().hex}?{query}"
+
+    def requests(self):
+        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=60)) as connection:
+            connection.request("GET", "/fault-proxy/requests")
+            return sum(json.load(connection.getresponse()).values())
+
+
+if __name__ == "__main__":
+    main()

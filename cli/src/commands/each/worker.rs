@@ -1,0 +1,275 @@
+//! A worker of `each`: a supervisor that claims one item after another, and runs the child for it.
+//!
+//! The library's [`Batch`] chooses the items. From the claim on, an item is a [`Term`] like that of
+//! `run --once`, with the same watchdog, the same rules for a success and the same recording.
+
+use std::io::{self, PipeReader, PipeWriter};
+use std::slice;
+
+use leaselock::Store;
+use leaselock::each::{Batch, Claim};
+use nix::libc::SIGINT;
+use nix::sys::signal::{Signal, raise};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::acquire::guard::AnyGuard;
+use crate::acquire::{request, wait};
+use crate::commands::each::items;
+use crate::commands::run;
+use crate::commands::run::campaign::{Summary, Term, TermEnd};
+use crate::metrics::{self, Stopwatch};
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+use crate::supervisor::job::Job;
+use crate::supervisor::report::RunOutcome;
+use crate::supervisor::status_file::StatusDirectory;
+use crate::sys::runtime::block_on;
+use crate::sys::signals::Signals;
+use crate::sys::terminal::{self, CtrlC};
+use crate::watchdog::handle::WatchdogHandle;
+use crate::watchdog::protocol::{self, Item, Receiver, ToWatchdog};
+use crate::watchdog::{self, Role};
+
+/// The worker's ends of its pipes to the parent.
+pub(super) struct Parent {
+    pub(super) to_parent: PipeWriter,
+    /// Closes when the parent dies.
+    pub(super) lifeline: PipeReader,
+}
+
+/// What a worker tells the parent. One of the last three is its last message, unless it is killed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FromWorker {
+    Progress(Progress),
+    /// This worker has recorded the success of an item.
+    Succeeded,
+    /// Every item is done, except for these.
+    Finished(Vec<Failure>),
+    Interrupted(i32),
+    Error(CliError),
+}
+
+/// The library's `Progress`, in a form that goes through a pipe. It is an estimate for all hosts.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Progress {
+    pub(super) total: usize,
+    pub(super) done: usize,
+    pub(super) failed: usize,
+}
+
+/// Likewise for the library's `Failure`, as we print it for people and for `--json`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub(super) item: String,
+    pub(super) text: String,
+    pub(super) json: Value,
+}
+
+/// The main function of a worker. It forks the watchdog, and returns in both processes. Their exit
+/// codes mean nothing, since the parent goes by the messages.
+pub(super) fn run(mut job: Job<'_>, items: Vec<String>, parent: &Parent) -> Result<u8, CliError> {
+    // The directory that the parent has chosen is the same for all workers.
+    job.status_directory = StatusDirectory::choose();
+
+    let mut ctrl_c = None;
+    let end = match watchdog::fork() {
+        Ok(Role::Watchdog(watchdog)) => return block_on(run::run_watchdog(&job, &watchdog, None)),
+        Ok(Role::Supervisor(watchdog)) => {
+            let end = block_on(async {
+                tokio::select! {
+                    biased;
+                    error = parent.follow_into_death() => Err(run::watchdog_error(error)),
+                    end = work(&job, items, &watchdog, parent, &mut ctrl_c) => end,
+                }
+            });
+            watchdog.kill_and_reap();
+            end
+        }
+        Err(error) => Err(run::watchdog_error(error)),
+    };
+
+    parent.send(&end.unwrap_or_else(|error| {
+        metrics::count_failure(&error);
+        FromWorker::Error(error)
+    }));
+
+    // A child that asks for a password gets the terminal, and then a ^C reaches that child alone.
+    // The user means the parent and the other workers too.
+    if let Some(CtrlC::ToChild) = ctrl_c {
+        metrics::finish();
+        terminal::die_of(CtrlC::ToChild);
+    }
+    Ok(0)
+}
+
+impl Parent {
+    fn send(&self, message: &FromWorker) {
+        protocol::send(&self.to_parent, message);
+    }
+
+    /// Kills this process when the parent dies. The watchdog then stops the child and frees its
+    /// item, as it does for a `run` that was killed. It returns only if it cannot watch the parent.
+    async fn follow_into_death(&self) -> io::Error {
+        let mut lifeline = match Receiver::<()>::new(&self.lifeline) {
+            Ok(lifeline) => lifeline,
+            Err(error) => return error,
+        };
+        lifeline.next().await;
+
+        // Returning would drop the guard, and so release the item while the child still runs.
+        let _ = raise(Signal::SIGKILL);
+        std::future::pending().await
+    }
+}
+
+/// Opens the store, works on the items, and cleans up. Returns the last message for the parent.
+async fn work(
+    job: &Job<'_>,
+    items: Vec<String>,
+    watchdog: &WatchdogHandle,
+    parent: &Parent,
+    ctrl_c: &mut Option<CtrlC>,
+) -> Result<FromWorker, CliError> {
+    let mut signals = job.listen(watchdog)?;
+    // The signal of a ^C reaches us from the terminal, and once more from the parent.
+    signals.drop_duplicates();
+
+    let store = tokio::select! {
+        biased;
+        signal = signals.termination_signal() => return Ok(FromWorker::Interrupted(signal)),
+        stores = job.open_stores() => stores?.remove(0),
+    };
+
+    let to_parent = parent.to_parent.try_clone().map_err(run::watchdog_error)?;
+    let each = request::each(job.args, &job.name, &store).on_progress(move |known| {
+        let progress = Progress { total: known.total, done: known.done, failed: known.failed };
+        protocol::send(&to_parent, &FromWorker::Progress(progress));
+    });
+    let batch = each.start(items)?;
+
+    let mut worker = Worker { job, store, batch, signals, watchdog, parent, ctrl_c: None };
+    let end = worker.run_items().await;
+    *ctrl_c = worker.ctrl_c;
+
+    // Without a watchdog, processes of the child may have survived, so the lease has to expire.
+    // Otherwise a claim that is still in flight would keep its item from others until it expires.
+    if watchdog.is_alive() {
+        wait::shut_down(slice::from_ref(&worker.store), &mut worker.signals, wait::WITHDRAWAL)
+            .await;
+    }
+    end
+}
+
+struct Worker<'a> {
+    job: &'a Job<'a>,
+    store: Store,
+    batch: Batch,
+    signals: Signals,
+    watchdog: &'a WatchdogHandle,
+    parent: &'a Parent,
+    /// Set if a typed ^C has killed the child.
+    ctrl_c: Option<CtrlC>,
+}
+
+impl Worker<'_> {
+    /// Runs the child for one item after another, until none is left or a signal arrives.
+    async fn run_items(&mut self) -> Result<FromWorker, CliError> {
+        let mut runs = 0;
+        loop {
+            // A signal that was passed on to the child was meant for the whole list.
+            let signal = self.signals.last_termination_signal();
+            if let Some(signal) = signal.or(self.ctrl_c.map(|_| SIGINT)) {
+                return Ok(FromWorker::Interrupted(signal));
+            }
+
+            let waiting = Stopwatch::start(metrics::WAIT_SECONDS);
+            let claim = tokio::select! {
+                            biased;
+                            signal = self.signals.termination_signal() => {
+             return Ok(FromWorker::Interrupted(signal));
+            }
+                            claim = self.batch.next() => claim?,
+                        };
+            drop(waiting);
+
+            let Some(claim) = claim else { break };
+            runs += 1;
+            self.run_item(claim, runs).await?;
+        }
+
+        let failures = self.batch.report().failures.into_iter().map(|failure| Failure {
+            text: failure.to_string(),
+            json: json!(failure),
+            item: failure.item,
+        });
+        Ok(FromWorker::Finished(failures.collect()))
+    }
+
+    /// Runs the child for one item, and records how it has ended. `number` counts our runs.
+    ///
+    /// # Errors
+    /// This worker should not go on to other items. A failure of the child is no such reason.
+    async fn run_item(&mut self, claim: Claim, number: u64) -> Result<(), CliError> {
+        metrics::count(metrics::ACQUIRED);
+        let Claim { item, key, run, .. } = claim;
+        let attempt = run.attempt();
+        let item = Item {
+            key,
+            command: items::command_for(&item, &self.job.args.command),
+            text: item,
+            number,
+        };
+        let job = self.job.for_item(&item);
+        self.watchdog.send(&ToWatchdog::Item(item));
+
+        let mut summary = Summary::default();
+        let term = Term {
+            job: &job,
+            stores: slice::from_ref(&self.store),
+            permits: None,
+            signals: &mut self.signals,
+            watchdog: self.watchdog,
+            summary: &mut summary,
+        };
+        let end = term.run(AnyGuard::Run(run)).await;
+        self.ctrl_c = summary.ctrl_c;
+        if summary.report.is_recorded() {
+            self.parent.send(&FromWorker::Succeeded);
+        }
+
+        match end {
+            Ok(TermEnd::WatchdogDied) => {
+                Err(CliError::new(exit::LOST, "a worker has ended, because its watchdog is dead"))
+            }
+            Ok(_) => {
+                if let Some((ended, reason)) = summary.report.work_end().trouble() {
+                    job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));
+                }
+                Ok(())
+            }
+            // The advice for `run`, to repeat the line with `true`, would skip all other items.
+            Err(error) if summary.report.outcome() == RunOutcome::Unrecorded => {
+                let line = format!("leaselock run --once --trust-key '{}' -- true", job.name);
+                Err(error.hint(format!("to record the success later, run `{line}`")))
+            }
+            Err(error) if self.concerns_only_the_item(&error) => {
+                job.inform(&error.message);
+                Ok(())
+            }
+            // A misspelt program would otherwise use up the attempts of every item.
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether the child of another item may start, although this one's has not.
+    fn concerns_only_the_item(&self, error: &CliError) -> bool {
+        match error.code {
+            exit::LOST => true,
+            exit::NOT_FOUND | exit::NOT_EXECUTABLE => {
+                self.job.args.command.first().is_some_and(items::has_placeholder)
+            }
+            _ => false,
+        }
+    }
+}
