@@ -38,6 +38,7 @@ pub(crate) mod job;
 pub(crate) mod outcome;
 pub(crate) mod report;
 pub(crate) mod status_file;
+pub(crate) mod term;
 mod terminal_state;
 
 /// What stays the same while one child runs.

@@ -19,19 +19,19 @@ use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::args::{ElectArgs, GlobalArgs, RunArgs};
-use crate::commands::run::campaign::Summary;
 use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::{Job, JobKind};
 use crate::supervisor::status_file::StatusDirectory;
+use crate::supervisor::term::{self, Summary};
 use crate::sys::runtime::block_on;
 use crate::sys::terminal;
 use crate::watchdog::deadlines::StopPolicy;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
-pub(super) mod campaign;
+mod campaign;
 
 /// Runs the child once under the lock, or with `--shards` once for each set of shards, and returns
 /// the exit code. Call it before any thread or runtime exists, because it forks. It returns in the
@@ -211,7 +211,7 @@ async fn record_after_crash(
 
     let acquired = request.acquire(Some(Duration::ZERO)).await?;
     let AcquireOutcome::Acquired(AnyGuard::Run(run)) = acquired else { return Ok(false) };
-    run.finish(&campaign::result_of_success()).await?;
+    run.finish(&term::result_of_success()).await?;
     Ok(true)
 }
 
