@@ -162,7 +162,8 @@ def compare_requests(bucket, old, new, languages, options):
         for build, method, workers in methods:
             trial = Trial(build, language, method, workers, options.items, options.kills, 0.05)
             seconds, requests = measure(trial, bucket, options.limit)
-            print(f"{trial} {seconds:8.1f} {requests:9} {requests / trial.items:12.2f}", flush=True)
+            kinds = ", ".join(f"{count} {kind}" for kind, count in requests.most_common())
+            print(f"{trial} {seconds:8.1f} {requests.total():9} {requests.total() / trial.items:12.2f}  {kinds}", flush=True)
     print()
 
 
@@ -263,11 +264,13 @@ def start_worker(trial, url, folder, number):
 
 def kill_session(worker):
     """Kills all processes of a worker. We stop them first, or the survivors would free the item."""
-    for number in [signal.SIGSTOP, signal.SIGKILL]:
-        for entry in Path("/proc").glob("[0-9]*"):
+    pids = sorted(int(entry.name) for entry in Path("/proc").glob("[0-9]*"))
+    # The youngest die first, because the kernel continues a stopped process group when its parent dies.
+    for number, order in [(signal.SIGSTOP, pids), (signal.SIGKILL, reversed(pids))]:
+        for pid in order:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                if os.getsid(int(entry.name)) == worker.pid:
-                    os.kill(int(entry.name), number)
+                if os.getsid(pid) == worker.pid:
+                    os.kill(pid, number)
     worker.wait()
 
 
@@ -295,9 +298,10 @@ class Bucket:
         return f"{bucket}/each-{uuid.uuid4().hex}?{query}"
 
     def requests(self):
+        """The requests until now, by method and status: for example, "PUT 412"."""
         with contextlib.closing(http.client.HTTPConnection(self.address, timeout=60)) as connection:
             connection.request("GET", "/fault-proxy/requests")
-            return sum(json.load(connection.getresponse()).values())
+            return collections.Counter(json.load(connection.getresponse()))
 
 
 if __name__ == "__main__":
