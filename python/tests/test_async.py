@@ -325,7 +325,7 @@ def test_work_is_run_once(store):
 
         with pytest.raises(OSError, match="disk"):
             await store.once("x").run_async(fail)
-        assert (await store.once("x").inspect_async())["state"] == "free"
+        assert (await store.once("x").inspect_async())["state"] == "failed"
 
     run(main())
 

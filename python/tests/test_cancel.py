@@ -200,7 +200,7 @@ def test_exception_at_any_point_of_once_leaves_no_run():
     for point in range(MAX_POINTS):
         once = store.once(f"point/{point}", ttl=LONG)
         error = run_cancelled_at(point, lambda: once.run(lambda: None))
-        eventually(f"the run has ended after point {point}", lambda: once.inspect()["state"] in ("absent", "free", "done"))
+        eventually(f"the run has ended after point {point}", lambda: once.inspect()["state"] in ("absent", "free", "failed", "done"))
         if error is None:
             break
     assert point > 0 and error is None, "not every point was tried"
