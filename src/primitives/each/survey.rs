@@ -20,12 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::driver::client::Client;
 use crate::driver::{AcquireOutcome, LockTarget};
-use crate::inspect::LockState;
+use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::{DEFAULT_TTL, LockOptions};
 use crate::machine::Wait;
 use crate::primitives::each::items::Items;
 use crate::record::escape::sha256_hex;
 use crate::record::{Kind, Payload};
+use crate::runtime::clock::WallTime;
 use crate::types::error::Result;
 use crate::types::token::FencingToken;
 
@@ -160,19 +161,30 @@ impl Survey {
         let (client, items) = (Arc::clone(&self.target.client), Arc::clone(&self.items));
         let read = move |index: usize| {
             let (client, key) = (Arc::clone(&client), items.list[index].key.clone());
-            async move { client.inspect(Kind::Once, &key).await.map(|info| (index, info.state)) }
+            async move { client.inspect(Kind::Once, &key).await.map(|info| (index, info)) }
         };
-        let mut states =
+        let mut records =
             stream::iter(0..self.ranks.len()).map(read).buffer_unordered(CONCURRENT_READS).boxed();
 
         let mut done = DoneItems::all(self.ranks.len());
-        while let Some((index, state)) = states.try_next().await? {
-            if state != LockState::Done {
+        while let Some((index, info)) = records.try_next().await? {
+            if !is_certainly_done(&info, self.target.client.store.clock.now().wall) {
                 done.remove(self.ranks[index]);
             }
         }
         Ok(done)
     }
+}
+
+/// Whether `once` would find this result valid. A reader does not ask for the store's time, so on
+/// some stores it cannot see that a retention has ended. But that takes our own clock's consent too.
+fn is_certainly_done(info: &LockInfo, now: WallTime) -> bool {
+    let retention = info.done.as_ref().and_then(|done| done.retention);
+    let may_have_expired = match (info.last_modified, retention) {
+        (Some(written), Some(retention)) => now.since(written.into()) >= retention,
+        _ => false,
+    };
+    info.state == LockState::Done && !may_have_expired
 }
 
 impl DoneItems {
