@@ -10,6 +10,7 @@ mod contention;
 mod crowds;
 mod dead_if;
 mod detached;
+mod each;
 mod election;
 mod fencing;
 mod handoff;
