@@ -45,6 +45,7 @@ _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
 from . import _methods  # noqa: F401 (adds methods to the native classes)
+from ._each import Each as Each
 from ._leaselock import (
     Barrier as Barrier,
     Claimed as Claimed,

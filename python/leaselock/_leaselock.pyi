@@ -7,6 +7,7 @@ from typing import Any, Generic, Literal, Optional, Protocol, TypedDict, TypeVar
 
 from typing_extensions import Self, Unpack
 
+from ._each import Each
 from ._once import Once
 
 __version__: str
@@ -57,6 +58,22 @@ class PruneReport(TypedDict):
     kept: dict[str, int]
     unknown: int
     unfit: Optional[str]
+
+class ItemFailure(TypedDict):
+    """An item of a batch that was given up."""
+
+    item: Any
+    key: str
+    attempts: int
+    reason: str
+
+class BatchReport(TypedDict):
+    """What has become of the items of a batch. `ran_here` counts those that this worker has done."""
+
+    total: int
+    done: int
+    ran_here: int
+    failures: list[ItemFailure]
 
 class Owner(TypedDict):
     """A holder's description of itself."""
@@ -145,6 +162,13 @@ class OnceOptions(LockOptions, total=False):
     trust_key: bool
     encode: Optional[Callable[[Any], Any]]
     decode: Optional[Callable[[Any], Any]]
+
+class EachOptions(LeaseOptions, total=False):
+    max_attempts: Optional[int]
+    retry_after: Optional[Seconds]
+    retention: Optional[Seconds]
+    record_timeout: Optional[Seconds]
+    trust_key: bool
 
 class Leased:
     @property
@@ -401,6 +425,16 @@ class NativeOnce:
     def _flush(self) -> Call: ...
     def _is_same_work(self, other: NativeOnce) -> bool: ...
 
+class NativeEach:
+    def __new__(cls: type[T], store: Store, prefix: str, **options: Any) -> T: ...
+    @property
+    def prefix(self) -> str: ...
+    def _start(self, items: list[str]) -> NativeBatch: ...
+
+@final
+class NativeBatch:
+    def next(self) -> Call: ...
+
 @final
 class Session(Leased):
     @property
@@ -475,6 +509,7 @@ class Store:
     def once_per(
         self, key: str, schedule: str, *, zone: Optional[str] = None, **options: Unpack[OnceOptions]
     ) -> Once: ...
+    def each(self, prefix: str, **options: Unpack[EachOptions]) -> Each: ...
     def session(self, **options: Unpack[LeaseOptions]) -> Session: ...
     async def session_async(self, **options: Unpack[LeaseOptions]) -> Session: ...
     def shards(self, name: str, count: int, **options: Unpack[LeaseOptions]) -> Shards: ...

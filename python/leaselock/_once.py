@@ -227,14 +227,17 @@ class Once(NativeOnce):
         return result
 
     async def _run_async(self, work: Callable[[Run], Awaitable[T]]) -> T:
-        from ._asyncio import Cancellation, run_under
-
         self._check_for_self_wait()
         started = await self.start_async()
         if isinstance(started, dict):
             recorded: T = started["result"]
             return recorded
-        run = started
+        return await self._work_async(started, work)
+
+    async def _work_async(self, run: Run, work: Callable[[Run], Awaitable[T]]) -> T:
+        """Await `work` under `run`, and end that in any case."""
+        from ._asyncio import Cancellation, run_under
+
         # The result goes here, and is not returned, because `run_async` can raise after the work
         # has returned. We still need the result then.
         results: list[T] = []

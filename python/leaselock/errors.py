@@ -12,6 +12,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from ._leaselock import BatchReport
+
 
 class LeaselockError(Exception):
     """The base of all errors of leaselock."""
@@ -81,6 +83,17 @@ class GaveUp(LeaselockError):
 
     attempts: int = 0
     last_failure: dict[str, Any] | None = None
+
+
+class ItemsFailed(LeaselockError):
+    """Some items of an `Each` were given up. All others are done.
+
+    The attribute `report` is the dict that `Each.run` would have returned. Its
+    list `failures` has a dict for each such item, with the `item`, its `key`,
+    the number of `attempts`, and the `reason` for which the last one ended.
+    """
+
+    report: BatchReport
 
 
 class Deadlock(LeaselockError, RuntimeError):

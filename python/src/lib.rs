@@ -47,6 +47,7 @@ mod _leaselock {
         calls::{call::Call, items::Items},
         classes::{
             declarations::{Quorum, Store},
+            each::{NativeBatch, NativeEach},
             election::Election,
             fence::{Claimed, Fence},
             guard::Guard,

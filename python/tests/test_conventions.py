@@ -113,7 +113,7 @@ def test_everything_can_be_weakly_referenced(store):
             *(store.lock("x"), store.election("e"), store.session(), store.once("o"), store.once("o").start()),
             *(store.latch("l", 1), store.barrier("b", 1), store.shards("s", 1), store.objects(), store.names()),
             *(guard.fence(), guard.fence().claim("data/x"), leaselock.Quorum([store]), leaselock.Polling()),
-            leaselock.PruneProgress(),
+            *(leaselock.PruneProgress(), store.each("b")),
         ]
         for alive in [store, guard, worker]:
             assert weakref.ref(alive)() is alive

@@ -11,6 +11,7 @@
 //! `leaselock/_leaselock.pyi` repeats the signatures for type checkers.
 
 pub(crate) mod declarations;
+pub(crate) mod each;
 pub(crate) mod election;
 pub(crate) mod fence;
 pub(crate) mod guard;

@@ -312,6 +312,32 @@ impl Store {
         Ok(class.call((slf, key, (schedule, zone)), options)?.unbind())
     }
 
+    /// Returns an `Each`, with which any number of workers share a list of
+    /// items: `store.each("import/2026-12-29").run(files, load)`. Each item
+    /// runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
+    ///
+    /// - max_attempts: give an item up after this many attempts of all workers
+    ///   together, crashes included. Later calls leave it alone too, unless
+    ///   they have a higher limit or you `forget` its key. Without a limit, a
+    ///   worker tries each item at most once, and not at all if it has failed
+    ///   elsewhere since the worker began. A later call tries it again.
+    /// - `Store.once` and `Store.lock` explain the other options. `trust_key`
+    ///   concerns only the prefix, because items may have any words.
+    #[pyo3(
+        signature = (prefix, **options),
+        text_signature = "($self, prefix, *, max_attempts=None, retry_after=None, \
+            retention=None, trust_key=False, record_timeout=None, **options)",
+    )]
+    fn each(
+        slf: &Bound<'_, Self>,
+        prefix: &str,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        // `Each` is written in Python. Its native base class parses the options.
+        let class = slf.py().import("leaselock._each")?.getattr("Each")?;
+        Ok(class.call((slf, prefix), options)?.unbind())
+    }
+
     /// Opens a `Session`, which is one lease that many locks share. If you hold
     /// a hundred locks through a session, leaselock renews only that one lease
     /// instead of a hundred. Use the session in a `with` block, or `close` it.

@@ -1,0 +1,212 @@
+"""The class `Each`: a list of items that several workers share.
+
+The library chooses the items, counts the attempts and knows when the batch is over. This module only
+calls the program's work for each `Run` that it gets, by the rules of `_once.py`.
+"""
+
+from __future__ import annotations
+
+from ._decorators import Decorated, refuse_generator
+from ._leaselock import Caller, NativeEach
+from ._names import check_key, escape, has_fixed_form
+from ._once import ENCLOSING_RUNS, Once
+from ._reload import keep_first_classes
+from ._unfinished import refuse_pending
+from .errors import InvalidName, ItemsFailed, Lost, ResultMissing
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Awaitable, Callable, Iterable
+
+    from ._leaselock import BatchReport, Run, Store
+
+#: How many failures the message of `ItemsFailed` names. Its report has all.
+NAMED_FAILURES = 10
+
+
+class Each(NativeEach):
+    """A list of items that any number of workers share. `Store.each` makes it.
+
+    Every worker calls `run` with the same items. It runs those that nobody else
+    has begun, one at a time and in no promised order. Then it waits for the
+    others, and takes over the items of workers that have died.
+    """
+
+    def __init__(self, store: Store, prefix: str, **options: Any) -> None:
+        self._store = store
+        self._options = options
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        import functools
+
+        return functools.partial(self._store.each, self.prefix, **self._options), ()
+
+    def run(self, items: Iterable[Any], work: Callable[..., object]) -> BatchReport:
+        """Call `work(item)` for the items that fall to this worker.
+
+        Returns when every item is done, here, elsewhere or in an earlier call.
+        The result is a dict with the numbers `total`, `done` and `ran_here`.
+
+        An item is a text that is not empty, an integer, a date, a UUID or a
+        path. Items with the same text count once. If `work` has an argument
+        `guard`, it gets the `Run` there, which tells the `attempt`. What `work`
+        returns is not stored. As with `Once.run`, a crash can repeat the work.
+
+        If `work` raises an exception, that is logged, and the other items go
+        on. `KeyboardInterrupt` and `SystemExit` end the call instead.
+
+        Raises:
+        - `ItemsFailed`: some items were given up, and all others are done.
+        - `InvalidName`: an item is empty or None. Nothing has run.
+        - `Unavailable`, `Unconfirmed`: the store has failed for too long.
+          Repeat the call to go on.
+        """
+        import inspect
+
+        if inspect.iscoroutinefunction(work):
+            raise TypeError("the work is a coroutine function: use run_async")
+        worker = Worker(self, items, work)
+        while True:
+            # As in `Once._run`, we call no function between getting the run and its `with` block.
+            claimed: Any = worker.batch.next().wait()
+            if claimed.__class__ is dict:
+                return worker.conclude(claimed)
+
+            once = None
+            try:
+                with claimed as run:
+                    once = ItemOnce(self._store, run.key)
+                    entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (once, run, Caller.current())))
+                    try:
+                        once._consumed(worker.call(run))
+                    finally:
+                        ENCLOSING_RUNS.reset(entered)
+                    run.finish(None)
+            except Exception as error:
+                if once is None or not worker.goes_on_after(error, once):
+                    raise
+
+    async def run_async(self, items: Iterable[Any], work: Callable[..., Awaitable[object]]) -> BatchReport:
+        """`run` for a coroutine function.
+
+        If the lease of an item is lost, its work is cancelled, as in
+        `Once.run_async`. To work on several items at a time, `gather` several
+        calls with the same list.
+        """
+        worker = Worker(self, items, work)
+        while True:
+            claimed: Any = await worker.batch.next().start()
+            if isinstance(claimed, dict):
+                return worker.conclude(claimed)
+
+            once = ItemOnce(self._store, claimed.key)
+            try:
+                await once._work_async(claimed, worker.call)
+            except Exception as error:
+                if not worker.goes_on_after(error, once):
+                    raise
+
+
+class ItemOnce(Once):
+    """The work of one item. Its result must show that the work has finished, and is then dropped."""
+
+    has_work_returned = False
+
+    def _consumed(self, result: Any) -> None:
+        refuse_pending(result)
+        self.has_work_returned = True
+
+
+class Worker:
+    """The state of one call of `Each.run`."""
+
+    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any]) -> None:
+        if isinstance(items, (str, bytes)):
+            raise TypeError("expected a list of items, not one text, whose characters would be the items")
+        # Each item would fail for this reason, and use up its attempts.
+        if not callable(work):
+            raise TypeError(f"expected a function as the work, not {type(work).__name__}")
+        refuse_generator(work)
+        if not each._options.get("trust_key"):
+            check_key(each.prefix)
+
+        items = list(items)
+        texts = [text_of(item, number) for number, item in enumerate(items, 1)]
+        self.batch = each._start(texts)
+        self._prefix = each.prefix
+        # By the last part of their keys. Of equal items, the first one counts.
+        self._items = {escape(text): item for text, item in zip(reversed(texts), reversed(items))}
+        self._last_errors: dict[str, Exception] = {}
+
+        self._work = work
+        try:
+            self._decorated: Decorated | None = Decorated(work)
+        except ValueError:  # Some built-in functions have no signature.
+            self._decorated = None
+        else:
+            self._decorated.values((None,), {})  # Raises `TypeError` unless it takes one item.
+
+    def call(self, run: Run) -> Any:
+        item = self._item_of(run.key)
+        return self._decorated.call(run, (item,), {}) if self._decorated else self._work(item)
+
+    def goes_on_after(self, error: Exception, once: ItemOnce) -> bool:
+        """Take note of an error, and say whether it concerns only this item."""
+        import logging
+
+        # The store has failed to record a success. Going on would pile up work that is repeated.
+        if once.has_work_returned and not isinstance(error, (Lost, ResultMissing)):
+            return False
+        logging.getLogger("leaselock").warning("the item %r has failed", self._item_of(once.key), exc_info=error)
+        # A traceback keeps the variables of the work alive, so we keep only the latest.
+        self._last_errors = {once.key: error}
+        return True
+
+    def conclude(self, report: Any) -> BatchReport:
+        """Return the report of a batch that is over, or raise it if items have failed."""
+        failures = report["failures"]
+        lines = [f"{len(failures)} of {report['total']} items of {self._prefix!r} have failed:"]
+        for failure in failures[:NAMED_FAILURES]:
+            lines.append(f"  {failure['item']!r}: {failure['reason']} (attempts: {failure['attempts']})")
+        if len(failures) > NAMED_FAILURES:
+            lines.append(f"  and {len(failures) - NAMED_FAILURES} more, which the attribute `report` names")
+
+        cause = None
+        for failure in failures:
+            failure["item"] = self._item_of(failure["key"])
+            cause = self._last_errors.get(failure["key"], cause)
+        concluded: BatchReport = report
+        if not failures:
+            return concluded
+        error = ItemsFailed("\n".join(lines))
+        error.report = concluded
+        raise error from cause
+
+    def _item_of(self, key: str) -> Any:
+        return self._items[key.rpartition("/")[2]]
+
+
+def text_of(item: Any, number: int) -> str:
+    """The text that identifies an item in every process."""
+    import pathlib
+
+    if isinstance(item, pathlib.PurePath):
+        text = item.as_posix()  # With backslashes, Windows would get another key than Linux.
+    elif isinstance(item, str):
+        text = item
+    elif has_fixed_form(item):
+        text = str(item)
+    else:
+        fault = "None" if item is None else f"a {type(item).__name__}, whose text may not identify it"
+        raise InvalidName(f"item {number} is {fault}: list the ids of your items, and look them up in the work")
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise InvalidName(f"item {number}, {text!r}, is not valid Unicode: rename it, or list its repr()") from None
+    return text
+
+
+for _method in (Each.__init__, Each.run, Each.run_async, Each.__reduce__):
+    _method.__annotations__ = {}  # help() would show them as quoted texts.
+
+keep_first_classes(globals())

@@ -1,0 +1,188 @@
+"""`Store.each`: workers that share a list. tests/it/primitives/each.rs tests how they divide it."""
+
+import asyncio
+import datetime
+import pickle
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import PurePosixPath
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE
+
+FILES = [f"in/{number}.csv" for number in range(40)]
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def run(request):
+    """Calls `run` or `run_async`, with a plain function as the work."""
+    if request.param == "blocking":
+        return lambda each, items, work: each.run(items, work)
+
+    def run_async(each, items, work):
+        async def working(item):
+            return work(item)
+
+        return asyncio.run(each.run_async(items, working))
+
+    return run_async
+
+
+def test_workers_run_each_item_once(url):
+    ran = []
+    with ThreadPoolExecutor(3) as pool:
+        reports = list(pool.map(lambda _: leaselock.open(url).each("job").run(FILES, ran.append), range(3)))
+
+    assert sorted(ran) == sorted(FILES)
+    assert [(report["total"], report["done"], report["failures"]) for report in reports] == [(40, 40, [])] * 3
+    assert leaselock.open(url).each("job").run(iter(FILES), ran.append)["ran_here"] == 0
+
+
+def test_coroutines_of_one_process_share_the_list(store):
+    ran, running = [], set()
+
+    async def main():
+        all_running = asyncio.Event()
+
+        async def work(item):
+            running.add(item)
+            if len(running) == 4:
+                all_running.set()
+            await asyncio.wait_for(all_running.wait(), PATIENCE)
+            ran.append(item)
+
+        return await asyncio.gather(*[store.each("job").run_async(FILES, work) for _ in range(4)])
+
+    assert sum(report["ran_here"] for report in asyncio.run(main())) == 40
+    assert sorted(ran) == sorted(FILES)
+
+
+def test_failures_are_named_after_the_other_items_have_run(store, run):
+    ran = []
+
+    def work(item):
+        ran.append(item)
+        return 1 / item
+
+    with pytest.raises(leaselock.ItemsFailed, match=r"(?s)1 of 3 items of 'job'.*'0': ZeroDivisionError") as raised:
+        run(store.each("job", max_attempts=2), [0, 1, 2], work)
+
+    assert ran == [0, 1, 2, 0]
+    assert isinstance(raised.value.__cause__, ZeroDivisionError)
+    failure = {"item": 0, "key": "job/0", "attempts": 2, "reason": "ZeroDivisionError"}
+    assert pickle.loads(pickle.dumps(raised.value)).report == {"total": 3, "done": 2, "ran_here": 2, "failures": [failure]}
+
+    with pytest.raises(leaselock.ItemsFailed):
+        run(store.each("job", max_attempts=2), [0, 1, 2], ran.append)
+    store.once(failure["key"]).forget(force=True)
+    assert run(store.each("job", max_attempts=2), [0, 1, 2], ran.append)["ran_here"] == 1
+
+
+def test_without_a_limit_each_call_tries_once(store, run):
+    for attempts in (1, 2):
+        with pytest.raises(leaselock.ItemsFailed) as raised:
+            run(store.each("job"), ["x"], int)
+        assert raised.value.report["failures"][0]["attempts"] == attempts
+
+
+def test_work_learns_its_attempt(store):
+    seen = []
+
+    def work(item, guard):
+        seen.append((guard.key, guard.attempt, guard.previous and guard.previous["reason"]))
+        if guard.attempt == 1:
+            raise KeyError
+
+    store.each("job", max_attempts=2).run(["a b"], work)
+    assert seen == [("job/a=20b", 1, None), ("job/a=20b", 2, "KeyError")]
+
+
+def test_items_keep_their_types_and_results_are_dropped(store, run):
+    items = [PurePosixPath("in/a"), 7, datetime.date(2026, 12, 29), "None"]
+    ran = []
+    report = run(store.each("job"), [*items, "7", "in/a"], lambda item: ran.append(item) or object())
+    assert ran == items and report["total"] == 4
+    assert store.once("job/7").start()["result"] is None
+
+
+def test_bad_input_is_refused_before_any_work(store, run):
+    ran = []
+    for bad in ["", None, 1.5, {"id": 1}, "\udcff"]:
+        with pytest.raises(leaselock.InvalidName, match="item 2"):
+            run(store.each("job"), ["a", bad], ran.append)
+    with pytest.raises(TypeError, match="one text"):
+        run(store.each("job"), "abc", ran.append)
+    for prefix in ["import/None", "import/{day}", ""]:
+        with pytest.raises(leaselock.InvalidName):
+            run(store.each(prefix), ["a"], ran.append)
+    with pytest.raises(TypeError, match="timeout"):
+        store.each("job", timeout=1)
+    assert ran == []
+
+
+def test_work_that_cannot_be_called_uses_up_no_attempts(store):
+    async def coroutine(item):
+        pass
+
+    def generator(item):
+        yield
+
+    for work in [None, coroutine, generator, lambda: None, lambda item, other: None]:
+        with pytest.raises(TypeError):
+            store.each("job").run(["a"], work)
+    assert list(store.list_once()) == []
+
+
+def test_unfinished_work_is_a_failure(store, run):
+    with pytest.raises(leaselock.ItemsFailed, match="TypeError"):
+        run(store.each("job"), ["a"], lambda item: map(print, [item]))
+
+
+def test_interruption_ends_the_call_and_frees_the_item(store):
+    def work(item):
+        if item == "b":
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        store.each("job").run(["a", "b", "c"], work)
+    assert store.once("job/b").inspect()["history"][-1]["ended"] == "interrupted"
+
+    ran = []
+    store.each("job").run(["a", "b", "c"], ran.append)
+    assert ran == ["b", "c"]
+
+
+def test_cancellation_ends_the_call_and_frees_the_item(store):
+    async def main():
+        has_begun = asyncio.Event()
+
+        async def work(item):
+            has_begun.set()
+            await asyncio.sleep(3600)
+
+        worker = asyncio.ensure_future(store.each("job").run_async(["a", "b"], work))
+        await has_begun.wait()
+        worker.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await worker
+
+    asyncio.run(main())
+    assert [(info["name"], info["history"][-1]["ended"]) for info in store.list_once()] == [("job/a", "interrupted")]
+
+
+def test_item_of_a_killed_worker_is_taken_over(shared_url):
+    program = f"import leaselock, os; leaselock.open({shared_url!r}).each('job', ttl=5).run(['a'], lambda _: os._exit(9))"
+    assert subprocess.run([sys.executable, "-c", program], timeout=PATIENCE).returncode == 9
+
+    ended = []
+    leaselock.open(shared_url).each("job").run(["a"], lambda item, guard: ended.append(guard.previous["ended"]))
+    assert ended == ["expired"]
+
+
+def test_each_can_be_pickled(shared_url):
+    each = pickle.loads(pickle.dumps(leaselock.open(shared_url).each("job", max_attempts=2)))
+    with pytest.raises(leaselock.ItemsFailed, match="attempts: 2"):
+        each.run(["x"], int)
