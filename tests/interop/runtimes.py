@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the examples of docs/how-to/functions.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
+"""Runs the examples of functions.md and batches.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
 
 `./test runtimes` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Lambda is AWS's runtime client with a stand-in for the service. Every runtime listens on the loopback interface only.
@@ -24,9 +24,9 @@ import psutil
 
 from hosts import ENDPOINT, LEASELOCK, MINIO, ROOT, TwoHosts, expect, lines, main, wait_for
 
-PAGE = (ROOT / "docs/how-to/functions.md").read_text()
+PAGES = "".join((ROOT / "docs/how-to" / name).read_text() for name in ["functions.md", "batches.md"])
 #: The code below each heading that has some.
-EXAMPLES = dict(re.findall(r"^#+ ([\w ]+)\n(?:(?!^#).)*?```python\n(.*?)```", PAGE, re.S | re.M))
+EXAMPLES = dict(re.findall(r"^#+ ([\w ]+)\n(?:(?!^#).)*?```python\n(.*?)```", PAGES, re.S | re.M))
 
 SHOP = '''
 import time
@@ -248,14 +248,17 @@ class Batch(Runtime):
 
     days = [f"day-{number}" for number in range(4) for _ in range(2)]
 
-    def run_driver(self, **variables):
+    def start_driver(self, **variables):
         preamble = (
             f"import json, pathlib\nimport example\nDAYS = {self.days!r}\n"
             f"def report(results): pathlib.Path({str(self.folder / 'results')!r}).write_text(json.dumps(results))\n"
         )
         (self.project / "driver.py").write_text(preamble + self.driver)
+        return self.first.start("python", self.project / "driver.py", **variables)
+
+    def run_driver(self, **variables):
         (self.folder / "hold").touch()
-        job = self.first.start("python", self.project / "driver.py", **variables)
+        job = self.start_driver(**variables)
         job.runs_until("the first task", self.runs)
         self.expect_loopback_only()
         (self.folder / "hold").unlink()
@@ -298,6 +301,29 @@ if __name__ == "__main__":
         fetches, connections = len(agent.fetches), len(self.relay.connections)
         print(f"200 Dask tasks: {fetches} fetches of credentials, {connections} connections", flush=True)
         assert 1 <= fetches <= 4 and connections <= 20
+
+
+class DaskEach(Batch):
+    title = "As tasks of Dask"
+    days = [f"day-{number}" for number in range(300)]
+    driver = Dask.driver
+
+    def test_tasks_share_a_list_although_a_worker_is_killed(self):
+        (self.folder / "hold").touch()
+        job = self.start_driver()
+        job.runs_until("an item for each task", lambda: len(self.runs()) == 6)
+        self.expect_loopback_only()
+
+        # Dask replaces the process, and starts its three tasks again.
+        shown = self.second.run("leaselock", "show", "--once", "--json", f"orders/{self.runs()[0]}")
+        psutil.Process(json.loads(shown)["holders"][0]["owner"]["pid"]).kill()
+        (self.folder / "hold").unlink()
+
+        expect(job.code(), 0, "the exit code of the driver")
+        reports = json.loads((self.folder / "results").read_text())
+        expect([(report["done"], report["failures"]) for report in reports], [(300, [])] * 6, "the reports")
+        expect(sorted(set(self.runs())), sorted(self.days), "the items")
+        expect(len(self.runs()), 300 + 3, "the runs, with those that were killed")
 
 
 class Ray(Batch):
@@ -367,4 +393,4 @@ asyncio.run(main())
 
 
 # Spark and Ray each keep two cores busy while they start, which would let the leases of other tests expire.
-main(Lambda, AsyncLambda, Dask, Ray, Spark, Temporal, at_once=1)
+main(Lambda, AsyncLambda, Dask, DaskEach, Ray, Spark, Temporal, at_once=1)
