@@ -178,9 +178,9 @@ impl NativeOnce {
     /// If the key has failed instead, this resets its count of attempts, and
     /// `expect` is the token of its last failure.
     ///
-    /// Returns what was erased: the fields of `inspect()["done"]` for a success,
-    /// and the number of failed `attempts`. Raises `NotHeld` if there is
-    /// neither, or if the work is running.
+    /// Returns what was erased: the fields of `inspect()["done"]` for a
+    /// success, and the number of failed `attempts`. Raises `NotHeld` if there
+    /// is neither, or if the work is running.
     #[pyo3(signature = (*, expect = None, force = false, reason = None, by = None))]
     fn forget(
         &self,

@@ -124,15 +124,15 @@ impl Run {
         &self.key
     }
 
-    /// How the run before this one has ended, as `Guard.previous` tells it. None
-    /// for the first run.
+    /// How the run before this one has ended, as `Guard.previous` tells it.
+    /// None for the first run.
     #[getter]
     fn previous(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         values::to_python(py, &self.previous)
     }
 
     /// Returns a `Fence`, through which you write objects so that an earlier
-    /// attempt cannot overwrite them. The parameters are those of `Guard.fence`.
+    /// attempt cannot overwrite them. It has the parameters of `Guard.fence`.
     #[pyo3(signature = (objects = None, *, headers = None, metadata = None))]
     fn fence(
         &self,

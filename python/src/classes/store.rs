@@ -437,10 +437,10 @@ impl Store {
     /// - older_than: for how long a name must have been unused, in seconds or
     ///   as a timedelta: at least an hour, and 30 days by default.
     /// - also: a list of what else to delete. "payloads" are locks with a
-    ///   payload. "crashes" are locks and keys whose last holder crashed, failed
-    ///   or was stopped. The next holder then does not learn of that, and a key
-    ///   that was given up runs again. "latches" are
-    ///   latches and rounds of barriers, which are closed again afterwards.
+    ///   payload. "crashes" are locks and keys whose last holder crashed,
+    ///   failed or was stopped. The next holder then does not learn of that,
+    ///   and a key that was given up runs again. "latches" are latches and
+    ///   rounds of barriers, which are closed again afterwards.
     /// - dry_run: only count what would be deleted.
     /// - progress: a `PruneProgress`, which shows the counts while the call
     ///   runs, and after it has raised an exception.
