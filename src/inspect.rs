@@ -18,7 +18,9 @@ use serde::Serialize;
 
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
-use crate::record::{self, HolderEntry, Payload, Record, StoredResult, ms, rfc3339_or_null};
+use crate::record::{
+    self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, ms, rfc3339_or_null,
+};
 pub use crate::record::{EndReason, Kind, Mode, PastHolder};
 use crate::runtime::clock::WallTime;
 use crate::storage::{ListedRecord, RecordStore, StoreTimeBounds};
@@ -77,6 +79,12 @@ pub struct LockInfo {
     pub last_modified: Option<SystemTime>,
     /// Why the record is unreadable.
     pub problem: Option<String>,
+    /// If the history is full: the end of the oldest hold after which none is missing.
+    #[serde(skip)]
+    pub(crate) complete_since: Option<SystemTime>,
+    /// The store's time of the read, if that came at no cost.
+    #[serde(skip)]
+    pub(crate) read_at: Option<WallTime>,
 }
 
 /// What a [listing of names](crate::Listing::names) shows of a record without reading it.
@@ -304,6 +312,10 @@ impl LockInfo {
         });
         // Every record has a limit, but for the other kinds it says nothing.
         let limit = if record.kind == Kind::Semaphore { Some(record.limit) } else { None };
+        let complete_since = match record.recent_history().first() {
+            Some(oldest) if record.history.len() >= MAX_HISTORY => Some(oldest.to.into()),
+            _ => None,
+        };
 
         Self {
             name: name.to_owned(),
@@ -325,6 +337,8 @@ impl LockInfo {
                 .collect(),
             last_modified: last_modified.map(SystemTime::from),
             problem: None,
+            complete_since,
+            read_at: None,
         }
     }
 
@@ -355,6 +369,15 @@ impl LockInfo {
             info.state = LockState::Free;
         }
         info
+    }
+
+    /// The holds in the [history](Self::history) that have ended at `since` or later.
+    ///
+    /// All holds after the first such one count, whatever their dates. A host whose clock is behind
+    /// could otherwise hide its failures.
+    pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
+        let older = self.history.iter().take_while(|hold| hold.to < since).count();
+        &self.history[older..]
     }
 
     /// Adds what a `listing` of the queue shows beside `record`: the waiters, and whether the holders

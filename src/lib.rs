@@ -64,6 +64,8 @@
 //! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
 //! - [`Store::barrier`]: a latch for each round.
+//! - [`Store::check`], [`Listing::history`] and [`Store::waits`]: whether a job has succeeded in time,
+//!   what ran last night, and who waits for whom.
 //! - [`Store::prune`]: deletes the records of names that are no longer used.
 //! - [`lease_store`]: a lease as plain data, without threads or timers, for storage engines.
 //! - [`block_on`]: all of this in programs without async.
@@ -147,7 +149,7 @@ mod types;
 
 pub use admin::break_lease::{Break, BreakOutcome};
 pub use admin::listing::Listing;
-pub use admin::prune;
+pub use admin::{check, history, prune, waits};
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
 pub use lease::guard::{LockGuard, ReleaseOutcome};

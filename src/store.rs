@@ -15,8 +15,10 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
+use crate::admin::check::Check;
 use crate::admin::listing::Listing;
 use crate::admin::prune::{self, PruneOptions, PruneReport};
+use crate::admin::waits::{self, Waits};
 use crate::driver::client::{Client, Features, ShutdownReport};
 use crate::fencing::Objects;
 use crate::primitives::each::Each;
@@ -349,6 +351,46 @@ impl Store {
     /// `prefix`, which may be any text. Only a dot before a slash is refused, as it is in a name.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
+    }
+
+    /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
+    /// never started, which no error of a job would tell you.
+    ///
+    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. If both
+    /// exist, the one that was used last counts. For a key, a success is a run that has finished and was
+    /// not forgotten. For a lock, it is a release that reported no trouble, so call
+    /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let day = Duration::from_secs(26 * 60 * 60);
+    /// assert!(!store.check("nightly").succeeded_within(day).await?.is_ok);
+    ///
+    /// store.lock("nightly").with(async |_| println!("working")).await?;
+    /// assert!(store.check("nightly").succeeded_within(day).await?.is_ok);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn check(&self, name: impl Into<String>) -> Check {
+        Check::new(Arc::clone(&self.client), name.into())
+    }
+
+    /// Finds out who waits for the locks and keys whose names start with `prefix`, what these waiters
+    /// hold, and which of them are in a deadlock. [The module](crate::waits) says whom it can see.
+    ///
+    /// It lists all waiters of the store, and reads the records that they wait for, but no others. A
+    /// waiter that was killed may still appear for a minute or two, and in a deadlock for 30 seconds.
+    ///
+    /// # Errors
+    /// A listing or a read has failed, or was denied.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn waits(&self, prefix: &str) -> Result<Waits> {
+        waits::find(&self.client, prefix).await
     }
 
     /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use futures::Stream;
 
+use crate::admin::history::{self, History};
 use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
 use crate::record::Kind;
 use crate::types::error::Result;
+use crate::types::time::WallTime;
 
 /// A listing of the locks, and of the work that runs once, whose names start with a prefix. Make
 /// one with [`Store::listing`](crate::Store::listing).
@@ -93,6 +95,24 @@ impl Listing {
     /// page of names, or the handle was shut down. A listing without an error is complete.
     pub fn records(self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         self.client.list(self.selection)
+    }
+
+    /// Reads each record, and merges their histories: what ran and what failed within the time that
+    /// was given to [`since`](Self::since). The result is kept in memory.
+    ///
+    /// A record remembers 16 holds, among them its last failure and its last success.
+    /// [`History::incomplete`] names the records for which that is not enough. A record that was
+    /// [pruned](crate::Store::prune) has lost its history, and is not named.
+    ///
+    /// # Errors
+    /// The first error of [`records`](Self::records).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn history(self) -> Result<History> {
+        let now = self.client.store.clock.now().wall;
+        let since = self.selection.since.map(|age| now.minus(age).max(WallTime::from_micros(0)));
+        history::collect(self.records(), since.map(Into::into)).await
     }
 
     /// Starts the listing, and reads no record. It runs a little ahead of its reader. A name that

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::acquire::AcquireHandle;
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
+use crate::driver::notices::{Notices, Wanted};
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::{Driver, RecordHandle, RecordUse};
 pub(crate) use crate::driver::services::Features;
@@ -19,7 +20,7 @@ pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
 use crate::driver::{execute, list, sessions, telemetry};
 use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
-use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LockOptions};
 use crate::lease::primitive::{Primitive, ensure_supported_under_session};
 use crate::lease::state::LeaseState;
 use crate::machine::{AcquireRequest, Role, Update, Wait};
@@ -44,6 +45,7 @@ pub(crate) struct Client {
     pub(crate) detached_tasks: Tasks,
     services: Arc<Services>,
     driver: Arc<Driver>,
+    notices: Notices,
 }
 
 impl Client {
@@ -68,7 +70,7 @@ impl Client {
 
         let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start));
 
-        Self { store, url, detached_tasks: tasks, services, driver }
+        Self { store, url, detached_tasks: tasks, services, driver, notices: Notices::new() }
     }
 
     /// Whether a name certainly means the same record for both. A store without an identity, such
@@ -125,6 +127,12 @@ impl Client {
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
         let key = key::key_of(kind, &self.store.prefix, name)?;
         self.call(list::read(Arc::clone(&self.store), name.to_owned(), key)).await
+    }
+
+    /// The store's time if it costs no request, and otherwise our own.
+    pub(crate) async fn time_for_readers(&self) -> Result<WallTime> {
+        let store = Arc::clone(&self.store);
+        self.call(async move { Ok(store.time_for_readers(DEFAULT_REQUEST_TIMEOUT).await) }).await
     }
 
     /// Reads the selected records. Records stay after a release, so free locks are listed too.
@@ -323,6 +331,10 @@ impl LockTarget {
     ) -> Result<AcquireOutcome> {
         let config = self.lease_config(options)?;
         telemetry::report_attempt(self.kind);
+
+        let Self { name, kind, access, client, .. } = self;
+        let wanted = Wanted { name, kind: *kind, access: *access, owner: &config.owner, wait };
+        let _notice = client.notices.begin(&client.services, wanted);
 
         let outcome = match &options.dead_if {
             None => self.start_with_new_id(config, wait, has_just_read)?.reply().await?,

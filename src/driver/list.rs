@@ -119,6 +119,7 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
 
     let mut info =
         LockInfo::with_expiry_checked(&name, &record, read.last_modified, store_time, &store);
+    info.read_at = read.now.or(store_time).map(|now| now.at_least);
     if let Some(listing) = listing {
         info.add_queue(&record, &listing);
     }

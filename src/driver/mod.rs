@@ -19,7 +19,7 @@
 //! - [`record`] is the core: it drives the machines. It reaches `execute` only through a callback
 //!   that `client` supplies.
 //! - [`environment`] and [`attachments`] are what surrounds one machine.
-//! - [`list`], [`timer`], [`wakeup`] and [`services`] serve a whole store, and know no machine.
+//! - [`list`], [`notices`], [`timer`], [`wakeup`] and [`services`] serve a whole store, and know no machine.
 //! - The other files are small parts of those.
 
 mod acquire;
@@ -30,6 +30,7 @@ mod environment;
 mod execute;
 mod guards;
 pub(crate) mod list;
+mod notices;
 mod outcome;
 mod own_sessions;
 mod panics;

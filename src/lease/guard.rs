@@ -16,6 +16,7 @@
 //! a quorum.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -26,6 +27,7 @@ pub use crate::lease::backend::ReleaseOutcome;
 pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub use crate::lease::backend::{LeaseOp, ReleaseKind};
+use crate::lease::holding::Holding;
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_held_error};
 pub(crate) use crate::lease::state::{lost, lost_or_ended};
 use crate::record::{Explanation, PastHolder, Payload};
@@ -926,7 +928,8 @@ async fn read_record(backend: &Weak<dyn LeaseBackend>) {
     let _ = reply.await;
 }
 
-/// Runs `work`, and lets the releases of `guards` know if it panics or never returns.
+/// Runs `work`, and lets the releases of `guards` know if it panics or never returns. The
+/// acquisitions within it learn that they are made under these guards.
 pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = T>) -> T {
     // A guard may outlive a panic of its work, for example if tasks share it.
     struct MarkIfPanicking<'a>(&'a [LockGuard]);
@@ -942,7 +945,8 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
     for guard in guards {
         guard.state.on_work_begun();
     }
-    let output = work.await;
+    let holding = Holding::of_states(guards.iter().map(|guard| &guard.state));
+    let output = holding.scope(pin!(work)).await;
     for guard in guards {
         guard.state.on_work_returned();
     }

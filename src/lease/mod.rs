@@ -11,11 +11,13 @@
 //!
 //! Nothing in this folder sends a request or starts a task. [`options`] has the settings of an
 //! acquisition, such as its TTL, and checks them before the first request. [`primitive`] says which
-//! of them each primitive supports, and [`setters`] has the methods that set them.
+//! of them each primitive supports, and [`setters`] has the methods that set them. [`holding`] knows
+//! which leases the running code holds.
 
 mod backend;
 mod bounds;
 pub(crate) mod guard;
+pub(crate) mod holding;
 pub(crate) mod options;
 mod poll_policy;
 pub(crate) mod primitive;

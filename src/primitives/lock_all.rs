@@ -27,6 +27,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
 use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome, observe};
+use crate::lease::holding::Holding;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
@@ -167,7 +168,10 @@ impl MultiLock {
             let may_wait = window.len() == 1;
             let began = self.clock().now().boot;
             let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
+            // A caller that nests the same locks in another order can still deadlock with us.
+            let holding = Holding::of_states(held.guards.values().map(|guard| &guard.state));
             let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
+            let acquisitions = holding.scope(Box::pin(acquisitions));
             // After a loss this attempt cannot succeed, and waiting on would block others for
             // nothing.
             let mut failures = tokio::select! {

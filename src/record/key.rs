@@ -9,6 +9,7 @@
 //! .leaselock/sessions/<id>.session      a session
 //! .leaselock/queue/etl/nightly.lock/    the queue of a lock, with one session for each ticket
 //! .leaselock/arrivals/<nonce>/          the folder of a closed latch's arrival objects
+//! .leaselock/waits/<id>                 the notice of a waiter, for operators
 //! ```
 //!
 //! Two processes exclude each other only if they arrive at the same key. So we refuse names that
@@ -152,6 +153,16 @@ pub(crate) fn arrivals_root(prefix: &Path) -> Path {
     own_folder(prefix).join("arrivals")
 }
 
+/// The folder of all notices of waiters.
+pub(crate) fn notices_root(prefix: &Path) -> Path {
+    own_folder(prefix).join("waits")
+}
+
+/// The key of the notice with this random `id`.
+pub(crate) fn notice_key(prefix: &Path, id: HolderId) -> Path {
+    notices_root(prefix).join(id.to_string())
+}
+
 /// The folder of all the library's own objects.
 pub(crate) fn own_folder(prefix: &Path) -> Path {
     prefix.clone().join(SCRATCH)
@@ -168,7 +179,7 @@ pub(crate) enum OwnObject {
     },
     /// An arrival object in the folder of this nonce.
     Arrival(Nonce),
-    /// An object of a check of the store, or of a question for its time.
+    /// An object of a check of the store or of a question for its time, or the notice of a waiter.
     Scratch,
 }
 
@@ -182,6 +193,7 @@ pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
         [name] if SCRATCH_NAMES.iter().any(|start| name.starts_with(start)) => {
             Some(OwnObject::Scratch)
         }
+        ["waits", id] => id.parse::<HolderId>().ok().map(|_| OwnObject::Scratch),
         ["arrivals", folder, _member] => folder.parse().ok().map(OwnObject::Arrival),
         ["sessions", name] => {
             let id: HolderId = name.strip_suffix(suffix(Kind::Session))?.parse().ok()?;

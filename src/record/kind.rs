@@ -132,7 +132,7 @@ impl Kind {
 }
 
 /// Whether a holder has a lock to itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// There is no other holder. This is the mode of a lock's holder and of a writer.

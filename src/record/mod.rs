@@ -28,6 +28,7 @@ mod json;
 pub mod key;
 mod kind;
 mod limits;
+mod notice;
 mod once_result;
 mod owner;
 mod payload;
@@ -52,6 +53,8 @@ pub(crate) use crate::record::limits::{
     MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,
 };
 pub use crate::record::limits::{MAX_MEMBERS, MAX_PERMITS};
+pub use crate::record::notice::HeldLock;
+pub(crate) use crate::record::notice::Notice;
 pub use crate::record::once_result::{OnceResult, StoredResult};
 pub use crate::record::payload::Payload;
 pub use crate::record::pending_break::PendingBreak;

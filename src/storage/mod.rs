@@ -22,7 +22,7 @@
 //!
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them, and
 //! [`hedged_write`] races a slow one against a copy.
-//! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
+//! [`objects`], [`arrivals`] and [`notices`] use the same parts for the other objects that we write, and
 //! [`tickets`] lists the queue of a lock. [`records`] lists the records.
 //! [`deletion`] has the requests of pruning, and [`check`] the checks of the store.
 //! [`open`] makes a `RecordStore` from a URL.
@@ -42,6 +42,7 @@ pub mod credentials;
 pub(crate) mod deletion;
 mod hedged_write;
 mod identity;
+mod notices;
 pub(crate) mod objects;
 pub(crate) mod open;
 mod options;
@@ -72,7 +73,9 @@ use object_store::ObjectMeta;
 use object_store::path::Path;
 use tokio::sync::OnceCell;
 
-use crate::record::{Kind, Mode, Record, RecordError, SalvagedFields, SessionAddress, Ticket, key};
+use crate::record::{
+    Kind, Mode, Notice, Record, RecordError, SalvagedFields, SessionAddress, Ticket, key,
+};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::rng::Randomness;
@@ -311,7 +314,7 @@ impl RecordStore {
         outcome.await
     }
 
-    /// Tries to delete the record of a session that has ended, and ignores failures.
+    /// Tries to delete a notice, or the record of a session that has ended, and ignores failures.
     ///
     /// Such a record means the same as none, so it does no harm if it stays. The record of a lock
     /// must never be deleted in this way, because a holder may have entered it meanwhile.
@@ -506,6 +509,34 @@ impl RecordStore {
         arrivals::delete(&self.transport, folder, members).await;
     }
 
+    // Notices, by which waiters inform operators.
+
+    /// Creates the notice at `key`, or replaces its `previous` version. See [`notices::write`].
+    pub(crate) async fn write_notice(
+        &self,
+        key: &Path,
+        previous: Option<Version>,
+        notice: &Notice,
+        timeout: Duration,
+    ) -> Result<Version> {
+        notices::write(&self.transport, key, previous, notice, timeout).await
+    }
+
+    /// Reads the notices that their waiters have rewritten in time.
+    pub(crate) async fn live_notices(&self, timeout: Duration) -> Result<Vec<Notice>> {
+        // We ask first, so that slow reads do not make the notices look older than they are.
+        let before = self.time_for_readers(timeout).await;
+
+        let mut live = Vec::new();
+        for fetched in notices::read_all(&self.transport, timeout).await? {
+            let written = fetched.last_modified.unwrap_or(fetched.notice.written_at);
+            if fetched.now.unwrap_or(before).since(written) <= fetched.notice.ttl() {
+                live.push(fetched.notice);
+            }
+        }
+        Ok(live)
+    }
+
     // The check of whether the store honours conditional writes. `Capabilities` has the details.
 
     /// Whether a write that admits a holder may be sent without a check of the store. That is so if
@@ -617,6 +648,15 @@ impl RecordStore {
         match from_response {
             Some(now) => Some(now),
             None => self.store_clock.fetch_without_request(&self.transport, timeout).await,
+        }
+    }
+
+    /// The store's time if it costs no request, and otherwise our own. It is for what we show to
+    /// people when no response has told the time.
+    pub(crate) async fn time_for_readers(&self, timeout: Duration) -> WallTime {
+        match self.time_without_request(None, timeout).await {
+            Some(now) => now.at_least,
+            None => self.clock.now().wall,
         }
     }
 

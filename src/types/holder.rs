@@ -124,7 +124,7 @@ impl FromStr for Nonce {
 }
 
 /// A holder's description of itself, for people who read the record, and for `dead_if`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Owner {
     /// A name for the work, such as `nightly-etl`. At most 128 bytes.

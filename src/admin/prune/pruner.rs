@@ -322,7 +322,7 @@ impl Pruner {
 
     // Other objects
 
-    /// Prunes an object that a check of the store, or a question for its time, has left behind.
+    /// Prunes an object that a check of the store, a question for its time, or a waiter has left behind.
     pub(super) async fn prune_scratch(&self, listed: &ObjectMeta) -> Result<Fate> {
         // Even a verifier that allows any age must not spoil a check that is running.
         let age = self.rules.older_than.max(PruneOptions::MIN_AGE);

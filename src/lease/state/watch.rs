@@ -216,6 +216,11 @@ impl LeaseWatch {
         self.leases.iter().map(|lease| &*lease.state)
     }
 
+    /// As [`states`](Self::states), for a caller that keeps them.
+    pub(crate) fn shared_states(&self) -> impl Iterator<Item = &Arc<LeaseState>> {
+        self.leases.iter().map(|lease| &lease.state)
+    }
+
     /// The combined status of all leases, as of their last refresh. It has the worst phase and the
     /// earliest deadline among them, because the work needs them all.
     fn last_status(&self) -> LeaseStatus {

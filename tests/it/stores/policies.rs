@@ -103,7 +103,7 @@ async fn work_as_waiter(objects: &Bucket) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `ls`, `show` and `history`.
+/// The requests of `ls`, `show`, `history` and `check`.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     let locks: Vec<_> = store.listing("").only_locks().records().try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
@@ -118,6 +118,7 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
     store.once("APP/close").inspect().await?;
+    assert!(store.check("APP/nightly").succeeded_within(Duration::MAX).await?.is_ok);
     store.latch("APP/latch", 1).inspect().await?;
     assert_eq!(store.latch("APP/closed", 2).inspect().await?.arrived, 1);
     assert!(store.election("APP/leader").leader().await?.is_none());
@@ -205,6 +206,9 @@ async fn observer_policy_grants_exactly_what_observers_need() {
         work_as_observer(&store).await.unwrap_or_else(|error| panic!("{what}: {error}"));
         let queued = store.lock("APP/queued").inspect().await.expect("reads");
         assert_eq!(queued.waiters.len(), 1, "{what}");
+        // A real notice would only be written after some seconds.
+        bucket.put(&"PREFIX/.leaselock/waits/1".into(), "{}".into()).await.expect("writes");
+        assert_eq!(store.waits("").await.expect("reads").locks.len(), 1, "{what}");
         let crowd = store.lock("APP/crowd").inspect().await.expect("reads");
         assert_eq!(crowd.state, LockState::Free, "{what}");
         waiting.abort();

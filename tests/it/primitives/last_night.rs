@@ -1,0 +1,148 @@
+//! What an operator asks in the morning: whether a job has succeeded, and what has failed.
+
+use std::time::Duration;
+
+use leaselock::check::Verdict;
+use leaselock::inspect::{EndReason, Kind, LockState};
+use leaselock::once::Forget;
+use leaselock::{ErrorKind, Store};
+use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::on_every_store;
+use leaselock_test_support::test_store::TestStore;
+use object_store::ObjectStoreExt;
+
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+async fn world() -> (ManualClock, Bucket, Store) {
+    let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
+    bucket.stamp_by(&clock);
+    let store = clock.process(bucket.as_store()).open().await.expect("opens");
+    (clock, bucket, store)
+}
+
+/// Runs a job under the lock `name`, which fails if there is a reason.
+async fn run(store: &Store, name: &str, failure: Option<&str>) {
+    let guard = store.lock(name).acquire().await.expect("is free");
+    if let Some(reason) = failure {
+        guard.mark_failed(reason);
+    }
+    guard.release().await.expect("releases");
+}
+
+async fn check(store: &Store, name: &str) -> Verdict {
+    store.check(name).succeeded_within(26 * HOUR).await.expect("reads")
+}
+
+mod on_any_store {
+    use super::*;
+
+    on_every_store!(success_is_found_and_nobody_waits);
+
+    async fn success_is_found_and_nobody_waits(test_store: TestStore) {
+        let store = test_store.open().await;
+        assert!(!check(&store, "job").await.is_ok);
+        run(&store, "job", None).await;
+
+        assert!(check(&store, "job").await.is_ok);
+        assert_eq!(store.listing("j").since(HOUR).history().await.expect("lists").ended.len(), 1);
+        assert!(store.waits("").await.expect("lists").locks.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn check_fails_before_the_first_success_and_when_the_last_is_too_old() {
+    let (clock, _, store) = world().await;
+    let never = check(&store, "job").await;
+    assert_eq!((never.is_ok, never.state, never.kind), (false, LockState::Absent, None));
+    run(&store, "job", Some("exit 3")).await;
+    assert!(!check(&store, "job").await.is_ok);
+
+    run(&store, "job", None).await;
+    // There are more failures than the history has room for.
+    for hours in 1..=27 {
+        clock.advance(HOUR);
+        clock.passing(run(&store, "job", Some("exit 4"))).await;
+        let verdict = store.check("job").succeeded_within(26 * HOUR + HOUR / 2).await;
+        let verdict = verdict.expect("reads");
+        assert_eq!(verdict.is_ok, hours <= 26, "after {hours} h");
+        assert_eq!(verdict.age.expect("has succeeded").as_secs() / 3600, hours);
+        assert_eq!(verdict.last_failure.expect("has failed").reason.as_deref(), Some("exit 4"));
+    }
+}
+
+#[tokio::test]
+async fn record_that_was_used_last_counts_and_a_forgotten_success_does_not() {
+    let (clock, bucket, store) = world().await;
+    run(&store, "job", None).await;
+    clock.advance(HOUR);
+    let once = store.once("job");
+    drop(once.run(async |_| Err::<(), _>("no")).await.expect("runs"));
+    let verdict = check(&store, "job").await;
+    assert_eq!((verdict.is_ok, verdict.kind), (false, Some(Kind::Once)));
+    assert!(store.check("job").only_lock().succeeded_within(2 * HOUR).await.expect("reads").is_ok);
+
+    drop(clock.passing(once.run(async |_| Ok::<_, ()>(()))).await.expect("runs"));
+    assert!(check(&store, "job").await.is_ok);
+    clock.passing(once.forget(Forget::force())).await.expect("forgets");
+    assert!(!check(&store, "job").await.is_ok);
+
+    clock.advance(HOUR);
+    clock.passing(run(&store, "job", None)).await;
+    assert_eq!(check(&store, "job").await.kind, Some(Kind::Lock));
+
+    bucket.put(&"job.once".into(), "{".into()).await.expect("writes");
+    let error = store.check("job").succeeded_within(HOUR).await.expect_err("is unreadable");
+    assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+}
+
+#[tokio::test]
+async fn success_from_a_clock_that_is_a_year_ahead_ages_like_any_other() {
+    let (clock, bucket, store) = world().await;
+    let wrong_clock = ManualClock::new();
+    wrong_clock.move_wall(365 * 24 * 3600 * 1_000_000);
+    let ahead = wrong_clock.process(bucket.as_store()).open().await.expect("opens");
+    wrong_clock.passing(run(&ahead, "job", None)).await;
+
+    let fresh = check(&store, "job").await;
+    assert!(fresh.is_ok && fresh.warning.is_some(), "{fresh:?}");
+    clock.advance(27 * HOUR);
+    assert!(!check(&store, "job").await.is_ok);
+
+    // A failure makes the record look fresh.
+    clock.passing(run(&store, "job", Some("exit 3"))).await;
+    assert!(!check(&store, "job").await.is_ok);
+}
+
+#[tokio::test]
+async fn history_has_the_holds_of_the_night_and_names_the_records_that_lack_some() {
+    let (clock, bucket, store) = world().await;
+    run(&store, "etl/rare", Some("long ago")).await;
+    clock.advance(20 * HOUR);
+    clock.passing(run(&store, "etl/often", Some("at midnight"))).await;
+    for _ in 0..20 {
+        clock.advance(HOUR / 6);
+        clock.passing(run(&store, "etl/often", None)).await;
+    }
+    clock.passing(run(&store, "etl/rare", None)).await;
+    run(&store, "other", Some("elsewhere")).await;
+    drop(store.once("etl/key").run(async |_| Err::<(), _>("no")).await.expect("runs"));
+    let _running = store.lock("etl/now").acquire().await.expect("is free");
+    bucket.put(&"etl/odd.lock".into(), "{".into()).await.expect("writes");
+
+    let night = store.listing("etl/").since(12 * HOUR).history().await.expect("lists");
+    let failed = night.ended.iter().filter(|it| it.hold.ended == EndReason::Failed);
+    assert_eq!(failed.map(|it| &it.name).collect::<Vec<_>>(), ["etl/often", "etl/key"]);
+    assert_eq!(night.ended.len(), 16 + 2);
+    assert_eq!(night.current.iter().map(|it| &it.name).collect::<Vec<_>>(), ["etl/now"]);
+
+    let [odd, often] = &night.incomplete[..] else { panic!("{:?}", night.incomplete) };
+    assert!(odd.name == "etl/odd" && odd.problem.is_some());
+    assert_eq!(
+        (often.name.as_str(), often.complete_since),
+        ("etl/often", Some(night.ended[1].hold.to))
+    );
+
+    let hour = store.listing("etl/often").since(HOUR + HOUR / 12).history().await.expect("lists");
+    assert_eq!((hour.ended.len(), hour.incomplete.len()), (7, 0));
+}
