@@ -20,7 +20,8 @@ use clap::error::ErrorKind;
 
 use crate::args::Command;
 use crate::commands::{
-    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, prune, show,
+    break_lock, check, doctor, escape, forget, handle, history, hold, init, latch, ls, manual,
+    prune, show,
 };
 #[cfg(unix)]
 use crate::commands::{each, run};
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
         Command::Ls(args) => block_on(ls::ls(global, &args)),
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),
+        Command::Check(args) => block_on(check::check(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
         Command::Forget(args) => block_on(forget::forget(global, &args)),
         Command::Prune(args) => block_on(prune::prune(global, &args)),

@@ -106,3 +106,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a command lost the lock {{ $labels.lock }}"
           description: Its work may be incomplete.
+
+      # This also fires if `leaselock check` no longer runs, or has never reached the store.
+      - alert: LeaselockJobLate
+        expr: |
+          leaselock_check_succeeded_within_seconds
+            unless time() - leaselock_check_last_success_timestamp_seconds <= leaselock_check_succeeded_within_seconds
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.lock }} has not succeeded in time"
+          description: It fails, hangs or is not started, or its check has stopped.

@@ -103,3 +103,33 @@ tests:
               description: Its work may be incomplete.
       - alertname: LeaselockCommandLost
         eval_time: 50m
+
+  - interval: 1m
+    input_series:
+      - series: leaselock_check_succeeded_within_seconds{lock="punctual"}
+        values: "1800x60"
+      - series: leaselock_check_last_success_timestamp_seconds{lock="punctual"}
+        values: "0+60x60"
+      # It succeeds after 10 minutes, and never again.
+      - series: leaselock_check_succeeded_within_seconds{lock="stopped"}
+        values: "1800x60"
+      - series: leaselock_check_last_success_timestamp_seconds{lock="stopped"}
+        values: "0x9 600x50"
+      # No check of this one has ever reached the store.
+      - series: leaselock_check_succeeded_within_seconds{lock="unknown"}
+        values: "_x40 1800x20"
+    alert_rule_test:
+      - alertname: LeaselockJobLate
+        eval_time: 39m
+        exp_alerts: []
+      - alertname: LeaselockJobLate
+        eval_time: 55m
+        exp_alerts:
+          - exp_labels: { severity: warning, lock: stopped }
+            exp_annotations:
+              summary: stopped has not succeeded in time
+              description: It fails, hangs or is not started, or its check has stopped.
+          - exp_labels: { severity: warning, lock: unknown }
+            exp_annotations:
+              summary: unknown has not succeeded in time
+              description: It fails, hangs or is not started, or its check has stopped.

@@ -157,6 +157,8 @@ def observe(observer):
     assert observer.show("app/never-used")["state"] == "absent"
     observer.run("show", "--once", "app/once")
     observer.run("history", "app/fair")
+    observer.run("check", "app/fair", "--succeeded-within", "1h")
+    observer.run("ls", "--waiters")
     assert json.loads(observer.run("latch", "show", "--json", "app/closed"))["arrived"] == 1
 
 

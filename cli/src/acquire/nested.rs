@@ -11,8 +11,8 @@
 use std::env;
 use std::ffi::OsString;
 
-use leaselock::FencingToken;
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
+use leaselock::waits::HeldLock;
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records, Share};
@@ -27,6 +27,11 @@ pub(crate) fn held_with(tokens: &Tokens) -> OsString {
     let outer = env::var(HELD).unwrap_or_default();
     let outer = outer.lines().map(str::to_owned);
     outer.chain(tokens.lines()).collect::<Vec<_>>().join("\n").into()
+}
+
+/// The locks of the commands that this process runs under.
+pub(crate) fn outer_locks() -> Vec<HeldLock> {
+    HeldLock::from_lines(&[env::var(HELD).unwrap_or_default(), held_by_ancestors()].join("\n"))
 }
 
 /// What stands between a request and its lock until the outer command ends.
@@ -47,13 +52,11 @@ pub(crate) struct SelfDeadlock {
 }
 
 impl SelfDeadlock {
-    /// Returns `None` if no outer command blocks `request`, or if we cannot tell.
-    pub(crate) async fn find(request: &AcquireRequest) -> Option<Self> {
-        let lines = [env::var(HELD).unwrap_or_default(), held_by_ancestors()].join("\n");
-        let held: Vec<_> = lines.lines().filter_map(parse_line).collect();
+    /// Returns `None` if none of the [`outer_locks`] in `held` blocks `request`, or if we cannot tell.
+    pub(crate) async fn find(request: &AcquireRequest, held: &[HeldLock]) -> Option<Self> {
         // Nearly all commands return here, and so do not pay for a read. No outer command holds any
         // of our names, so none can be in our way.
-        if !request.names().iter().any(|name| held.iter().any(|(other, _)| other == name)) {
+        if !request.names().iter().any(|name| held.iter().any(|outer| outer.name == *name)) {
             return None;
         }
 
@@ -61,7 +64,7 @@ impl SelfDeadlock {
         let Records { records, needed_to_block } = request.records().await.ok()?;
         let mut deadlocks = Vec::new();
         for info in records {
-            if let Some(blocker) = find_blocker(request, &info, &held) {
+            if let Some(blocker) = find_blocker(request, &info, held) {
                 deadlocks.push(Self { info: Box::new(info), blocker });
             }
         }
@@ -140,28 +143,18 @@ fn held_by_ancestors() -> String {
     String::new()
 }
 
-/// Parses `NAME=TOKEN`. A token has no `=`, so we split at the last one. Returns `None` for
-/// anything else, such as an empty line or a token of 0. Such a line is skipped, which at worst
-/// leaves a deadlock unnoticed.
-fn parse_line(line: &str) -> Option<(&str, FencingToken)> {
-    let (name, token) = line.rsplit_once('=')?;
-    Some((name, FencingToken::new(token.parse().ok()?)?))
-}
-
 /// How the locks in `held`, those of outer commands, block `request` in the record `info`. `None`
 /// means that they do not: the lock is free, or only others are in the way, and waiting for them
 /// can succeed.
-fn find_blocker(
-    request: &AcquireRequest,
-    info: &LockInfo,
-    held: &[(&str, FencingToken)],
-) -> Option<Blocker> {
+fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) -> Option<Blocker> {
     // An entry that was broken or has expired goes away even if the outer command runs on. Waiting
     // for such an entry is no deadlock. The state is not `Held` if all entries have expired. The
     // token tells the outer command's entry from that of a later holder, or of the same name in
     // another store.
-    let is_outer =
-        |holder: &&HolderInfo| !holder.broken && held.contains(&(info.name.as_str(), holder.token));
+    let is_outer = |holder: &&HolderInfo| {
+        !holder.broken
+            && held.iter().any(|outer| outer.name == info.name && outer.token == holder.token)
+    };
     let outer: Vec<_> = info.holders.iter().filter(is_outer).collect();
     if info.state != LockState::Held || outer.is_empty() {
         return None;
@@ -200,18 +193,5 @@ fn find_blocker(
         // several locks, or a quorum. A worker under another worker of its group has returned
         // above, because the outer one lists its shards and not the group.
         _ => Some(Blocker::Holder),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn line_has_a_name_and_a_token() {
-        assert_eq!(parse_line("day=1/etl=7"), Some(("day=1/etl", FencingToken::new(7).unwrap())));
-        for line in ["", "etl", "etl=", "etl=x"] {
-            assert_eq!(parse_line(line), None, "{line}");
-        }
     }
 }

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::Store;
+use leaselock::waits::Holding;
 
-use crate::acquire::nested::{Blocker, SelfDeadlock};
+use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::clock::{self, Timestamp};
 use crate::metrics::{self, Stopwatch};
@@ -111,7 +112,8 @@ async fn acquire_unless_deadlocked(
     // `Holder` means that the outer command holds the lock in a way that excludes us. `Waiter`
     // means that we could share it, but would queue behind someone who waits for the outer command,
     // as a reader does behind a writer.
-    if let Some(deadlock) = SelfDeadlock::find(request).await {
+    let held = nested::outer_locks();
+    if let Some(deadlock) = SelfDeadlock::find(request, &held).await {
         let message = deadlock.message();
         match (deadlock.blocker(), timeout) {
             // The waiter may give up, and if it does not, our timeout ends the deadlock.
@@ -133,7 +135,8 @@ async fn acquire_unless_deadlocked(
             }
         }
     }
-    Ok(request.acquire(timeout).await?)
+    // The library reads `LEASELOCK_HELD` too, but would not learn of an outer command through `sudo`.
+    Ok(Holding::new().inherited(held).scope(Box::pin(request.acquire(timeout))).await?)
 }
 
 /// Releases what is still held, undoes acquisitions that are in flight, and deletes our tickets and

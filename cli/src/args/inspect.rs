@@ -32,7 +32,8 @@ pub(crate) struct LsArgs {
     #[arg(long, value_name = "TEXT")]
     pub(crate) holder: Option<String>,
     /// List only the locks and keys that were used within DUR, such as 1d, including those that are
-    /// free or finished by now. This is fast, because no others are read
+    /// free or finished by now, with the last failure of each in that time. This is fast, because no
+    /// others are read
     ///
     /// A lock counts as used when it is acquired, renewed or released. But a holder with a long TTL
     /// renews rarely, and one under a session or in a crowd of more than four holders renews
@@ -43,6 +44,14 @@ pub(crate) struct LsArgs {
     /// fastest form, because it reads no lock: one request yields about 1,000 names
     #[arg(long, conflicts_with_all = ["stale", "holder", "watch"])]
     pub(crate) names: bool,
+    /// List who waits for whom, and name deadlocks. With --json, print one JSON object
+    ///
+    /// The column HOLDS has the locks that a waiter holds meanwhile, for example because it runs
+    /// inside another `leaselock run`. Such a waiter appears after 3 seconds. Others may take 15
+    /// seconds, or half of their TTL. Standbys of `elect`, and waiters for a lock on several stores,
+    /// do not appear.
+    #[arg(long, conflicts_with_all = ["all", "once", "failed", "stale", "holder", "since", "names", "watch"])]
+    pub(crate) waiters: bool,
     /// Print one line of JSON for each lock, including the free ones, and for each key of
     /// `run --once` whose work is running. With --names, each line has only the fields name, once
     /// and last_modified
@@ -73,13 +82,40 @@ pub(crate) struct ShowArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// The name of the lock
-    #[arg(value_name = "LOCK")]
-    pub(crate) lock: String,
-    /// Take LOCK as a key of `run --once`, even if a lock has the same name
+    /// The name of the lock. With --since: the text with which the names begin, such as etl/, or
+    /// nothing for all names
+    #[arg(value_name = "LOCK", required_unless_present = "since")]
+    pub(crate) lock: Option<String>,
+    /// List what has run within DUR, such as 12h, under all locks and keys that begin with LOCK
+    ///
+    /// A lock remembers 16 holds, among them its last failure and its last success. A warning names
+    /// each lock for which that does not reach back far enough.
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) since: Option<Duration>,
+    /// Take LOCK as a key of `run --once`, even if a lock has the same name. With --since: list only
+    /// keys
     #[arg(long)]
     pub(crate) once: bool,
-    /// Print one JSON object with the fields name, state, history and holders, as in `show --json`
+    /// Print one JSON object with the fields name, state, history and holders, as in `show --json`.
+    /// With --since, its fields are since, ended, current and incomplete
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CheckArgs {
+    /// The name of the lock, or the key of `run --once` or `run --once-per`
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Fail unless the job has succeeded within DUR. Allow for its period and for how much its length
+    /// varies, such as 26h for a daily job
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) succeeded_within: Duration,
+    /// Take NAME as a key, even if a lock has the same name. Otherwise the one that was used last
+    /// counts
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Print one JSON object, whose field `ok` is the verdict
     #[arg(long)]
     pub(crate) json: bool,
 }

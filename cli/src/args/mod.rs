@@ -28,7 +28,7 @@ pub(crate) use acquire::{
 };
 pub(crate) use each::EachArgs;
 pub(crate) use inspect::{
-    BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
+    BreakArgs, CheckArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
     ManualArgs, ShowArgs,
 };
 pub(crate) use latch::{BarrierCommand, LatchCommand};
@@ -291,7 +291,18 @@ pub(crate) enum Command {
     /// key if you pass --once, or if there is no lock with the name that you give.
     Show(ShowArgs),
     /// List the past holders of a lock: when and how long each held it, and how that ended
+    ///
+    /// `leaselock history --since 12h etl/` lists what has run and what has failed under all locks
+    /// and keys that begin with etl/.
     History(HistoryArgs),
+    /// Fail if a job has not succeeded recently, also if it has never started
+    ///
+    /// The exit code is 0 if the job has succeeded in time, and 1 if it has not. Any other code means
+    /// that leaselock could not find out. The check only reads, so any host can run it. A success
+    /// that is dated by a clock which is ahead does not count for longer than any other.
+    ///
+    /// With --metrics, the check also writes the time of the last success for Prometheus.
+    Check(CheckArgs),
     /// Take a lock away from its holder, for example because the job hangs
     ///
     /// The holder notices that the lock was taken away when it next renews its lease, and then

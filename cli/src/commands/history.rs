@@ -1,11 +1,13 @@
 //! `leaselock history`: who has held a lock, for how long, and how each hold ended.
 //!
-//! The history is part of the lock's record, and has only the most recent holders.
+//! The history is part of the lock's record, and has only the most recent holders. With `--since`,
+//! the library merges the histories of many records.
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::FencingToken;
-use leaselock::inspect::{LockInfo, Owner};
+use leaselock::history::{Gap, History};
+use leaselock::inspect::{LockInfo, LockState, Owner, PastHolder};
+use leaselock::{FencingToken, Store};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
@@ -20,8 +22,13 @@ use crate::output::stdout;
 /// `lookup::find` returns that key instead.
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
+    let name = args.lock.as_deref().unwrap_or_default();
+    if let Some(age) = args.since {
+        return print_merged(global, args, &store, name, age).await;
+    }
+
     let namespace = Namespace::from_once_option(args.once);
-    let info = lookup::find(global, &store, &args.lock, namespace).await?;
+    let info = lookup::find(global, &store, name, namespace).await?;
     let name = format::printable(&info.name);
 
     // An unreadable record must not look like a lock that nobody has ever held.
@@ -50,16 +57,7 @@ fn table(info: &LockInfo) -> String {
         // The two times may come from the clocks of different hosts, so the end can precede the
         // start.
         let held = past.to.duration_since(past.from).unwrap_or_default();
-        let by = past.by.iter().map(|by| format!("by {by}"));
-        let details = format::shards(past).into_iter().chain(by).chain(past.reason.clone());
-        let details = details.collect::<Vec<_>>().join(": ");
-        lines.push(row(
-            past.from,
-            held,
-            past.ended.as_str(),
-            past.token,
-            &holder(&past.owner, &details),
-        ));
+        lines.push(row(past.from, held, past.ended.as_str(), past.token, &past_holder(past)));
     }
 
     // A current holder has no end yet, so that column shows the state of the lock.
@@ -70,6 +68,95 @@ fn table(info: &LockInfo) -> String {
         lines.push(row(from, clock::age(from), state.as_str(), current.token, &holder));
     }
     lines.join("\n")
+}
+
+/// Prints what has run within `age` under the names that begin with `prefix`.
+async fn print_merged(
+    global: &GlobalArgs,
+    args: &HistoryArgs,
+    store: &Store,
+    prefix: &str,
+    age: Duration,
+) -> Result<u8, CliError> {
+    let listing = store.listing(prefix).since(age);
+    let history = if args.once { listing.only_once() } else { listing }.history().await?;
+    if args.json {
+        stdout::print_json_line(&history)?;
+        return Ok(0);
+    }
+
+    let is_empty = history.ended.is_empty() && history.current.is_empty();
+    if !is_empty {
+        stdout::print(&merged_table(&history))?;
+    }
+    // Without these, a failure that is missing would look like one that has not happened. So we print
+    // them even with `--quiet`.
+    for gap in &history.incomplete {
+        format::print_status(&format::printable(&describe_gap(gap)));
+    }
+    if !global.quiet {
+        let age = format::exact_duration(age);
+        format::print_status(&match (is_empty, prefix) {
+            (false, _) => format!("within {age}: {}", totals(&history)),
+            (true, "") => format!("nothing has run within {age} in {}", store.url()),
+            (true, _) => {
+                format!(
+                    "nothing with the prefix {prefix:?} has run within {age} in {}",
+                    store.url()
+                )
+            }
+        });
+    }
+    Ok(0)
+}
+
+/// The holds that have ended, and then the current ones.
+fn merged_table(history: &History) -> String {
+    let start = |time| humantime::format_rfc3339_seconds(time).to_string();
+    let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER"].map(str::to_owned)];
+    for ended in &history.ended {
+        let past = &ended.hold;
+        let held = format::duration(past.to.duration_since(past.from).unwrap_or_default());
+        let end = past.ended.to_string();
+        rows.push([start(past.from), held, end, ended.name.clone(), past_holder(past)]);
+    }
+    for current in &history.current {
+        let (from, owner) = (current.holder.acquired_at, &current.holder.owner);
+        let held = format::duration(clock::age(from));
+        let holder = holder(owner, owner.note.as_deref().unwrap_or_default());
+        rows.push([start(from), held, current.state.to_string(), current.name.clone(), holder]);
+    }
+    format::table(&rows)
+}
+
+/// Such as `41 succeeded, 3 went wrong, 1 running`. A holder that has expired has gone wrong, even
+/// if nobody has taken over yet.
+fn totals(history: &History) -> String {
+    let well = history.ended.iter().filter(|it| it.hold.ended.is_success_of(it.kind)).count();
+    let expired = history.current.iter().filter(|it| it.state == LockState::Expired).count();
+    let wrong =
+        history.ended.iter().filter(|it| it.hold.ended.may_be_half_done()).count() + expired;
+    let running = history.current.len() - expired;
+    format!("{well} succeeded, {wrong} went wrong, {running} running")
+}
+
+fn describe_gap(gap: &Gap) -> String {
+    let name = &gap.name;
+    match gap.complete_since {
+        Some(time) => format!(
+            "{name}: the history is only complete since {}; of earlier runs, it keeps the last \
+             failure and the last success",
+            humantime::format_rfc3339_seconds(time)
+        ),
+        None => format!("{name} is unreadable: {}", gap.problem.as_deref().unwrap_or_default()),
+    }
+}
+
+/// The last column for a hold that has ended.
+fn past_holder(past: &PastHolder) -> String {
+    let by = past.by.iter().map(|by| format!("by {by}"));
+    let details = format::shards(past).into_iter().chain(by).chain(past.reason.clone());
+    holder(&past.owner, &details.collect::<Vec<_>>().join(": "))
 }
 
 /// The last column: the owner, and in parentheses `details`, which are a current holder's note, or

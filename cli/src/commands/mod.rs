@@ -4,6 +4,7 @@
 //! becomes the supervisor, and its copy the watchdog. `each` first forks its workers.
 
 pub(crate) mod break_lock;
+pub(crate) mod check;
 pub(crate) mod config;
 pub(crate) mod doctor;
 #[cfg(unix)]

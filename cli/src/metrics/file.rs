@@ -14,8 +14,17 @@ use tempfile::NamedTempFile;
 /// The values of counters by their series, such as `name{lock="a"}`.
 pub(super) type Samples = BTreeMap<String, f64>;
 
-/// Adds the increase from `before` to `now` to the file. A reader sees the old file or the new one.
-/// It blocks while another process has the directory locked.
+/// Whether a metric, or one of its series, is a gauge. Only the names of counters end in `_total`.
+pub(super) fn is_gauge(series: &str) -> bool {
+    !name_of(series).ends_with("_total")
+}
+
+fn name_of(series: &str) -> &str {
+    series.split('{').next().unwrap_or_default()
+}
+
+/// Adds the increase from `before` to `now` to the counters in the file, and replaces its gauges. A
+/// reader sees the old file or the new one. It blocks while another process has the directory locked.
 ///
 /// # Errors
 /// The file is then unchanged, so the same increase can be added later.
@@ -37,7 +46,12 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
             .ok_or_else(|| io::Error::other("it has other content"))?,
     };
     for (series, value) in now {
-        *samples.entry(series.clone()).or_default() += value - before.get(series).unwrap_or(&0.0);
+        let sample = samples.entry(series.clone()).or_default();
+        if is_gauge(series) {
+            *sample = *value;
+        } else {
+            *sample += value - before.get(series).unwrap_or(&0.0);
+        }
     }
 
     // The exporter ignores the temporary file, whose name does not end in `.prom`. It runs as
@@ -104,12 +118,13 @@ fn format(samples: &Samples) -> String {
     let mut text = String::new();
     let mut previous_name = "";
     for (series, value) in samples {
-        let name = series.split('{').next().unwrap_or_default();
+        let name = name_of(series);
         // The series are sorted, so those of one metric follow each other and share a header.
         if name != previous_name {
             previous_name = name;
+            let kind = if is_gauge(name) { "gauge" } else { "counter" };
             // Without a help text, the exporter refuses a metric that two files have.
-            text += &format!("# HELP {name} From leaselock --metrics.\n# TYPE {name} counter\n");
+            text += &format!("# HELP {name} From leaselock --metrics.\n# TYPE {name} {kind}\n");
         }
         text += &format!("{series} {value}\n");
     }
@@ -124,7 +139,7 @@ mod tests {
     fn processes_add_their_increases() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("leaselock.prom");
-        let at = |value| Samples::from([("leaselock_x{lock=\"a b\"}".to_owned(), value)]);
+        let at = |value| Samples::from([("leaselock_x_total{lock=\"a b\"}".to_owned(), value)]);
 
         add_increase(&path, &Samples::new(), &at(2.0)).unwrap();
         add_increase(&path, &at(10.0), &at(11.0)).unwrap();

@@ -32,6 +32,8 @@ pub(crate) const INTERRUPTED: &str = "leaselock_command_interrupted_total";
 pub(crate) const WAIT_SECONDS: &str = "leaselock_command_wait_seconds_total";
 pub(crate) const HOLD_SECONDS: &str = "leaselock_command_hold_seconds_total";
 const ERRORS: &str = "leaselock_command_errors_total";
+pub(crate) const LAST_SUCCESS: &str = "leaselock_check_last_success_timestamp_seconds";
+pub(crate) const SUCCESS_LIMIT: &str = "leaselock_check_succeeded_within_seconds";
 /// The only metric that we take from the library. Its others count leases, of which one lock may
 /// need several.
 const REQUESTS: &str = "leaselock_store_requests_total";
@@ -96,6 +98,15 @@ pub(crate) fn count(name: &str) {
     with_counters(|counters| counters.add(name, "", 1.0));
 }
 
+/// Sets a gauge, which replaces the value in the file.
+pub(crate) fn set(name: &str, value: f64) {
+    debug_assert!(file::is_gauge(name));
+    with_counters(|counters| {
+        let series = counters.series(name, "");
+        counters.totals.insert(series, value)
+    });
+}
+
 /// Counts the error that ends the command. The two codes that mean a lost lease count as a loss and
 /// not as an error, so that an alert on losses sees them.
 pub(crate) fn count_failure(failure: &CliError) {
@@ -144,8 +155,12 @@ impl Counters {
     /// Adds `value` to the series of `name` for our lock, which starts at 0 if it is new. `labels`
     /// are those after `lock`, each with a leading comma.
     fn add(&mut self, name: &str, labels: &str, value: f64) {
-        let series = format!("{name}{{lock=\"{}\"{labels}}}", self.lock);
+        let series = self.series(name, labels);
         *self.totals.entry(series).or_default() += value;
+    }
+
+    fn series(&self, name: &str, labels: &str) -> String {
+        format!("{name}{{lock=\"{}\"{labels}}}", self.lock)
     }
 
     /// Adds the time of the running stopwatch, if there is one, to its metric. It then measures

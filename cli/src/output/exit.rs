@@ -22,6 +22,8 @@ pub(crate) const UNFINISHED: u8 = 122;
 pub(crate) const GAVE_UP: u8 = 123;
 /// `break`: the lock is not held, or not by this token. `forget`: there is nothing to forget.
 pub(crate) const REFUSED: u8 = 1;
+/// `check`: the job has not succeeded in time.
+pub(crate) const LATE: u8 = 1;
 /// The command line is wrong. `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;
 /// The key of `--once` was used with another `--fingerprint`. `EX_DATAERR`

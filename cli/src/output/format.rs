@@ -279,6 +279,27 @@ pub(crate) fn wrap<'a>(
     lines
 }
 
+/// The lines of a table in which each column is as wide as its content. The cells are made
+/// [`printable`].
+pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| printable(cell))).collect();
+    let mut widths = [0; COLUMNS];
+    for row in &rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.width().max(*width);
+        }
+    }
+
+    let mut lines = Vec::new();
+    for row in &rows {
+        let padded =
+            |(cell, width): (&String, usize)| format!("{cell}{}", " ".repeat(width - cell.width()));
+        let cells: Vec<_> = row.iter().zip(widths).map(padded).collect();
+        lines.push(cells.join("  ").trim_end().to_owned());
+    }
+    lines.join("\n")
+}
+
 /// Whether `NO_COLOR` is unset or empty (see no-color.org). The caller still has to check that it
 /// writes to a terminal.
 pub(crate) fn wants_colour() -> bool {
@@ -320,6 +341,14 @@ pub(crate) fn user_at_host() -> String {
     match Owner::this_host() {
         "" => user(),
         host => format!("{}@{host}", user()),
+    }
+}
+
+/// How a hold has ended, with the reason if there is one, such as `failed: exit 3`.
+pub(crate) fn ending(past: &PastHolder) -> String {
+    match &past.reason {
+        Some(reason) => printable(&format!("{}: {reason}", past.ended)),
+        None => printable(past.ended.as_str()),
     }
 }
 

@@ -62,6 +62,7 @@ mod metrics;
 mod multi_lock_and_quorum;
 mod neighbours;
 mod nested;
+mod on_call;
 mod once;
 mod one_host;
 mod outcomes;

@@ -98,7 +98,11 @@ impl<'a> Listing<'a> {
         for _ in 0..RECORDS_PER_BATCH {
             let Some(info) = self.next_record().await else { break };
             if let Some(shown) = self.show_or_count(info) {
-                rows.push(Row::new(&shown));
+                let row = Row::new(&shown);
+                rows.push(match self.args.since {
+                    Some(age) => row.with_outcomes(&shown, age),
+                    None => row,
+                });
             }
         }
         Some(rows)

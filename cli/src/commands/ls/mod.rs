@@ -7,6 +7,7 @@
 mod listing;
 mod names;
 mod table;
+mod waiters;
 
 use std::io::{self, IsTerminal};
 
@@ -30,6 +31,9 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     let store = open::open(global).await?;
     if args.names {
         return names::print(global, args, &store).await;
+    }
+    if args.waiters {
+        return waiters::print(global, args, &store).await;
     }
     if args.watch {
         return watch(global, args, &store).await;

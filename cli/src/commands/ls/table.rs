@@ -6,10 +6,12 @@
 //! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
 //! column grows when a later batch needs more room.
 
-use leaselock::inspect::{Kind, LockInfo, LockState};
+use std::time::{Duration, UNIX_EPOCH};
+
+use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
 use unicode_width::UnicodeWidthStr;
 
-use crate::clock;
+use crate::clock::{self, Timestamp};
 use crate::output::format;
 
 /// The space between two columns.
@@ -63,6 +65,38 @@ impl Row {
             row.holder = format::printable(problem);
         }
         row
+    }
+
+    /// Adds how the holds of the last `age` have ended. A lock is just as free after a failure as after
+    /// a success, so its state does not tell.
+    pub(super) fn with_outcomes(mut self, info: &LockInfo, age: Duration) -> Self {
+        // This row describes its failure already.
+        if info.state == LockState::Failed {
+            return self;
+        }
+        let since = UNIX_EPOCH + Timestamp::now().wall.saturating_sub(age);
+        let recent = info.history_since(since);
+
+        let last = recent.iter().rfind(|hold| hold.ended != EndReason::Abandoned);
+        if let Some(last) = last
+            && info.state == LockState::Free
+        {
+            self.age = format::duration(clock::age(last.to));
+            self.holder = format::owner(&last.owner);
+        }
+
+        let failures: Vec<_> = recent.iter().filter(|hold| hold.ended.may_be_half_done()).collect();
+        let Some(failure) = failures.last() else { return self };
+        let mut text =
+            format!("{} ago {}", format::duration(clock::age(failure.to)), format::ending(failure));
+        if failures.len() > 1 {
+            text += &format!("; {} more before", failures.len() - 1);
+        }
+        if info.last_success().is_some_and(|success| success.token > failure.token) {
+            text += "; has succeeded since";
+        }
+        self.details = format!("{} [{text}]", self.details).trim_start().to_owned();
+        self
     }
 
     fn heading() -> Self {

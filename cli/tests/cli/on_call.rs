@@ -1,0 +1,163 @@
+//! `check`, `history --since`, and what `ls` says about last night and about waiters.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::schema::Schema;
+use crate::support::{
+    Running, Sandbox, assert_code, finish, line_of, stderr, stdout, wait_for, wait_until,
+};
+
+fn run(sandbox: &Sandbox, what: &[&str], code: i32) {
+    let script = format!("exit {code}");
+    assert_code(&sandbox.output(&[&["run"], what, &["--", "sh", "-c", &script]].concat()), code);
+}
+
+/// The JSON that a command prints, which has to be an `object` as the reference describes it.
+#[track_caller]
+fn json(sandbox: &Sandbox, object: &str, arguments: &[&str]) -> Value {
+    let output = sandbox.output(&[arguments, &["--json"]].concat());
+    let value = serde_json::from_slice(&output.stdout);
+    let value = value.unwrap_or_else(|_| panic!("{}", stderr(&output)));
+    Schema::read().check(object, &value);
+    value
+}
+
+#[test]
+fn check_fails_until_a_lock_or_a_key_has_succeeded() {
+    for kind in [&[][..], &["--once"]] {
+        let sandbox = Sandbox::new();
+        let check = ["check", "job", "--succeeded-within", "26h"];
+        let assert_says = |code, words: &str| {
+            let output = sandbox.output(&check);
+            assert_code(&output, code);
+            assert!(stdout(&output).contains(words), "{}", stdout(&output));
+            assert_eq!(json(&sandbox, "verdict", &check)["ok"], code == 0);
+        };
+
+        assert_says(1, "job has never started");
+        run(&sandbox, &[kind, &["job"]].concat(), 3);
+        assert_says(1, "failed: exit 3");
+        run(&sandbox, &[kind, &["job"]].concat(), 0);
+        assert_says(0, "job succeeded ");
+        assert_eq!(stdout(&sandbox.output(&[&check[..], &["-q"]].concat())), "");
+
+        let too_old = || sandbox.output(&["-q", "check", "job", "--succeeded-within", "1ms"]);
+        wait_until("a millisecond", || !too_old().status.success());
+        assert!(stdout(&too_old()).contains("has not succeeded within 1ms"));
+    }
+}
+
+#[test]
+fn check_that_cannot_tell_has_another_code_than_a_late_job() {
+    let sandbox = Sandbox::new();
+    sandbox.record("job").write("{");
+    assert_code(&sandbox.output(&["check", "job", "--succeeded-within", "1h"]), 78);
+    assert_code(&sandbox.output(&["check", "other", "--succeeded-within", "0s"]), 64);
+    assert_code(&sandbox.output(&["check", "other"]), 64);
+}
+
+#[test]
+fn check_replaces_its_gauges_beside_the_counters_of_runs() {
+    let sandbox = Sandbox::new();
+    let gauges = || {
+        sandbox.output(&["check", "job", "--succeeded-within", "1h", "--metrics", "m.prom"]);
+        let text = line_of(&sandbox.file("m.prom"));
+        ["succeeded_within_seconds", "last_success_timestamp_seconds"].map(|name| {
+            assert!(text.contains(&format!("# TYPE leaselock_check_{name} gauge")), "{text}");
+            let series = format!("leaselock_check_{name}{{lock=\"job\"}} ");
+            text.lines()
+                .find_map(|line| line.strip_prefix(&series))
+                .unwrap()
+                .parse::<f64>()
+                .unwrap()
+        })
+    };
+    assert_eq!(gauges(), [3600.0, 0.0]);
+
+    run(&sandbox, &["--metrics", "m.prom", "job"], 0);
+    let ended = sandbox.show("job")["history"][0]["to"].as_str().unwrap().to_owned();
+    let ended = humantime::parse_rfc3339(&ended).unwrap().duration_since(std::time::UNIX_EPOCH);
+    let ended = ended.unwrap().as_secs_f64();
+    for _ in 0..2 {
+        let [within, last] = gauges();
+        assert!(within == 3600.0 && (last - ended).abs() < 1.0, "{within} {last} {ended}");
+    }
+    assert!(line_of(&sandbox.file("m.prom")).contains("acquired_total{lock=\"job\"} 1\n"));
+}
+
+#[test]
+fn history_and_ls_show_the_failures_of_the_night() {
+    let sandbox = Sandbox::new();
+    run(&sandbox, &["etl/good"], 0);
+    run(&sandbox, &["etl/bad"], 3);
+    run(&sandbox, &["--once", "etl/key"], 4);
+    run(&sandbox, &["etl/often"], 5);
+    for _ in 0..16 {
+        run(&sandbox, &["etl/often"], 0);
+    }
+    run(&sandbox, &["other"], 6);
+    assert_code(&sandbox.output(&["acquire", "--ttl", "1h", "etl/now"]), 0);
+
+    let output = sandbox.output(&["history", "--since", "12h", "etl/"]);
+    assert_code(&output, 0);
+    let (text, notes) = (stdout(&output), stderr(&output));
+    let failures: Vec<_> = text.lines().filter(|line| line.contains(" failed ")).collect();
+    assert_eq!(failures.len(), 3, "{text}");
+    for (line, (name, code)) in failures.iter().zip([("bad", 3), ("key", 4), ("often", 5)]) {
+        assert!(line.contains(name) && line.ends_with(&format!("(exit {code})")), "{text}");
+    }
+    assert!(notes.contains("etl/often: the history is only complete since "), "{notes}");
+    assert!(notes.contains("16 succeeded, 3 went wrong, 1 running"), "{notes}");
+
+    let all = json(&sandbox, "histories", &["history", "--since", "12h"]);
+    assert_eq!(
+        ["ended", "current", "incomplete"].map(|it| all[it].as_array().unwrap().len()),
+        [20, 1, 1]
+    );
+    let keys = json(&sandbox, "histories", &["history", "--since", "12h", "--once"]);
+    assert_eq!(keys["ended"].as_array().unwrap().len(), 1);
+    assert_code(&sandbox.output(&["history"]), 64);
+
+    let table = stdout(&sandbox.output(&["ls", "--since", "12h", "etl/"]));
+    let row = |name| table.lines().find(|line| line.starts_with(name)).unwrap();
+    assert!(!row("etl/good").contains("failed") && row("etl/good").contains("pid"), "{table}");
+    assert!(row("etl/bad").ends_with("ago failed: exit 3]"), "{table}");
+    assert!(row("etl/key").contains("exit 4"), "{table}");
+    assert!(row("etl/often").ends_with("failed: exit 5; has succeeded since]"), "{table}");
+}
+
+#[test]
+fn deadlock_between_nested_commands_is_named_and_ends_with_one_of_them() {
+    let sandbox = Sandbox::new();
+    let nest = |outer: &str, inner: &[&str]| {
+        let script = format!("echo > {outer}; until [ -e go ]; do sleep 0.1; done; \"$@\"; exit");
+        let mut command = sandbox.leaselock(&["run", outer, "--", "sh", "-c", &script, "sh"]);
+        let running = Running::start(command.args(inner).args(["--", "true"]));
+        line_of(&sandbox.file(outer));
+        running
+    };
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    let first = nest("a", &[program, "run", "b"]);
+    // `sudo` removes the variable too.
+    let second = nest("b", &["env", "-u", "LEASELOCK_HELD", program, "run", "a"]);
+    assert!(stderr(&sandbox.output(&["ls", "--waiters"])).contains("no waiters are known"));
+    fs::write(sandbox.file("go"), "").unwrap();
+
+    let deadlock = wait_for("the deadlock", || {
+        json(&sandbox, "waits", &["ls", "--waiters"])["deadlocks"].get(0).cloned()
+    });
+    assert_eq!(deadlock["waits"][0]["holder"]["owner"]["pid"], first.pid().as_raw());
+    assert_eq!(deadlock["waits"][1]["holder"]["owner"]["pid"], second.pid().as_raw());
+    let text = stdout(&finish(&mut sandbox.leaselock(&["ls", "--waiters"])));
+    for words in ["\ndeadlock: a, b\n", "holds a with token ", "and waits for a in pid "] {
+        assert!(text.contains(words), "{text}");
+    }
+
+    first.signal(Signal::SIGTERM);
+    assert_code(&first.output(), 143);
+    assert_code(&second.output(), 0);
+    assert_eq!(json(&sandbox, "waits", &["ls", "--waiters"])["deadlocks"], Value::Array(vec![]));
+}
