@@ -36,7 +36,7 @@ CALLS = {
     native.Session: "close",
     native.Shards: "join members",
     native.ShardWorker: "set_payload leave",
-    native.Store: "session prune diagnose shutdown",
+    native.Store: "session check history waits prune diagnose shutdown",
 }
 
 #: The methods of `Lock` whose `Call` returns a guard, which the lock then has to keep.

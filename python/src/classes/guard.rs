@@ -34,7 +34,7 @@ use crate::classes::objects::Objects;
 use crate::convert::errors;
 use crate::convert::marks::Mark;
 use crate::convert::values::{self, Json};
-use crate::interpreter::caller::{Caller, Place};
+use crate::interpreter::caller::Place;
 use crate::interpreter::{gil, threads};
 use crate::state::any_guard::{AnyGuard, GuardRef, PendingRelease};
 use crate::state::guard_slot::{GuardSlot, TakeError};
@@ -133,11 +133,11 @@ impl Guard {
         self.entered_at.get().copied()
     }
 
-    /// Records that `caller` receives the guard. From now on, dropping it gives a warning, and so
-    /// does a wait of `caller` for the same lock.
-    pub(super) fn deliver_to(&self, caller: Caller, spec: &LockSpec, is_in_block: bool) {
+    /// Records that the caller at `place` receives the guard. From now on, dropping it gives a warning,
+    /// and so does a wait of that caller for the same lock.
+    pub(super) fn deliver_to(&self, place: Place, spec: &LockSpec, is_in_block: bool) {
         self._mark_delivered();
-        held_locks::register(caller, spec, is_in_block, &self.lease, self.slot.marker());
+        held_locks::register(place, spec, is_in_block, &self.lease, self.slot.marker());
     }
 
     /// Releases in the background a guard that a cancellation has kept from the program.
@@ -567,7 +567,7 @@ impl Guard {
         // After a cancellation the block does not begin, so nothing else would release the lock.
         let place = Place::current(py).inspect_err(|_| self._abandon())?;
         let _ = self.entered_at.set(place);
-        held_locks::note_block(place.caller, &self.lease);
+        held_locks::note_block(place, &self.lease);
         Ok(())
     }
 

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use leaselock::ReleaseOutcome;
+use leaselock::waits::Holding;
 use pyo3::PyClass;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -15,7 +16,10 @@ use pyo3::types::PyTuple;
 
 use crate::calls::call::Call;
 use crate::convert::errors;
+use crate::interpreter::caller::Caller;
+use crate::interpreter::greenlets::get_if_imported;
 use crate::interpreter::{gil, threads};
+use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
 
 /// The base of everything that has a lease: guards, sessions, runs and workers.
@@ -33,6 +37,28 @@ impl Leased {
     ) -> PyClassInitializer<T> {
         PyClassInitializer::from(Self { lease }).add_subclass(subclass)
     }
+}
+
+/// What the calling thread or task holds while it waits for the `wanted` locks: other locks, and the
+/// keys of `once` whose work it is doing. `Store.waits` needs that to name a deadlock.
+///
+/// # Errors
+/// As [`Caller::current`].
+pub(super) fn holding_of_caller(py: Python<'_>, wanted: &[String]) -> PyResult<Holding> {
+    let caller = Caller::current(py)?;
+    let mut holding = held_locks::holding_of(caller, wanted);
+
+    let Some(runs) = get_if_imported(py, "leaselock._once", "ENCLOSING_RUNS")? else {
+        return Ok(holding);
+    };
+    for enclosing in runs.call_method0("get")?.try_iter()? {
+        let enclosing = enclosing?;
+        let run = enclosing.get_item(1)?.cast_into::<Leased>()?;
+        let worker = *enclosing.get_item(2)?.cast_into::<Caller>()?.get();
+        // A task that the work has started inherits the variable, but the work may not wait for it.
+        holding = run.get().lease.add_to(holding, worker.encloses(caller));
+    }
+    Ok(holding)
 }
 
 #[pymethods]

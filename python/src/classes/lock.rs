@@ -26,7 +26,7 @@ use crate::calls::call::Call;
 use crate::classes::declarations::{quorum_method, store_method};
 use crate::classes::guard::Guard;
 use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
-use crate::classes::leased::{WorkOutcome, exception_of};
+use crate::classes::leased::{WorkOutcome, exception_of, holding_of_caller};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, errors, values};
@@ -109,7 +109,9 @@ impl Lock {
 
         self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
-        let work = spec.build(py)?.acquire(timeout).map_ok(Undelivered::new);
+        let holding = holding_of_caller(py, spec.names())?;
+        let acquisition = Box::pin(spec.build(py)?.acquire(timeout));
+        let work = holding.scope(acquisition).map_ok(Undelivered::new);
         Ok(Call::map_output(work, move |py, acquired| match acquired {
             Ok(guard) => Ok(Guard::for_lock(py, &spec, guard.deliver())?.into_any()),
             Err(error) if error.kind() == ErrorKind::Busy => match if_busy {
@@ -183,8 +185,8 @@ impl Lock {
 
     /// Keeps `guard` alive until it is released.
     fn keep(&self, guard: &Bound<'_, Guard>, acquirer: Py<Acquirer>, released_by: ReleasedBy) {
-        let caller = acquirer.get().place.caller;
-        guard.get().deliver_to(caller, &self.spec, released_by == ReleasedBy::Block);
+        let place = acquirer.get().place;
+        guard.get().deliver_to(place, &self.spec, released_by == ReleasedBy::Block);
         self.guards.insert(acquirer, guard.clone().unbind(), released_by);
     }
 

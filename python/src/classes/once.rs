@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
+use crate::classes::leased::holding_of_caller;
 use crate::classes::run::Run;
 use crate::convert::options::{Keywords, Options};
 use crate::convert::{breaks, errors, once_result, values};
@@ -133,7 +134,8 @@ impl NativeOnce {
         let options = this.options.clone();
         let timeout = options.timeout;
         let store = Arc::clone(&this.store);
-        let work = async move { once.start_timeout(timeout).await };
+        let holding = holding_of_caller(py, &[])?;
+        let work = holding.scope(Box::pin(async move { once.start_timeout(timeout).await }));
         Ok(Call::new(work, move |py, start| match start {
             Start::Run(run) => Run::new(py, key, options, store, run)?.into_py_any(py),
             Start::Done(completed) => {

@@ -130,6 +130,7 @@ impl Store {
     /// - auto_renew: renew in the background. With False, you must call
     ///   `Guard.renew` in time yourself.
     /// - owner, note: who holds the lock and why, for people who look at it.
+    ///   The default owner is your user name and that of the program.
     /// - identity: a name that only one process has at a time, such as that of
     ///   a Kubernetes pod. After a crash, the next process with that name gets
     ///   the lock at once. A `Lock` with an identity cannot be pickled or
@@ -423,6 +424,63 @@ impl Store {
     fn list_once(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
         let keys = self.listing(py, prefix, since)?.only_once().records();
         Ok(Items::new(keys.boxed(), values::to_python))
+    }
+
+    /// Finds out whether the job `name` has succeeded recently. The result is
+    /// false if it has not, also if it has never started:
+    ///
+    ///     if not store.check("nightly", succeeded_within=timedelta(hours=26)):
+    ///         alert()
+    ///
+    /// `name` is a lock, or a key of `Store.once` or `Store.once_per`. If both
+    /// exist, the one that was used last counts, unless `once` is True or
+    /// False. The result is a dict with the fields of `leaselock check --json`,
+    /// such as "ok", "succeeded_at" and "last_failure".
+    #[pyo3(signature = (name, *, succeeded_within, once = None))]
+    fn check(
+        &self,
+        py: Python<'_>,
+        name: String,
+        succeeded_within: Seconds,
+        once: Option<bool>,
+    ) -> PyResult<Call> {
+        let check = self.shared.get_or_reopen(py)?.check(name);
+        let check = match once {
+            Some(true) => check.only_once(),
+            Some(false) => check.only_lock(),
+            None => check,
+        };
+        let work = async move { check.succeeded_within(succeeded_within.into()).await };
+        Ok(Call::new(work, |py, verdict| {
+            let class = py.import("leaselock._verdict")?.getattr("Verdict")?;
+            Ok(class.call1((values::to_python(py, verdict)?,))?.unbind())
+        }))
+    }
+
+    /// What has run and what has failed within `since`, a number of seconds or
+    /// a `timedelta`, under all locks and keys that start with `prefix`.
+    ///
+    /// Returns a dict with the fields of `leaselock history --since --json`:
+    /// the lists "ended" and "current" have the holds. A lock remembers 16,
+    /// among them its last failure and its last success, and "incomplete"
+    /// names the locks for which that does not reach back far enough.
+    #[pyo3(signature = (prefix = "", *, since = None))]
+    fn history(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Call> {
+        Ok(Call::new(self.listing(py, prefix, since)?.history(), values::to_python))
+    }
+
+    /// Who waits for the locks and keys that start with `prefix`, and which of
+    /// these waiters are in a deadlock. Returns a dict with the fields of
+    /// `leaselock ls --waiters --json`: "locks" and "deadlocks".
+    ///
+    /// A thread or task that holds other locks appears after 3 s, and other
+    /// waiters within 15 s or half of their `ttl`. A deadlock is "certain" if
+    /// its locks are held by `with` blocks, decorators or `Once.run`. A guard
+    /// from `acquire`, or a generator, may have passed to another thread.
+    #[pyo3(signature = (prefix = String::new()), text_signature = "($self, prefix='')")]
+    fn waits(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+        let store = self.shared.get_or_reopen(py)?;
+        Ok(Call::new(async move { store.waits(&prefix).await }, values::to_python))
     }
 
     /// Deletes the locks and the keys of `Store.once` that start with `prefix`

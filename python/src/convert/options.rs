@@ -4,10 +4,13 @@
 //! it. An option that is absent or `None` keeps its default, so the defaults and the valid ranges
 //! exist only in the library.
 
-use std::sync::Arc;
+use std::env;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leaselock::inspect::HolderInfo;
+use leaselock::inspect::{HolderInfo, Owner};
 use leaselock::{LockOptions, Payload, PollPolicy};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -155,7 +158,10 @@ impl Options {
     /// Call this on the thread that acquires, because a `dead_if` that is a coroutine function will
     /// run in the event loop that is running now.
     pub(crate) fn for_library(&self, py: Python<'_>) -> PyResult<LockOptions> {
-        let options = self.lock.clone();
+        let mut options = self.lock.clone();
+        if options.owner.is_none() {
+            options.owner = Some(default_owner(py)?.to_owned());
+        }
         let Some(function) = self.python_object(py, "dead_if")? else { return Ok(options) };
 
         let asyncio_support = py.import("leaselock._asyncio")?;
@@ -176,6 +182,37 @@ fn attempt_limit(value: &Bound<'_, PyAny>) -> PyResult<u32> {
         let message = format!("max_attempts must be 1 to {}, or None, not {limit}", u32::MAX);
         errors::named("InvalidOptions", &message)
     })
+}
+
+/// The user and the program, such as `ana:report.py`, by which an operator knows a holder that has
+/// not named itself. The arguments stay out of the store, because they may contain secrets.
+fn default_owner(py: Python<'_>) -> PyResult<&'static str> {
+    static OWNER: OnceLock<String> = OnceLock::new();
+    if let Some(owner) = OWNER.get() {
+        return Ok(owner);
+    }
+
+    // An embedded interpreter may have no `argv`, and a program may have put anything there.
+    let argv = py.import("sys")?.getattr_opt("argv")?;
+    let argv = argv.and_then(|argv| argv.extract::<Vec<OsString>>().ok()).unwrap_or_default();
+    let mut path = argv.first().map_or(Path::new(""), Path::new);
+    // `python -m package` runs this file of the package's folder.
+    if path.ends_with("__main__.py") {
+        path = path.parent().unwrap_or(path);
+    }
+    // Without a file, it is empty or an option such as `-c`.
+    let program = path.file_name().map(|name| name.to_string_lossy());
+    let program = program.filter(|name| !name.starts_with('-')).unwrap_or("python".into());
+
+    let mut names = ["USER", "LOGNAME", "USERNAME"].iter().filter_map(|it| env::var(it).ok());
+    let mut owner = match names.find(|name| !name.is_empty()) {
+        Some(user) => format!("{user}:{program}"),
+        None => program.into_owned(),
+    };
+    while owner.len() > Owner::MAX_LABEL {
+        owner.pop();
+    }
+    Ok(OWNER.get_or_init(|| owner))
 }
 
 /// Asks the program's function `check` about `holder`.

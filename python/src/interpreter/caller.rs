@@ -75,6 +75,12 @@ impl Caller {
         self.thread == other.thread
     }
 
+    /// Whether this caller cannot go on while `inner` waits: it is the same one, or it runs the event
+    /// loop of which `inner` is a task.
+    pub(crate) fn encloses(self, inner: Self) -> bool {
+        self.is_on_thread_of(inner) && (self.task.is_none() || self.task == inner.task)
+    }
+
     /// The caller that `task` is, if it runs on the same thread as this one.
     pub(crate) fn in_task(self, task: Bound<'_, PyAny>) -> PyResult<Self> {
         Ok(Self { task: Some(number_of(task)?), ..self })

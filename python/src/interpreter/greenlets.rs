@@ -18,7 +18,7 @@ use pyo3::sync::PyOnceLock;
 ///
 /// A program that has not imported gevent does not use it, and importing it just to ask would take
 /// longer than an acquisition.
-pub(super) fn get_if_imported<'py>(
+pub(crate) fn get_if_imported<'py>(
     py: Python<'py>,
     module: &str,
     name: &str,

@@ -1,5 +1,5 @@
-//! Remembers which thread or task of this process holds which lock, in order to warn, and to
-//! tell the history about locks that are released all at once, as when the interpreter exits.
+//! Remembers which thread or task of this process holds which lock, in order to warn, to name
+//! deadlocks, and to tell the history about locks that are released all at once, as when the interpreter exits.
 //!
 //! Locks are not re-entrant. A notebook cell that acquires a lock and is then run again waits for
 //! itself forever, and usually through a new `Lock` object. That is why the list covers the whole
@@ -7,8 +7,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use leaselock::waits::Holding;
+
 use crate::convert::marks::Mark;
-use crate::interpreter::caller::Caller;
+use crate::interpreter::caller::{Caller, Place};
 use crate::state::guard_slot::Marker;
 use crate::state::lease_view::LeaseView;
 use crate::state::lock_spec::LockSpec;
@@ -19,9 +21,15 @@ use crate::state::shared_store::SharedStore;
 /// never locked when Python forks.
 static ACQUISITIONS: Mutex<Vec<Acquisition>> = Mutex::new(Vec::new());
 
+/// The most locks that a waiter names as held. A thread may hold thousands, and each of its
+/// acquisitions would otherwise go through all of them.
+const MAX_NAMED: usize = 32;
+
 #[derive(Debug)]
 struct Acquisition {
     caller: Caller,
+    /// A generator can be suspended while it holds the lock, and be resumed by another caller.
+    is_in_generator: bool,
     names: Vec<String>,
     store: Weak<SharedStore>,
     session: Option<Weak<SharedSession>>,
@@ -43,9 +51,9 @@ impl Acquisition {
     }
 }
 
-/// Records that `caller` holds the lock `spec` for as long as `lease` is held.
+/// Records that the caller at `place` holds the lock `spec` for as long as `lease` is held.
 pub(crate) fn register(
-    caller: Caller,
+    place: Place,
     spec: &LockSpec,
     is_in_block: bool,
     lease: &Arc<LeaseView>,
@@ -63,7 +71,8 @@ pub(crate) fn register(
     }
 
     acquisitions.push(Acquisition {
-        caller,
+        caller: place.caller,
+        is_in_generator: place.is_in_generator(),
         names: spec.names().to_vec(),
         store: Arc::downgrade(spec.store()),
         session: spec.session().map(Arc::downgrade),
@@ -73,12 +82,13 @@ pub(crate) fn register(
     });
 }
 
-/// Records that `caller` begins a `with` block with the guard of `lease`.
-pub(crate) fn note_block(caller: Caller, lease: &Arc<LeaseView>) {
+/// Records that a `with` block with the guard of `lease` begins at `place`.
+pub(crate) fn note_block(place: Place, lease: &Arc<LeaseView>) {
     let lease = Arc::downgrade(lease);
     if let Some(acquisition) = lock_acquisitions().iter_mut().rfind(|one| one.lease.ptr_eq(&lease))
     {
-        acquisition.caller = caller;
+        acquisition.caller = place.caller;
+        acquisition.is_in_generator = place.is_in_generator();
         acquisition.is_in_block = true;
     }
 }
@@ -88,6 +98,35 @@ pub(crate) fn is_held_by(is_match: impl Fn(Caller) -> bool, wanted: &LockSpec) -
     lock_acquisitions().iter().any(|acquisition| {
         is_match(acquisition.caller) && acquisition.is_held() && acquisition.overlaps(wanted)
     })
+}
+
+/// The locks that `waiter` holds while it waits for the `wanted` names, as operators should see them.
+///
+/// Only a `with` block certainly keeps its lock until the wait is over. A guard from `acquire` may have
+/// been passed to another thread.
+pub(crate) fn holding_of(waiter: Caller, wanted: &[String]) -> Holding {
+    let mut holding = Holding::new();
+    let mut named = 0;
+    for acquisition in lock_acquisitions().iter().rev() {
+        if !acquisition.caller.encloses(waiter) {
+            continue;
+        }
+        let is_certain = acquisition.is_in_block && !acquisition.is_in_generator;
+        // A thread that gives permits to workers and waits for the next is in no trouble at all.
+        if !is_certain && acquisition.names == wanted {
+            continue;
+        }
+        if let Some(lease) = acquisition.lease.upgrade()
+            && lease.is_held()
+        {
+            holding = lease.add_to(holding, is_certain);
+            named += 1;
+        }
+        if named == MAX_NAMED {
+            break;
+        }
+    }
+    holding
 }
 
 /// Marks the locks that the exit of the interpreter is about to release. `uncaught` is the

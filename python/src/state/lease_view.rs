@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leaselock::waits::Holding;
 use leaselock::{LeasePhase, LeaseWatch};
 use pyo3::prelude::*;
 
@@ -74,6 +75,14 @@ impl LeaseView {
 
     pub(crate) fn is_held(&self) -> bool {
         self.watch.get().is_some_and(LeaseWatch::is_held)
+    }
+
+    /// Adds the locks of this lease to those that a waiter holds. A forked child holds none of them.
+    pub(crate) fn add_to(&self, holding: Holding, is_certain: bool) -> Holding {
+        match self.watch.get() {
+            Some(watch) => holding.lease(watch, is_certain),
+            None => holding,
+        }
     }
 
     /// Whether the lease has ended without being lost, at the program's request or not.
