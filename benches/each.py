@@ -10,7 +10,8 @@ COMMAND is a build of `leaselock`, and PACKAGE a folder from which Python can im
 
 The part `requests` counts all requests of a batch in `fault-proxy`. Some workers are killed in the middle of an item,
 with all their processes as in a power failure, and are replaced. The old build runs the loop that loses no item:
-each worker shuffles the list, skips busy keys, and returns to them later.
+each worker shuffles the list, skips busy keys, and returns to them later. On MinIO alone, the library confirms each
+404 by a listing (hazard H40), so the last column leaves those listings out.
 
 The part `time` compares six workers with one, on items of 1 s. Here the old build runs the obvious loop, which takes
 the items in order and waits for each. By default no worker is killed, because the takeover of its item can add
@@ -155,7 +156,7 @@ def main():
 
 def compare_requests(bucket, old, new, languages, options):
     print(f"{options.items} items of 50 ms, {options.kills} workers killed")
-    print(f"{'':21} workers  seconds  requests  for an item")
+    print(f"{'':21} workers  seconds  requests  for an item  without listings after a 404")
     methods = [(old, "shuffled", 6)] if old else []
     methods += [(new, "each", 6), (new, "each", 32)]
     for language in languages:
@@ -163,7 +164,9 @@ def compare_requests(bucket, old, new, languages, options):
             trial = Trial(build, language, method, workers, options.items, options.kills, 0.05)
             seconds, requests = measure(trial, bucket, options.limit)
             kinds = ", ".join(f"{count} {kind}" for kind, count in requests.most_common())
-            print(f"{trial} {seconds:8.1f} {requests.total():9} {requests.total() / trial.items:12.2f}  {kinds}", flush=True)
+            total = requests.total()
+            shares = f"{total / trial.items:12.2f} {(total - requests['GET 404']) / trial.items:29.2f}"
+            print(f"{trial} {seconds:8.1f} {total:9} {shares}  ({kinds})", flush=True)
     print()
 
 
