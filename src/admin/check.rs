@@ -17,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::future::try_join;
 use serde::Serialize;
 
 use crate::driver::client::Client;
@@ -112,7 +113,7 @@ impl Check {
         let info = match self.kind {
             Some(kind) => self.read(kind).await?,
             None => {
-                let (lock, key) = futures::try_join!(self.read(Kind::Lock), self.read(Kind::Once))?;
+                let (lock, key) = try_join(self.read(Kind::Lock), self.read(Kind::Once)).await?;
                 // A job that has changed from one to the other has left the old record behind.
                 let recency = |info: &LockInfo| (info.kind.is_some(), info.last_modified);
                 if recency(&lock) > recency(&key) { lock } else { key }
