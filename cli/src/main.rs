@@ -21,7 +21,7 @@ use clap::error::ErrorKind;
 use crate::args::Command;
 use crate::commands::{
     break_lock, check, doctor, escape, forget, handle, history, hold, init, latch, ls, manual,
-    prune, show,
+    prune, resize, show,
 };
 #[cfg(unix)]
 use crate::commands::{each, run};
@@ -78,6 +78,7 @@ fn main() -> ExitCode {
         Command::Check(args) => block_on(check::check(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
         Command::Forget(args) => block_on(forget::forget(global, &args)),
+        Command::Resize(args) => block_on(resize::resize(global, &args)),
         Command::Prune(args) => block_on(prune::prune(global, &args)),
         Command::Escape(args) => escape::escape(&args),
         Command::Latch(command) => block_on(latch::latch(global, &command)),

@@ -181,6 +181,7 @@ class LimitMismatch(LeaselockError, ValueError):
 
     All processes must agree on these arguments: `limit` for a semaphore,
     `needed` for a latch, `parties` for a barrier, and `count` for shards.
+    `Lock.resize` changes the limit of a semaphore.
     """
 
 

@@ -995,6 +995,9 @@ impl LockedRecord<'_> {
 
         // A panic here would leave the machine renewing a lease for which no guard exists.
         catch_panic(|| telemetry::report_acquired(record.name(), &request, entry, token, self.now));
+        if let Some(current) = self.machine.snapshot().record() {
+            catch_panic(|| telemetry::report_if_resized(record.name(), &request, current));
+        }
 
         let backend = RecordBackend {
             record: record.clone(),

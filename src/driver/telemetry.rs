@@ -7,7 +7,7 @@ use crate::driver::outcome::AcquireOutcome;
 use crate::lease::guard::ReleaseOutcome;
 use crate::machine::AcquireRequest;
 use crate::protocol::expiry::ExpiryRule;
-use crate::record::Kind;
+use crate::record::{Kind, Record};
 use crate::runtime::clock::ClockReading;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
@@ -47,6 +47,18 @@ pub(super) fn report_acquired(
         tracing::info!(%lock, %token, holder = %request.id, "acquired");
     } else {
         metrics::counter!("leaselock_local_handovers_total").increment(1);
+    }
+}
+
+/// Warns if `request` has got permits of a semaphore whose limit is no longer the one that it
+/// expects. A user who goes back to an earlier number would otherwise believe that it applies.
+pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &Record) {
+    let (expected, limit) = (request.access.limit, record.limit);
+    if record.former_limits.contains(&expected) {
+        tracing::warn!(
+            target: "leaselock::resized",
+            "the semaphore {lock:?} has been resized, so its limit is {limit} and not {expected}"
+        );
     }
 }
 

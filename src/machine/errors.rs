@@ -13,13 +13,19 @@ pub(crate) fn too_many_conflicts(name: &str) -> Error {
 
 pub(crate) fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
-    Error::new(ErrorKind::WrongKind, message)
+    Error::new(ErrorKind::WrongKind, message).with_hint(
+        "a name keeps the kind of its first use: choose another name, or leave this one unused for \
+         an hour, and then delete it with `leaselock prune --older-than 1h NAME`",
+    )
 }
 
 /// The caller has asked for a semaphore with `limit` permits, but its record says `stored`.
 pub(crate) fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
-    Error::new(ErrorKind::LimitMismatch { stored }, message)
+    Error::new(ErrorKind::LimitMismatch { stored }, message).with_hint(format!(
+        "use the limit {stored}, or change it for everybody with `leaselock resize {name} {limit}` \
+         or the method `resize`; processes with the old number go on working"
+    ))
 }
 
 /// It is `Unavailable`, and so counts as transient, because a session with a new id may fare better.

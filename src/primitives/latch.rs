@@ -476,7 +476,8 @@ impl Latch {
         if stored != self.needed {
             let message =
                 format!("{:?} waits for {stored} members, not for {}", self.name, self.needed);
-            return Err(Error::new(ErrorKind::LimitMismatch { stored }, message));
+            let hint = "give every member the same number; another number needs a new name";
+            return Err(Error::new(ErrorKind::LimitMismatch { stored }, message).with_hint(hint));
         }
         Ok(current)
     }

@@ -22,9 +22,9 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// [`permits`](Self::permits) gives the [`Lock`] to acquire, which can also [inspect](Lock::inspect)
 /// the whole semaphore, or [break](Lock::break_lease) any of its leases.
 ///
-/// The first acquisition records the number of permits. A handle with another number gets an error;
-/// [`resize`](Self::resize) changes the number. Waiters queue in order of arrival, so small
-/// requests do not overtake one for many permits.
+/// The first acquisition records the number of permits. A handle with another number gets an error,
+/// unless the semaphore had that number before a [`resize`](Self::resize). Waiters queue in order of
+/// arrival, so small requests do not overtake one for many permits.
 ///
 /// Each guard has its own fencing token. If a process dies, its permits return when their leases
 /// expire.
@@ -93,8 +93,10 @@ impl Semaphore {
     /// Changes the number of permits in the record, 1 to 65,536, and returns a handle with the new
     /// number.
     ///
-    /// It takes no permit away: if too many are in use, new holders wait. Waiters with the old
-    /// number get [`LimitMismatch`](ErrorKind::LimitMismatch).
+    /// It takes no permit away: if too many are in use, new holders wait. Handles with one of the
+    /// last eight numbers go on working under the new limit, and log a warning. So resize first, and
+    /// then roll out the new number. Only a request for more permits than the new limit gets
+    /// [`LimitMismatch`](ErrorKind::LimitMismatch).
     ///
     /// # Errors
     /// As [`Lock::acquire`]. [`LimitMismatch`](ErrorKind::LimitMismatch) means that

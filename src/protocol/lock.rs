@@ -111,7 +111,7 @@ pub fn acquire(
     if current.kind != params.kind {
         return AcquireDecision::WrongKind(current.kind);
     }
-    if current.limit != params.access.limit {
+    if !current.accepts_limit(params.access.limit, params.access.permits) {
         return AcquireDecision::LimitMismatch(current.limit);
     }
     // Without this check, the contender would wait for its own entry to expire.
@@ -477,13 +477,22 @@ pub(crate) fn may_be_declared_dead(entry: &HolderEntry) -> bool {
     entry.ticket.is_none() || !is_cut
 }
 
-/// Changes the limit of a semaphore.
+/// Changes the limit of a semaphore, and remembers the old one for those who still expect it.
 ///
 /// All holders keep their permits. If they have more than the new limit, the next waiter is
 /// admitted after enough of them have released.
 pub fn resize(current: &Record, limit: u32) -> Record {
+    /// More than one, because an update may be corrected before it has reached every host.
+    const MAX_FORMER_LIMITS: usize = 8;
+
+    let mut former = current.former_limits.to_vec();
+    former.push(current.limit);
+    former.retain(|former| *former != limit);
+    let excess = former.len().saturating_sub(MAX_FORMER_LIMITS);
+
     let mut record = current.clone();
     record.limit = limit;
+    record.former_limits = former[excess..].into();
     record
 }
 
@@ -665,6 +674,18 @@ mod tests {
         assert!(freed.holders.is_empty());
         assert_eq!(freed.token, held.token);
         assert_eq!(freed.history_entry(id(1)).unwrap().ended, EndReason::Released);
+    }
+
+    #[test]
+    fn semaphore_remembers_its_last_eight_other_limits() {
+        let first = Record::free(Kind::Semaphore, 1, token(1));
+        let record = (2..=11).chain([5]).fold(first, |record, limit| resize(&record, limit));
+
+        assert_eq!(*record.former_limits, [3, 4, 6, 7, 8, 9, 10, 11]);
+        assert_eq!(Record::decode(&record.encode().unwrap()).unwrap(), record);
+        assert!(record.accepts_limit(11, 5));
+        assert!(!record.accepts_limit(11, 6), "it could never get so many");
+        assert!(!record.accepts_limit(2, 1));
     }
 
     #[test]

@@ -55,6 +55,10 @@ pub struct Record {
     pub holders: Vec<HolderEntry>,
     /// The number of permits of a semaphore, or of members for which a latch waits. Otherwise 1.
     pub limit: u32,
+    /// The limits that a semaphore had before it was resized, oldest first. Contenders that still
+    /// expect one of them are accepted, so that a rolling update can change the number.
+    #[serde(skip_serializing_if = "<[u32]>::is_empty")]
+    pub former_limits: Box<[u32]>,
     /// The last payload that a holder has set.
     pub payload: Option<Payload>,
     /// The result of work that runs once. A record that has one has no holder.
@@ -111,6 +115,7 @@ impl Record {
             nonce: Nonce::from_random(0),
             holders: Vec::new(),
             limit,
+            former_limits: Box::default(),
             payload: None,
             done: None,
             attempts: 0,
@@ -143,6 +148,14 @@ impl Record {
     /// The start of the record's period, which identifies it. `None` without a schedule.
     pub(crate) fn period_start(&self) -> Option<WallTime> {
         self.period.as_ref().map(|period| period.start)
+    }
+
+    /// Whether a contender that expects `limit` and wants `permits` may use this record.
+    ///
+    /// One with a former limit goes by the present one, as everybody does. But if it wants more
+    /// permits than there are now, it would wait for ever, and hold up all waiters behind it.
+    pub(crate) fn accepts_limit(&self, limit: u32, permits: u32) -> bool {
+        limit == self.limit || (self.former_limits.contains(&limit) && permits <= self.limit)
     }
 
     // Holders
@@ -550,6 +563,10 @@ impl Record {
             Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
             _ => fields.count("limit", 1, "1")?,
         };
+        let former_limits = match kind {
+            Kind::Semaphore => fields.optional("former_limits", decode_former_limits)?,
+            _ => None,
+        };
         let holders = decode_holders(&mut fields, kind, token)?;
 
         let done = match kind {
@@ -599,6 +616,7 @@ impl Record {
             nonce,
             holders,
             limit,
+            former_limits: former_limits.unwrap_or_default(),
             payload,
             done,
             attempts: attempts.unwrap_or(0),
@@ -628,6 +646,12 @@ fn decode_format(fields: &mut Fields) -> Decoded<u64> {
         return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
     }
     Ok(format)
+}
+
+/// Reads a list of the limits that a semaphore once had.
+fn decode_former_limits(fields: &mut Fields, key: &str) -> Decoded<Box<[u32]>> {
+    let limits = fields.required(key)?;
+    serde_json::from_value(limits).map_err(|_| fields.error(key, "expected a list of limits"))
 }
 
 /// Reads the list `holders`, and refuses holders that should have excluded each other.

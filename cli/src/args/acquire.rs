@@ -162,7 +162,7 @@ pub(crate) struct RunArgs {
     pub(crate) exclusive: bool,
 
     /// Make LOCK a semaphore with M permits (1 to 65536), so that up to M commands can hold it at a
-    /// time. All commands that use this LOCK must give the same M
+    /// time. All commands must give the same M, which `leaselock resize` changes
     #[arg(long, value_name = "M")]
     pub(crate) limit: Option<u32>,
 
@@ -306,7 +306,7 @@ pub(crate) struct HoldArgs {
     pub(crate) exclusive: bool,
 
     /// Make LOCK a semaphore with M permits (1 to 65536), so that up to M commands can hold it at a
-    /// time. All commands that use this LOCK must give the same M
+    /// time. All commands must give the same M, which `leaselock resize` changes
     #[arg(long, value_name = "M")]
     pub(crate) limit: Option<u32>,
 

@@ -168,6 +168,16 @@ pub(crate) struct ForgetArgs {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct ResizeArgs {
+    /// The name of a semaphore, as in `run --limit`
+    #[arg(value_name = "LOCK")]
+    pub(crate) lock: String,
+    /// The new number of permits, 1 to 65536
+    #[arg(value_name = "M")]
+    pub(crate) limit: u32,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct EscapeArgs {
     /// The text, which must not be empty. Put -- before it if it may begin with a dash
     #[arg(value_name = "TEXT")]

@@ -29,7 +29,7 @@ pub(crate) use acquire::{
 pub(crate) use each::EachArgs;
 pub(crate) use inspect::{
     BreakArgs, CheckArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
-    ManualArgs, ShowArgs,
+    ManualArgs, ResizeArgs, ShowArgs,
 };
 pub(crate) use latch::{BarrierCommand, LatchCommand};
 pub(crate) use prune::{Also, PruneArgs};
@@ -333,6 +333,14 @@ pub(crate) enum Command {
     /// In a terminal, this command shows the key, and asks you to confirm. In a
     /// script it needs --expect-token or --force.
     Forget(ForgetArgs),
+    /// Change the limit of a semaphore while it is in use
+    ///
+    /// Run this first, and then change --limit on one host after another. The new limit applies to
+    /// all of them at once. Commands that still give one of the last eight limits go on working,
+    /// with a warning, unless their --permits exceed the new limit.
+    ///
+    /// A lower limit stops nobody. Waiters get their turn when enough holders have finished.
+    Resize(ResizeArgs),
     /// Delete the locks and keys that have not been used for a long time
     ///
     /// Every name leaves a small object in the store, so names such as payments/42 pile up. This

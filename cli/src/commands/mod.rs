@@ -20,6 +20,7 @@ mod lookup;
 pub(crate) mod ls;
 pub(crate) mod manual;
 pub(crate) mod prune;
+pub(crate) mod resize;
 #[cfg(unix)]
 pub(crate) mod run;
 pub(crate) mod show;

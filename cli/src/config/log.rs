@@ -1,5 +1,5 @@
 //! The log of `-v` and `LEASELOCK_LOG`: the library's `tracing` events, on stderr. Without them,
-//! we print only the library's alerts about the check of the store and about schedules.
+//! we print only the library's alerts.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -17,6 +17,8 @@ use crate::output::stderr;
 const STORE_CHECK_TARGET: &str = "leaselock::store_check";
 /// The target of its events about missed periods, a changed schedule or a wrong clock.
 const SCHEDULE_TARGET: &str = "leaselock::schedule";
+/// The target of its warning that `--limit` is out of date, and another limit applies.
+const RESIZED_TARGET: &str = "leaselock::resized";
 
 /// Starts the log if it is asked for, or else only the alerts.
 ///
@@ -47,12 +49,12 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints the events of [`STORE_CHECK_TARGET`] and [`SCHEDULE_TARGET`] like the command's own
-/// messages, even with `-q`.
+/// Prints the events of the targets above like the command's own messages, even with `-q`.
 fn start_alerts() {
     let filter = Targets::new()
         .with_target(STORE_CHECK_TARGET, LevelFilter::WARN)
-        .with_target(SCHEDULE_TARGET, LevelFilter::WARN);
+        .with_target(SCHEDULE_TARGET, LevelFilter::WARN)
+        .with_target(RESIZED_TARGET, LevelFilter::WARN);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

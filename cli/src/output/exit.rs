@@ -118,15 +118,9 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
             (REFUSED, Some("`leaselock show [--once] LOCK` shows the current holder"))
         }
-        // The name is in use by another primitive, for example a semaphore without `--limit`.
-        ErrorKind::WrongKind => {
-            (USAGE, Some("`leaselock show LOCK` shows its kind: lock, rwlock, semaphore, …"))
-        }
-        // The record has another `--limit`, `--needed` or `--parties` than this command.
-        ErrorKind::LimitMismatch { .. } => (
-            USAGE,
-            Some("use the same number in every command with this semaphore, latch or barrier"),
-        ),
+        // The name is in use by another primitive, or with another `--limit`, `--needed` or
+        // `--parties`. The way out depends on the primitive, so the library names it.
+        ErrorKind::WrongKind | ErrorKind::LimitMismatch { .. } => (USAGE, None),
         // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::GaveUp => (GAVE_UP, None),

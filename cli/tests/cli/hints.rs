@@ -65,6 +65,16 @@ fn missing_dashes_are_shown_in_their_place() {
 }
 
 #[test]
+fn name_of_another_kind_has_a_way_out() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "run job -- true", 0, "");
+    for line in ["run --shared job -- true", "resize job 4"] {
+        let text = says(&sandbox, line, 64, "choose another name");
+        assert!(text.contains("is a lock, not") && text.contains("`leaselock prune "), "{text}");
+    }
+}
+
+#[test]
 fn line_for_a_shell_leads_to_sh() {
     says(&Sandbox::new(), "run x -- true&&true", 127, "no shell runs the command: use sh -c");
 }

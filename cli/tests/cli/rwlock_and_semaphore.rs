@@ -405,6 +405,41 @@ fn waiter_for_a_plain_lock_deletes_its_ticket_before_it_exits() {
 }
 
 #[test]
+fn limit_changes_during_a_rolling_update() {
+    let hall = Hall::new();
+    assert_code(&hall.output(&["resize", "a", "3"]), 1);
+    let holder = hall.start("holder", &["--limit", "1"]);
+    hall.enters("holder");
+    let waiter = hall.line_up("waiter", &["--limit", "1"], 1);
+    let try_with = |limit| hall.start("attempt", &["-n", "-q", "--limit", limit]).output();
+    let early = try_with("3");
+    assert_code(&early, 64);
+    assert!(stderr(&early).contains("`leaselock resize a 3`"), "{}", stderr(&early));
+
+    let resized = hall.output(&["resize", "a", "3"]);
+
+    assert_code(&resized, 0);
+    assert!(stdout(&resized).contains("now 3, also for commands with --limit 1"));
+    hall.enters("waiter");
+    let new = hall.start("new", &["--limit", "3"]);
+    hall.enters("new");
+    for (limit, code) in [("1", 75), ("3", 75), ("2", 64)] {
+        assert_code(&try_with(limit), code);
+    }
+    for (name, running) in [("holder", holder), ("waiter", waiter), ("new", new)] {
+        hall.leaves(name, running);
+    }
+
+    fs::write(hall.file("go.attempt"), "").unwrap();
+    for (limit, is_warned) in [("1", true), ("3", false)] {
+        let output = try_with(limit);
+        assert_code(&output, 0);
+        assert_eq!(stderr(&output).contains("its limit is 3 and not"), is_warned, "{limit}");
+    }
+    assert!(stdout(&hall.output(&["resize", "a", "3"])).contains("3 already"));
+}
+
+#[test]
 fn wrong_kind_or_limit_is_64() {
     for (first, then, what) in [
         (&[][..], &["--shared"][..], "is a lock, not"),

@@ -408,9 +408,9 @@ impl PendingAcquire {
         // of their own. A result or an error is still for that decision to report, and so is the time of
         // the next expiry, which a quorum needs.
         let has_nothing_to_report = |record: &Record| {
-            let is_as_expected =
-                record.kind == self.request.kind && record.limit == self.request.access.limit;
-            is_as_expected && record.done.is_none() && record.entry(self.id()).is_none()
+            self.is_as_expected(record)
+                && record.done.is_none()
+                && record.entry(self.id()).is_none()
         };
         if self.is_beaten
             && self.request.role == Role::Single
@@ -424,6 +424,12 @@ impl PendingAcquire {
             return Resolution::Failed(Error::new(ErrorKind::Unavailable, message));
         }
         Resolution::Undecided
+    }
+
+    /// Whether `record` is of the kind that the caller has asked for, and accepts its limit.
+    fn is_as_expected(&self, record: &Record) -> bool {
+        let access = &self.request.access;
+        record.kind == self.request.kind && record.accepts_limit(access.limit, access.permits)
     }
 
     /// Our `entry` in `record`, with the time from which its lease is measured. `None` while it is
@@ -458,8 +464,8 @@ impl PendingAcquire {
         let config = &self.request.config;
 
         // We took our ticket before the record existed, and its creator had another primitive in
-        // mind. Or the semaphore has been resized since. The next decision reports that.
-        if own.record.kind != self.request.kind || own.record.limit != self.request.access.limit {
+        // mind. Or the semaphore has shrunk below our permits since. The next decision reports that.
+        if !self.is_as_expected(own.record) {
             return false;
         }
 

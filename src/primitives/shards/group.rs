@@ -116,7 +116,9 @@ impl Rebalance {
             let stored = assignment.count;
             let message =
                 format!("the group {:?} has {stored} shards, not {}", self.name, self.count);
-            return Err(Error::new(ErrorKind::LimitMismatch { stored }, message));
+            let hint = "give every worker the same number; to change it, stop all workers, and \
+                        start them under a new name";
+            return Err(Error::new(ErrorKind::LimitMismatch { stored }, message).with_hint(hint));
         }
 
         let holders = record.holders.iter().map(|entry| entry.id);

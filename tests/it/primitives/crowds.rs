@@ -602,7 +602,7 @@ async fn broken_holder_deletes_its_ticket_after_its_release() {
 }
 
 #[tokio::test]
-async fn waiter_that_is_admitted_after_a_resize_is_told_of_the_new_limit() {
+async fn waiter_that_is_admitted_after_a_resize_gets_its_permit() {
     let world = World::new(ROUND_TRIP);
     let (holder, waiter) = (world.process().await, world.process().await);
     let semaphore = holder.store.semaphore("x", 1);
@@ -618,8 +618,26 @@ async fn waiter_that_is_admitted_after_a_resize_is_told_of_the_new_limit() {
     assert_eq!(world.record().holders.len(), 1, "the release has admitted it");
     waiter.objects.fail_gets(false);
 
-    let error = world.within(TTL, waiting).await.expect("no panic").expect_err("has the old limit");
+    let guard = world.within(TTL, waiting).await.expect("no panic").expect("is admitted");
+    assert!(guard.is_held());
+}
+
+#[tokio::test]
+async fn waiter_for_more_permits_than_a_resize_has_left_makes_way() {
+    let world = World::new(ROUND_TRIP);
+    let (holder, waiter) = (world.process().await, world.process().await);
+    let semaphore = holder.store.semaphore("x", 3);
+    let _first = world.within(SECOND, semaphore.permits(1).acquire()).await.expect("is free");
+    let old = waiter.store.semaphore("x", 3);
+    let waiting = tokio::spawn(async move { old.permits(3).acquire().await });
+    world.pass(TTL).await;
+
+    world.within(SECOND, semaphore.resize(2)).await.expect("resizes");
+
+    let error = world.within(TTL, waiting).await.expect("no panic").expect_err("can never fit");
     assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 2 });
+    let second = world.within(TTL, semaphore.permits(1).acquire()).await.expect("has room");
+    assert!(second.is_held());
 }
 
 #[tokio::test]

@@ -232,8 +232,14 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     assert!(one.permits(1).try_acquire().await.is_busy());
     release(second).await;
     release(one.permits(1).try_acquire().await.expect("is free")).await;
-    let error = two.permits(1).acquire().await.expect_err("has one permit");
-    assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 1 });
+    // The old number still works, but under the new limit.
+    let only = two.permits(1).try_acquire().await.expect("is free");
+    assert!(two.permits(1).try_acquire().await.is_busy());
+    release(only).await;
+    for refused in [two.permits(2), three.permits(1)] {
+        let error = refused.acquire().await.expect_err("has one permit");
+        assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 1 });
+    }
     // A larger limit grants permits to the waiters.
     let held = one.permits(1).acquire().await.expect("acquires");
     let waiting = tokio::spawn({
@@ -242,12 +248,7 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     });
     wait_for_queue(&store, "licences", 1).await;
     one.resize(2).await.expect("resizes");
-    let second = waiting.await.expect("no panic");
-    // The waiter acquires a permit, or it reads the new limit first and fails.
-    match second {
-        Ok(guard) => release(guard).await,
-        Err(error) => assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 2 }),
-    }
+    release(waiting.await.expect("no panic").expect("acquires")).await;
     release(held).await;
 }
 

@@ -55,7 +55,7 @@ impl Decider<'_> {
         let request = self.acquire.request();
         let is_settled = |record: &Record| {
             record.kind != request.kind
-                || record.limit != request.access.limit
+                || !record.accepts_limit(request.access.limit, request.access.permits)
                 || (self.acquire.may_be_in_record() && record.entry(request.id).is_some())
         };
         if !request.kind.has_queue()

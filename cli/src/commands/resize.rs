@@ -1,0 +1,36 @@
+//! `leaselock resize`: changes the limit of a semaphore while it is in use.
+
+use leaselock::ErrorKind;
+
+use crate::args::{GlobalArgs, ResizeArgs};
+use crate::config::open;
+use crate::output::exit::CliError;
+use crate::output::stdout;
+
+/// Changes the limit from whatever it is now, and says what it was.
+pub(crate) async fn resize(global: &GlobalArgs, args: &ResizeArgs) -> Result<u8, CliError> {
+    let ResizeArgs { lock, limit } = args;
+    let store = open::open(global).await?;
+
+    // If the name has no limit, it is no semaphore, and the library's error says what it is.
+    let before = store.lock(lock).inspect().await?.limit.unwrap_or(*limit);
+    if let Err(error) = store.semaphore(lock, before).resize(*limit).await {
+        return Err(match error.kind() {
+            ErrorKind::NotHeld => CliError::from(error).hint(
+                "check the name; a new semaphore gets its limit from the first `run --limit`",
+            ),
+            ErrorKind::LimitMismatch { .. } => CliError::from(error)
+                .hint("somebody else has just resized it; repeat the command to overrule them"),
+            _ => error.into(),
+        });
+    }
+
+    if !global.quiet {
+        stdout::print(&if before == *limit {
+            format!("{lock}: the limit is {limit} already")
+        } else {
+            format!("{lock}: the limit is now {limit}, also for commands with --limit {before}")
+        })?;
+    }
+    Ok(0)
+}
