@@ -50,6 +50,9 @@ fn main() -> ExitCode {
     if let Err(error) = args::check_dependencies(&matches) {
         return ExitCode::from(error.print());
     }
+    if let Err(error) = args::check_lock_is_no_file(&cli) {
+        return ExitCode::from(error.print());
+    }
     let settings = match config::configure(&mut cli, &matches) {
         Ok(settings) => settings,
         Err(error) => return ExitCode::from(error.print()),
@@ -117,15 +120,8 @@ fn needs_unix() -> exit::CliError {
 /// Prints what clap has to say, which may also be the help or the version, and returns the exit
 /// code. We do not let clap exit, because its code 2 is one that the child could well return.
 fn usage_error(error: &clap::Error) -> ExitCode {
-    // Without the `--`, the command's words pass for locks and options. clap would then ask for a
-    // command that is there, or suggest a `--` before its first option, which would run that option.
-    let words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into()).collect();
-    if matches!(error.kind(), ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument)
-        && let Some(line) = args::with_missing_dashes(&words)
-    {
-        let message = format!("put `--` before the command: {}", format::printable(&line));
-        format::print_status(&message);
-        return ExitCode::from(exit::USAGE);
+    if let Some(explanation) = args::explain(error) {
+        return ExitCode::from(explanation.print());
     }
 
     // If printing fails, there is no way to report that.

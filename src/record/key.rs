@@ -72,8 +72,8 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
         return Err(refusal(fault, hint));
     }
     if let Some(fault) = name_fault(name) {
-        let hint =
-            "a name is a path such as etl/nightly, and `escape` makes a valid part from any text";
+        let hint = "a name looks like etl/nightly; `escape` makes a valid part from any text, such as the \
+             path of a file";
         return Err(refusal(fault, hint));
     }
 

@@ -88,7 +88,10 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         return Err(usage(format!(
             "the key {key:?} has an empty part, so it does not identify the work"
         ))
-        .hint("check that every variable in the key is set"));
+        .hint(
+            "check that every variable in the key is set; `leaselock escape` makes a valid part \
+             from the path of a file",
+        ));
     }
     // A wrong schedule is reported before the store is opened, which may be slow or fail.
     let is_scheduled = args.schedule.parse()?.is_some();

@@ -30,7 +30,7 @@ pub(crate) struct BusyArgs {
     /// The first time that leaselock uses a store, it tests whether the store can hold locks, which
     /// takes some seconds. That test does not count as waiting, so the first call can take longer
     /// than --wait, and is not instant even with --no-wait.
-    #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
+    #[arg(short, long, value_name = "DUR", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
     /// Exit with N instead of 75 if the lock is busy

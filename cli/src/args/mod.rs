@@ -8,14 +8,17 @@
 
 use std::ffi::OsString;
 
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::args::store::StoreSettings;
 use crate::output::exit::{self, CliError};
+use crate::output::format;
 
 mod acquire;
 mod each;
+mod flock;
 mod inspect;
 mod latch;
 mod prune;
@@ -112,9 +115,58 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Refuses a `run` whose lock is the path of a file, and shows the line to write instead. The library
+/// would refuse the name too, but cannot tell that the line was written for `flock`.
+pub(crate) fn check_lock_is_no_file(cli: &Cli) -> Result<(), CliError> {
+    if let Command::Run(run) = &cli.command
+        && run.locks.iter().any(|lock| flock::is_path(lock))
+        && let Some(refusal) = flock::refusal(&words(), &Cli::command())
+    {
+        return Err(refusal);
+    }
+    Ok(())
+}
+
+/// Our own explanation of a line that clap has refused, if clap's would mislead. It suggests to put
+/// `--` before any unknown option, which would make that option the command.
+pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
+    // clap reports `--help` and `--version` as errors too.
+    if !error.use_stderr() {
+        return None;
+    }
+    let words = words();
+    if let Some(refusal) = flock::refusal(&words, &Cli::command()) {
+        return Some(refusal);
+    }
+
+    // Without the `--`, the command's words pass for locks and options. clap would then ask for a
+    // command that is there, or suggest a `--` before its first option.
+    if matches!(error.kind(), ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument)
+        && let Some(line) = with_missing_dashes(&words)
+    {
+        let message = format!("put `--` before the command: {}", format::printable(&line));
+        return Some(CliError::new(exit::USAGE, message));
+    }
+
+    // The word means one thing to `flock` and another to `timeout`. If we chose either, half of the
+    // users would have no limit where they believe to have one.
+    let unknown = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    if error.kind() == ErrorKind::UnknownArgument && unknown.as_deref() == Some("--timeout") {
+        let hint = "--wait limits the wait for a lock, and --max-hold of `run` limits how long the \
+                    command runs";
+        return Some(CliError::new(exit::USAGE, "there is no option --timeout").hint(hint));
+    }
+    None
+}
+
+/// The command line of this process, for messages.
+fn words() -> Vec<String> {
+    std::env::args_os().map(|word| word.to_string_lossy().into()).collect()
+}
+
 /// The corrected line, if `words` are no valid command line only because they lack the `--` before
 /// the command. Our own options are left out of it, since they may contain secrets.
-pub(crate) fn with_missing_dashes(words: &[String]) -> Option<String> {
+fn with_missing_dashes(words: &[String]) -> Option<String> {
     if words.iter().any(|word| word == "--") {
         return None;
     }

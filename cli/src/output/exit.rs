@@ -108,7 +108,7 @@ impl From<Error> for CliError {
 /// The exit code for a kind of error, and a hint for errors that bring none of their own.
 fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
     match kind {
-        ErrorKind::InvalidName => (USAGE, Some("a lock's name is a path such as etl/nightly")),
+        ErrorKind::InvalidName => (USAGE, Some("a name looks like etl/nightly")),
         // A duration is out of range, or two options contradict each other. The message says which.
         ErrorKind::InvalidOptions => (USAGE, None),
         ErrorKind::InvalidUrl => {

@@ -31,7 +31,39 @@ fn limited_wait_says_that_it_gave_up() {
     let sandbox = Sandbox::new();
     says(&sandbox, "acquire --ttl 1h a", 0, "");
     says(&sandbox, "run --wait 2s a -- true", 75, "gave up after 2s: a is held");
-    says(&sandbox, "acquire --ttl 1h --timeout 2s a", 75, "gave up after 2s: a is held");
+    says(&sandbox, "acquire --ttl 1h --wait 2s a", 75, "gave up after 2s: a is held");
+}
+
+#[test]
+fn timeout_is_refused_because_it_has_two_meanings() {
+    let sandbox = Sandbox::new();
+    for line in ["run --timeout 1s a -- true", "run --timeout=1s a true", "hold --timeout 1s a"] {
+        says(&sandbox, line, 64, "--wait limits the wait for a lock, and --max-hold");
+    }
+}
+
+#[test]
+fn line_for_flock_is_translated_into_one_that_works() {
+    let sandbox = Sandbox::new();
+    for line in [
+        "run -n /run/job.lock -- pwd",
+        "run -xn /var/lock/job.lock pwd",
+        "run -w 10 job -c pwd",
+        "--nonblock /tmp/job.lock pwd",
+    ] {
+        let hint = says(&sandbox, line, 64, "write `leaselock run ");
+        let translated = hint.split('`').nth(1).unwrap();
+        says(&sandbox, &translated["leaselock ".len()..], 0, "/");
+    }
+    assert_eq!(sandbox.show("job")["history"].as_array().unwrap().len(), 4);
+}
+
+#[test]
+fn path_of_a_file_as_a_key_leads_to_escape() {
+    let sandbox = Sandbox::new();
+    for key in ["/data/a.csv", "./a.csv", "load//data/a.csv"] {
+        says(&sandbox, &format!("run --once {key} -- true"), 64, "escape`");
+    }
 }
 
 #[test]
