@@ -139,8 +139,10 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
         }
     };
 
-    let action = if args.once { "Stop this run?" } else { "Break the lock?" };
-    let question = format!("{}\n{action}", consequence(holder, args));
+    // A long queue or history pushes the holder off the screen, so the question names it again.
+    let action = if args.once { "Stop the run" } else { "Break the lock" };
+    let owner = format::owner(&holder.owner);
+    let question = format!("{}\n{action} of {owner}?", consequence(holder, args));
     let is_confirmed = question::ask(&show::lines(&info, namespace), &question)?;
     Ok(is_confirmed.then_some(holder.token))
 }

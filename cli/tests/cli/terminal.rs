@@ -65,7 +65,7 @@ fn break_shows_the_holder_and_asks() {
         let (asking, mut terminal) =
             at_terminal(&sandbox, &["break", "--now", "a", "--reason", "stuck"]);
         let text = shown(&mut terminal, "[y/N]");
-        assert!(text.contains("crew") && text.contains("why"), "{text}");
+        assert!(text.contains("Break the lock of crew (") && text.contains("why"), "{text}");
         terminal.write_all(answer.as_bytes()).unwrap();
         assert_eq!(asking.output().status.code(), Some(code), "{answer:?}");
         assert_eq!(sandbox.state("a"), state);
