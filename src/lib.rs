@@ -7,7 +7,8 @@
 //! # Promised
 //!
 //! - A lock has at most one holder on the store, even if clocks are wrong.
-//! - Fencing tokens always rise: across releases, crashes, takeovers, breaks and deletions.
+//! - Fencing tokens rise across releases, crashes, takeovers and breaks. They also rise after a
+//!   record is deleted, if it had been unused for an hour and the store's clock was not set back.
 //! - A guard reports its loss *before* another process can acquire the lock. Clocks must run at a
 //!   similar rate, but need not agree on the time.
 //! - The store refuses fenced writes of a former holder: see [`fencing`].
@@ -15,12 +16,12 @@
 //!
 //! # Not promised
 //!
-//! - **No late writes.** A process can pause for an hour between [`LockGuard::is_held`] and its
-//!   next line. No lease prevents that. With [`LockGuard::fence`], the object store refuses such
-//!   writes. For other storage, send [`LockGuard::token`] along, and let it refuse a smaller token
-//!   than the largest it has seen.
+//! - **That a holder stops in time.** A process can pause for an hour between
+//!   [`LockGuard::is_held`] and its next line, and then write. No lease prevents that. With
+//!   [`LockGuard::fence`], the object store refuses such writes. For other storage, send
+//!   [`LockGuard::token`] along, and let it refuse a smaller token than the largest it has seen.
 //! - **Exclusion after a deletion.** If the record of a held lock is deleted, a second holder can
-//!   enter. Tokens still rise.
+//!   enter.
 //! - **A fast hand-off.** A waiter on another machine notices a release at its next poll.
 //! - **Order of arrival,** except with [`Lock::fair`], read-write locks and semaphores.
 //!
