@@ -11,11 +11,24 @@ from ._names import Template
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, TypeVar
+    from typing import Any, Callable, Protocol, TypeVar
+
+    from typing_extensions import ParamSpec
 
     from . import _leaselock
 
+    P = ParamSpec("P")
     T = TypeVar("T")
+    T_co = TypeVar("T_co", covariant=True)
+
+    class TakesGuardFirst(Protocol[P, T_co]):
+        """A function whose other parameters keep their types when it is decorated.
+
+        Type checkers can remove only a first parameter from a signature. Nor can they tell that a
+        function has no `guard` at all, so all other functions lose the types of their parameters.
+        """
+
+        def __call__(self, guard: Any, *arguments: P.args, **named: P.kwargs) -> T_co: ...
 
 
 class Decorated:

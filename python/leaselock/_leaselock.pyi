@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from datetime import datetime, timedelta
 from typing import Any, Generic, Literal, Optional, Protocol, TypedDict, TypeVar, Union, final, overload
 
-from typing_extensions import Self, Unpack
+from typing_extensions import ParamSpec, Self, Unpack
 
+from ._decorators import TakesGuardFirst
 from ._each import Each
 from ._once import Once
 
@@ -15,6 +16,7 @@ first_import: dict[str, Any]
 
 Seconds = Union[float, timedelta]
 Bytes = Union[bytes, bytearray, memoryview]
+P = ParamSpec("P")
 T = TypeVar("T")
 
 class ObjectStore(Protocol):
@@ -237,8 +239,10 @@ class Lock:
     def name(self) -> str: ...
     @property
     def is_held(self) -> bool: ...
-    # Type checkers cannot remove the argument `guard` from a signature.
-    def __call__(self, work: Callable[..., T]) -> Callable[..., T]: ...
+    @overload
+    def __call__(self, work: TakesGuardFirst[P, T]) -> Callable[P, T]: ...
+    @overload
+    def __call__(self, work: Callable[..., T]) -> Callable[..., T]: ...  # type: ignore[overload-cannot-match]
     def _names(self) -> list[str]: ...
     def _renamed(self, names: list[str]) -> Lock: ...
     @overload

@@ -22,15 +22,31 @@ from .errors import Deadlock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Coroutine, TypeVar
+    from typing import Any, Awaitable, Callable, Coroutine, TypeVar, overload
 
+    from typing_extensions import ParamSpec
+
+    from ._decorators import TakesGuardFirst
     from ._leaselock import Run, Store
 
+    P = ParamSpec("P")
     T = TypeVar("T")
 
 #: The runs whose work has called the current code, each with the thread or task that does the work.
 #: We use them to notice work that calls its own key, and so would wait for itself forever.
 ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, Caller], ...]] = ContextVar("leaselock runs", default=())
+
+
+class EarlierSuccess(dict):  # type: ignore[type-arg]
+    """The dict that `Once.start` returns for work that is done. It explains why `with` refuses it."""
+
+    def __enter__(self, *_: object) -> None:
+        raise TypeError(
+            "this work has succeeded before, and a with block cannot be skipped: enter it only if "
+            "start() has returned a leaselock.Run, or pass the work to run()"
+        )
+
+    __exit__ = __aenter__ = __aexit__ = __enter__
 
 
 class Once(NativeOnce):
@@ -117,6 +133,13 @@ class Once(NativeOnce):
         """
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
 
+    if TYPE_CHECKING:
+
+        @overload
+        def __call__(self, work: TakesGuardFirst[P, T]) -> Callable[P, T]: ...
+        @overload
+        def __call__(self, work: Callable[..., T]) -> Callable[..., T]: ...  # type: ignore[overload-cannot-match]
+
     def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
         """Decorate a function or a coroutine function: it runs as in `run`.
 
@@ -131,7 +154,8 @@ class Once(NativeOnce):
         option `fingerprint` returns them. If the key names none of them and
         there is no fingerprint, you get a `RuntimeWarning`. If `work` has an
         argument `guard`, it gets the `Run` there, with its `key`, its `token`,
-        its `attempt` and `check()`.
+        its `attempt` and `check()`. Put `guard` first, so that type checkers
+        keep the types of the other arguments.
         """
         import warnings
 
@@ -213,7 +237,7 @@ class Once(NativeOnce):
         # raises the exception that cancels a thread after a call, and its traceback would keep the
         # run alive with nobody to end it.
         started: Any = self.start()
-        if started.__class__ is dict:
+        if started.__class__ is EarlierSuccess:
             recorded: T = started["result"]
             return recorded
 

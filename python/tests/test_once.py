@@ -525,6 +525,7 @@ def test_task_of_the_work_that_waits_for_its_key_is_warned(store):
         asyncio.run(once.run_async(work))
 
 
+@pytest.mark.filterwarnings("ignore:the block has not recorded")
 def test_keys_are_listed(store):
     store.once("payments/1").run(lambda: 1)
     with store.once("payments/2").start(), store.lock("payments/3"):
@@ -591,3 +592,34 @@ def test_fence_of_a_run_refuses_an_earlier_attempt(store):
     assert store.objects().read("out/k") == b"second"
     with pytest.raises(leaselock.LeaselockError):
         second.fence()
+
+
+def test_block_around_start_says_what_it_has_not_done(store):
+    once = store.once("x")
+    with pytest.warns(RuntimeWarning, match="will run again: call finish") as warned:
+        with once.start():
+            pass
+    assert warned[0].filename == __file__
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", RuntimeWarning)
+        with once.start() as run:
+            run.finish(7)
+
+    async def enter():
+        async with await once.start_async():
+            raise AssertionError
+
+    with pytest.raises(TypeError, match="has succeeded before"), once.start():
+        raise AssertionError
+    with pytest.raises(TypeError, match="has succeeded before"):
+        asyncio.run(enter())
+    assert once.start()["result"] == 7
+
+
+def test_path_of_a_file_as_a_key_leads_to_escape(store):
+    with pytest.raises(leaselock.InvalidName, match="escape"):
+        store.once("/data/a.csv").run(int)
+    for primitive in store.once, store.lock:
+        with pytest.raises(TypeError, match="escape"):
+            primitive(PurePosixPath("data/a.csv"))

@@ -170,6 +170,19 @@ def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
     guard.release()
 
 
+def test_blocking_wait_for_another_task_leads_to_async_with(store):
+    async def wait():
+        with pytest.raises(leaselock.Timeout), store.lock("x", timeout=2.5):
+            raise AssertionError
+
+    async def main():
+        with store.lock("x"):
+            await asyncio.create_task(wait())
+
+    with pytest.warns(RuntimeWarning, match="write `async with`"):
+        asyncio.run(main())
+
+
 def test_warning_as_an_exception_ends_the_wait(store):
     held = store.lock("x", fair=True).acquire()
     with warnings.catch_warnings():

@@ -127,6 +127,25 @@ def pay_with_key(store: leaselock.Store, url: str) -> str:
     return pay(leaselock.escape(url), 5)
 
 
+def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
+    @store.once("b/{order}")
+    def guard_first(guard: leaselock.Run, order: int) -> int:
+        return order
+
+    @store.lock("c")
+    def locked(guard: leaselock.Guard, order: int) -> int:
+        return order
+
+    @store.once("d/{order}")
+    def guard_last(order: int, guard: leaselock.Run) -> int:
+        return order
+
+    # mypy reports these comments as unused if it accepts the calls.
+    guard_first("7")  # type: ignore[arg-type]
+    locked("7")  # type: ignore[arg-type]
+    return guard_first(order=7) + locked(7) + guard_last(7)
+
+
 def several(stores: list[leaselock.Store]) -> dict[str, int]:
     with leaselock.Quorum(stores).lock("x", ttl=10) as guard:
         return guard.tokens

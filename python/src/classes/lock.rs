@@ -40,6 +40,14 @@ use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
 /// error, because another thread may still release the lock.
 const SELF_WAIT_WARNING_DELAY: Duration = Duration::from_secs(1);
 
+/// What to do about a wait for a lock that the same thread holds.
+const SELF_WAIT_ADVICE: &str =
+    "call release() of the earlier guard, or restart the program (the kernel of a notebook)";
+/// The same, if another task of the thread holds it. That may also be an earlier cell of a notebook.
+const BLOCKED_LOOP_ADVICE: &str = "in a coroutine, write `async with` or `await acquire_async()`, because this \
+     call blocks the event loop and with it the task that has the lock; if that task has ended, \
+     call release() of its guard";
+
 /// The `stacklevel` of a warning that names the line which has called native code.
 const DIRECT_CALLER: i32 = 1;
 /// The `stacklevel` of a warning that skips our wrapper in `_methods.py` to name the program's
@@ -150,7 +158,14 @@ impl Lock {
             // We block the whole thread, so none of its asyncio tasks could release the lock
             // either.
             let warned = Caller::current(py).and_then(|current| {
-                self.warn_if_held_by(py, |holder| holder.is_on_thread_of(current), stack_level)
+                let is_other_task = |holder: Caller| holder.is_other_task_beside(current);
+                let advice = if held_locks::is_held_by(is_other_task, &self.spec) {
+                    BLOCKED_LOOP_ADVICE
+                } else {
+                    SELF_WAIT_ADVICE
+                };
+                let is_waiter = |holder: Caller| holder.is_on_thread_of(current);
+                self.warn_if_held_by(py, is_waiter, advice, stack_level)
             });
             // The error is a cancellation, or the warning if the program turns those into
             // exceptions. A traceback can keep the call alive, which would then go on and acquire
@@ -168,6 +183,7 @@ impl Lock {
         &self,
         py: Python<'_>,
         is_waiter: impl Fn(Caller) -> bool,
+        advice: &str,
         stack_level: i32,
     ) -> PyResult<()> {
         if !held_locks::is_held_by(is_waiter, &self.spec) {
@@ -175,8 +191,7 @@ impl Lock {
         }
 
         let message = format!(
-            "this thread waits for {:?}, which it has acquired itself: call release() of the \
-             earlier guard, or restart the program (the kernel of a notebook)",
+            "this thread waits for {:?}, which it has acquired itself: {advice}",
             self.spec.name()
         );
         let category = py.get_type::<PyRuntimeWarning>();
@@ -522,7 +537,7 @@ impl Lock {
         let cannot_release = |holder: Caller| {
             holder == *waiter || (holder.is_on_thread_of(*waiter) && !running.contains(&holder))
         };
-        self.warn_if_held_by(py, cannot_release, DIRECT_CALLER)
+        self.warn_if_held_by(py, cannot_release, SELF_WAIT_ADVICE, DIRECT_CALLER)
     }
 }
 

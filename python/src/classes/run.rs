@@ -7,12 +7,13 @@
 //! success out of the record.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::sync::Arc;
 
 use futures::FutureExt;
 use leaselock::ErrorKind;
 use leaselock::inspect::PastHolder;
-use pyo3::exceptions::PyException;
+use pyo3::exceptions::{PyException, PyRuntimeWarning};
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -238,11 +239,24 @@ impl Run {
     }
 
     /// Ends the run at the end of a `with` block, unless the block has already ended it.
-    fn _exit_block(&self, raised: bool) -> Call {
+    fn _exit_block(&self, py: Python<'_>, raised: bool) -> PyResult<Call> {
         if raised {
-            return self.end_without_result(None, WorkOutcome::Raised);
+            return Ok(self.end_without_result(None, WorkOutcome::Raised));
         }
-        self.end_without_result(None, WorkOutcome::Returned)
+
+        // The run ends first, because the program may turn the warning into an exception.
+        let is_unfinished = self.run.read(|_| ()).is_some();
+        let call = self.end_without_result(None, WorkOutcome::Returned);
+        if is_unfinished {
+            let message = format!(
+                "the block has not recorded a success of {:?}, so the work will run again: call \
+                 finish(result) in it, or abandon() if that is what you want",
+                self.key
+            );
+            let category = py.get_type::<PyRuntimeWarning>();
+            PyErr::warn(py, &category, &CString::new(message).unwrap_or_default(), 1)?;
+        }
+        Ok(call)
     }
 }
 

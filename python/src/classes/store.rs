@@ -26,6 +26,7 @@ use crate::classes::prune::{self, PruneProgress};
 use crate::classes::session::Session;
 use crate::classes::shards::Shards;
 use crate::convert::marks::{self, Mark};
+use crate::convert::names;
 use crate::convert::options::{Keywords, Options};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::{self, Seconds};
@@ -166,7 +167,11 @@ impl Store {
             payload=None, fair=False, auto_renew=True, store_clock=True, local_handoff=True, \
             polling=None, dead_if=None)",
     )]
-    fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+    fn lock(
+        &self,
+        #[pyo3(from_py_with = names::extract)] name: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Lock> {
         Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, &["timeout"])?))
     }
 
@@ -274,7 +279,7 @@ impl Store {
     )]
     fn once(
         slf: &Bound<'_, Self>,
-        key: &str,
+        #[pyo3(from_py_with = names::extract)] key: String,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<PyAny>> {
         // `Once` is written in Python. Its native base class parses the options.

@@ -1,6 +1,8 @@
 //! The library's rules for names and keys, for `leaselock/_names.py`.
 
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 
 use crate::convert::errors;
 
@@ -11,6 +13,16 @@ const MISSING_VALUES: &[&str] = &["nan", "NaT", "<NA>"];
 #[pyfunction]
 pub(crate) fn escape(text: &[u8]) -> PyResult<String> {
     leaselock::escape(text).map_err(errors::from_library)
+}
+
+/// Extracts a name or a key. The path of a file is a natural choice for one, so its error has advice.
+pub(crate) fn extract(name: &Bound<'_, PyAny>) -> PyResult<String> {
+    if !name.is_instance_of::<PyString>() && name.hasattr("__fspath__")? {
+        let message =
+            "a name is text, and not the path of a file: pass leaselock.escape(str(path))";
+        return Err(PyTypeError::new_err(message));
+    }
+    name.extract()
 }
 
 /// Raises `InvalidName` if the key seems to be made from a missing value.

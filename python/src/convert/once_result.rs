@@ -95,7 +95,8 @@ pub(crate) fn completed_to_dict(
 
     let dict = values::to_python(py, completed)?;
     dict.bind(py).set_item("result", decode(py, &result.to_json(), options)?)?;
-    Ok(dict)
+    let class = py.import("leaselock._once")?.getattr("EarlierSuccess")?;
+    Ok(class.call1((dict,))?.unbind())
 }
 
 /// The value that a later caller gets if the record holds `json`.

@@ -81,6 +81,11 @@ impl Caller {
         self.is_on_thread_of(inner) && (self.task.is_none() || self.task == inner.task)
     }
 
+    /// Whether both are tasks on one thread, and not the same.
+    pub(crate) fn is_other_task_beside(self, other: Self) -> bool {
+        self.is_on_thread_of(other) && self.task.zip(other.task).is_some_and(|(a, b)| a != b)
+    }
+
     /// The caller that `task` is, if it runs on the same thread as this one.
     pub(crate) fn in_task(self, task: Bound<'_, PyAny>) -> PyResult<Self> {
         Ok(Self { task: Some(number_of(task)?), ..self })
