@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::machine::io::SessionState;
 use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::queue::is_crowded;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, takeover_delay};
 use crate::record::{SessionAddress, Ticket};
 use crate::types::holder::HolderId;
@@ -122,18 +123,19 @@ impl SessionCache {
 impl CachedSession {
     /// The status of the session `id`. For a live one, it says when we have to read it again.
     ///
-    /// Normally that is when it would expire. But if the lock's only holder dies, the time to its
-    /// expiry runs from when we first saw its last renewal. So we read that session after each
-    /// renewal, or a takeover could take two TTLs.
+    /// If a holder dies, the time to its expiry runs from when we first saw its last renewal. So we
+    /// read a holder's session after each renewal, or a takeover could take two TTLs. Other sessions
+    /// are read when they would expire, and so are those of a crowd, which has too many.
     fn status(&self, id: HolderId, snapshot: &Snapshot) -> SessionStatus {
         let liveness = match self.state {
             SessionState::Open(liveness) => liveness,
             SessionState::Ended => return SessionStatus::Ended,
             SessionState::Closed => return SessionStatus::Closed,
         };
-        let until = match snapshot.record().map(|record| &record.holders[..]) {
-            Some([holder]) if holder.session == Some(id) => liveness.renewed_by.min(liveness.until),
-            // The session of one among several holders is not worth those extra reads.
+        let until = match snapshot.record() {
+            Some(record) if !is_crowded(record) && record.has_entry_under(id) => {
+                liveness.renewed_by.min(liveness.until)
+            }
             _ => liveness.until,
         };
         SessionStatus::Open(Expiry::AliveUntil(until))
@@ -171,6 +173,22 @@ mod tests {
 
         assert!(cache.contains(id(4)) && cache.contains(ended.id));
         assert!(!cache.contains(live.id) && !cache.contains(unnamed.id));
+    }
+
+    #[test]
+    fn holder_beside_others_is_read_after_each_renewal_unless_they_are_a_crowd() {
+        let (renewed_by, until) = (START.boot.plus(TTL / 3), START.boot.plus(TTL));
+        for (count, expected) in [(1, renewed_by), (4, renewed_by), (5, until)] {
+            let readers: Vec<_> = (1..=count).map(reader).collect();
+            let record = admitted(&Record::free(Kind::RwLock, 1, token(0)), &readers);
+            let mut cache = SessionCache::default();
+            let state = SessionState::Open(SessionLiveness { until, renewed_by });
+            cache.insert(&readers[0].address(), state);
+
+            let statuses = cache.statuses(&Snapshot::default().after_read(found(record, 1)));
+
+            assert_eq!(statuses[&readers[0].id], SessionStatus::Open(Expiry::AliveUntil(expected)));
+        }
     }
 
     #[test]

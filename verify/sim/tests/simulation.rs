@@ -16,11 +16,13 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// unlisted turns. 505: a release made its process forget a priority ticket. 1,609: without times, a dead ticket
 /// that had gone ahead of a waiter was timed too late. The checker overlooked a task that waits behind a guard
 /// which has not noticed a forced break (64,043,408), a group's ticket that could be neither deleted nor closed
-/// (65,003,917), and the timeout of a write that was applied (65,010,317).
+/// (65,003,917), and the timeout of a write that was applied (65,010,317). 1,127: the session of one among several
+/// holders was read too rarely.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
     505,
+    1_127,
     1_609,
     2_369,
     64_001_039,
