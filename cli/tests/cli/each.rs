@@ -330,7 +330,7 @@ fn any_text_is_an_item() {
 fn empty_list_is_done_and_quiet_prints_nothing() {
     let sandbox = Sandbox::new();
     for (items, printed) in [("", ""), ("\n\n", ""), ("a\r\n", "<a> a\n")] {
-        let command = sandbox.leaselock(&["-q", "each", "job/", "--", "echo", "<{}>", "{}"]);
+        let command = sandbox.leaselock(&["-q", "each", "job", "--", "echo", "<{}>", "{}"]);
         let output = finish(&mut feed(&sandbox, command, items));
         assert_code(&output, 0);
         assert_eq!((stdout(&output).as_str(), stderr(&output).as_str()), (printed, ""));
@@ -341,11 +341,12 @@ fn empty_list_is_done_and_quiet_prints_nothing() {
 #[test]
 fn bad_input_is_refused_before_any_work() {
     let long = vec![b'x'; 200_000];
-    let cases: [(&[&str], &[u8], &str); 9] = [
+    let cases: [(&[&str], &[u8], &str); 10] = [
         (&["job", "--", "true"], b"a\n\xff\n", "line 2 of stdin is not UTF-8"),
         (&["job", "--", "true"], b"a\0b\0", "add -0"),
         (&["job", "--", "true"], &long, "too many for an argument"),
         (&["job//x", "--", "true"], b"a", "empty part"),
+        (&["job/", "--", "true"], b"a", "empty part"),
         (&["job/null", "--", "true"], b"a", "--trust-key"),
         (&["-j0", "job", "--", "true"], b"a", "--jobs"),
         (&["--max-attempts", "0", "job", "--", "true"], b"a", "--max-attempts"),

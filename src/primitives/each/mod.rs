@@ -71,17 +71,13 @@ impl Each {
     pub(crate) fn new(
         client: Arc<Client>,
         unrecorded: Arc<UnrecordedSuccesses>,
-        mut prefix: String,
+        prefix: String,
     ) -> Self {
-        // People write a folder with and without its slash, and mean the same batch.
-        if prefix.ends_with('/') {
-            prefix.pop();
-        }
         let settings = Settings::new(client, unrecorded);
         Self { prefix, is_key_trusted: false, options: LockOptions::default(), settings }
     }
 
-    /// What the keys of the items begin with, without the slash.
+    /// What the keys of the items begin with, before their last slash.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }

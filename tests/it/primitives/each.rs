@@ -546,12 +546,11 @@ async fn bad_input_is_refused_before_any_work() {
     let empty = store.each("job").start(["a", ""]).expect_err("has an empty item");
     assert_eq!(empty.to_string(), "item 2 of the batch \"job\" is empty");
 
-    for prefix in ["", "/", "import/None", "a//b", "job.once"] {
+    for prefix in ["", "/", "import/", "import/None", "a//b", "job.once"] {
         let error = store.each(prefix).start(["a"]).expect_err(prefix);
         assert_eq!(error.kind(), ErrorKind::InvalidName, "{prefix}");
     }
     assert!(store.each("import/None").trust_key(true).start(["a"]).is_ok());
-    assert_eq!(store.each("job/").prefix(), "job");
 }
 
 #[tokio::test]

@@ -65,8 +65,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         kill_grace: args.kill_grace,
         max_pause: args.max_pause,
         json: args.json,
-        // `PREFIX/` is how other commands take a prefix, and how a shell completes a folder.
-        locks: vec![args.prefix.trim_end_matches('/').to_owned()],
+        locks: vec![args.prefix],
         command: args.command,
         ..RunArgs::default()
     };
