@@ -97,6 +97,20 @@ impl ChildEnd {
         WorkEnd::Interrupted(format!("{cause}, {status}"))
     }
 
+    /// As [`work_end`](Self::work_end), for an item of `each`. Other workers take up an item that was
+    /// interrupted. So one that has outlasted `--max-hold` or has left processes running counts as
+    /// failed, or every worker would try it in turn.
+    pub(crate) fn item_end(&self) -> WorkEnd {
+        let is_own_fault = match self.stop_reason {
+            Some(_) => matches!(self.lease_end_cause, Some(LeaseEndCause::MaxHold(_))),
+            None => self.stop_signal.is_none() && self.left_work_behind,
+        };
+        match self.work_end() {
+            WorkEnd::Interrupted(reason) if is_own_fault => WorkEnd::Failed(reason),
+            end => end,
+        }
+    }
+
     /// The child's exit code, as a shell would report it. After a signal, that is 128 plus its
     /// number.
     pub(crate) fn exit_code(&self) -> u8 {

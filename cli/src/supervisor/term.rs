@@ -156,7 +156,7 @@ impl Term<'_> {
         // follows. Any other job has made way for a waiter (`--yield-after`), and ends.
         let have_shards_changed =
             matches!(guard, AnyGuard::Shards(_)) && child.stop_reason == Some(StopReason::Yield);
-        let end = child.work_end();
+        let end = if self.job.item.is_some() { child.item_end() } else { child.work_end() };
         let has_succeeded = end == WorkEnd::Succeeded;
 
         let loss = match guard {

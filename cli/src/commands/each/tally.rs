@@ -80,7 +80,7 @@ impl Tally {
 
         let mut text = String::new();
         if exit_code != 0 || !job.global.quiet {
-            for line in self.lines(&job.name) {
+            for line in self.lines(job) {
                 text.push_str(&format!("leaselock: {}\n", format::printable(&line)));
             }
         }
@@ -115,7 +115,8 @@ impl Tally {
         }
     }
 
-    fn lines(&self, prefix: &str) -> Vec<String> {
+    fn lines(&self, job: &Job<'_>) -> Vec<String> {
+        let prefix = &job.name;
         let Self { ran_here, .. } = self;
         let total = format::counted(self.total, "item", "items");
 
@@ -139,6 +140,12 @@ impl Tally {
             summary.push_str(&format!(", {} failed", failures.len()));
         }
         lines.push(summary);
+        if !failures.is_empty() && job.args.max_attempts.is_some() {
+            lines.push(format!(
+                "hint: to try again, raise --max-attempts, or `forget` the keys that \
+                 `leaselock ls --failed {prefix}/` shows"
+            ));
+        }
         lines
     }
 }

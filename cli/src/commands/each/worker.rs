@@ -185,12 +185,12 @@ impl Worker<'_> {
 
             let waiting = Stopwatch::start(metrics::WAIT_SECONDS);
             let claim = tokio::select! {
-                            biased;
-                            signal = self.signals.termination_signal() => {
-             return Ok(FromWorker::Interrupted(signal));
-            }
-                            claim = self.batch.next() => claim?,
-                        };
+                biased;
+                signal = self.signals.termination_signal() => {
+                    return Ok(FromWorker::Interrupted(signal));
+                }
+                claim = self.batch.next() => claim?,
+            };
             drop(waiting);
 
             let Some(claim) = claim else { break };
