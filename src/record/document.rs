@@ -339,10 +339,17 @@ impl Record {
     /// holder that its predecessor crashed. The last failure and the last success stay for operators,
     /// who ask in the morning about a job that runs every minute.
     fn lasting_holds(&self) -> [Option<usize>; 3] {
+        // A success must not outlast the line which says that it was forgotten, or it would count again.
+        let is_forgotten = |success: &SharedHistoryEntry| {
+            let mut holds = self.history.iter();
+            holds.any(|hold| hold.ended == EndReason::Forgotten && hold.token == success.token)
+        };
+        let is_success =
+            |hold: &SharedHistoryEntry| hold.ended.is_success_of(self.kind) && !is_forgotten(hold);
         [
             self.history.iter().rposition(|hold| hold.may_have_been_used()),
             self.history.iter().rposition(|hold| hold.ended.may_be_half_done()),
-            self.history.iter().rposition(|hold| hold.ended.is_success_of(self.kind)),
+            self.history.iter().rposition(is_success),
         ]
     }
 
@@ -788,6 +795,19 @@ mod tests {
             assert_eq!(recent, (26..=40).map(id).collect::<Vec<_>>());
             assert_eq!((record.history.len(), record.history[0].id), (MAX_HISTORY, id(2)));
         }
+    }
+
+    #[test]
+    fn forgotten_success_does_not_stay() {
+        let mut record = free(Kind::Once);
+        add_past_hold(&mut record, 1, EndReason::Finished);
+        let success = HistoryEntry::clone(&record.history[0]);
+        record.add_to_history(HistoryEntry { id: id(2), ended: EndReason::Forgotten, ..success });
+        for number in 3..40 {
+            add_past_hold(&mut record, number, EndReason::Failed);
+        }
+
+        assert!(record.history.iter().all(|hold| hold.ended == EndReason::Failed));
     }
 
     #[test]
