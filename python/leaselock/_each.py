@@ -49,8 +49,9 @@ class Each(NativeEach):
 
         An item is a text that is not empty, an integer, a date, a UUID or a
         path. Items with the same text count once. If `work` has an argument
-        `guard`, it gets the `Run` there, which tells the `attempt`. What `work`
-        returns is not stored. As with `Once.run`, a crash can repeat the work.
+        `guard`, it gets the `Run` there, which tells the `attempt`. The work
+        must not end that run itself, and what it returns is not stored. As with
+        `Once.run`, a crash can repeat the work.
 
         If `work` raises an exception, that is logged, and the other items go
         on. `KeyboardInterrupt` and `SystemExit` end the call instead.

@@ -201,13 +201,13 @@ pub(crate) struct RunArgs {
     pub(crate) retention: Option<Duration>,
 
     /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
-    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`
-    /// [default: no limit]
+    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`. With
+    /// --once-per, each period has N attempts [default: no limit]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
-    /// With --once: the least time between the end of a failed attempt and the next one. Until
-    /// then, the key counts as busy
+    /// With --once or --once-per: the least time between the end of a failed attempt and the next
+    /// one. Until then, the key counts as busy
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 
@@ -331,13 +331,13 @@ pub(crate) struct HoldArgs {
     pub(crate) retention: Option<Duration>,
 
     /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
-    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`
-    /// [default: no limit]
+    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`. With
+    /// --once-per, each period has N attempts [default: no limit]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
-    /// With --once: the least time between the end of a failed attempt and the next one. Until
-    /// then, the key counts as busy
+    /// With --once or --once-per: the least time between the end of a failed attempt and the next
+    /// one. Until then, the key counts as busy
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 

@@ -28,7 +28,8 @@ pub(crate) struct EachArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// How long an item counts as done, as for `run --once` [default: forever]
+    /// How long an item counts as done, as for `run --once`. Choose it longer than the batch and its
+    /// repetitions, or items run again [default: forever]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retention: Option<Duration>,
 

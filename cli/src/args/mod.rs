@@ -350,8 +350,9 @@ pub(crate) enum Command {
     /// Fail if a job has not succeeded recently, also if it has never started
     ///
     /// The exit code is 0 if the job has succeeded in time, and 1 if it has not. Any other code means
-    /// that leaselock could not find out. The check only reads, so any host can run it. A success
-    /// that is dated by a clock which is ahead does not count for longer than any other.
+    /// that leaselock could not find out. The check only reads, so any host can run it. The date of
+    /// a success is corrected or ignored if the record reveals that its host's clock is ahead.
+    /// Otherwise the success counts for as much longer as that clock is ahead.
     ///
     /// With --metrics, the check also writes the time of the last success for Prometheus.
     Check(CheckArgs),
@@ -380,7 +381,8 @@ pub(crate) enum Command {
     ///
     /// `leaselock history` afterwards shows a line `forgotten` for an erased success, or `reset` for
     /// failed attempts. If the work of the key is still running, this command changes nothing. To
-    /// stop such a run, use `leaselock break --once`.
+    /// stop such a run, use `leaselock break --once`. With --once-per it also erases the period, so
+    /// the next run does not warn of the periods that were missed until then.
     ///
     /// In a terminal, this command shows the key, and asks you to confirm. In a
     /// script it needs --expect-token or --force.

@@ -67,6 +67,8 @@ pub(super) async fn find(
         format::print_status(
             "the lock is free, but a key of this name is running: add --once to see it",
         );
+    } else if key.last_modified > info.last_modified && !global.quiet {
+        format::print_status("a key of this name was used after the lock: add --once to see it");
     }
     Ok(info)
 }
