@@ -9,7 +9,6 @@ use std::collections::BinaryHeap;
 
 use leaselock::HolderId;
 
-use crate::checker::HandoffGroup;
 use crate::clock::Time;
 use crate::objects::DatedReply;
 
@@ -123,7 +122,7 @@ pub(crate) struct Vacancy {
     pub(crate) is_takeover: bool,
     /// When it has to be taken, unless other waiters hold up the queue.
     pub(crate) due: Time,
-    /// The group of a guard that is still trusted, because an operator has freed the lock at once.
-    /// Its other users wait in memory behind that guard, until it learns of the break.
-    pub(crate) unaware: Option<HandoffGroup>,
+    /// A shared lease that is still trusted, although an operator has freed the lock at once. The
+    /// other users of its group wait in memory behind it, until it learns of the break.
+    pub(crate) unaware: Option<HolderId>,
 }

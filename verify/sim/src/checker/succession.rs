@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use leaselock::HolderId;
 use leaselock::internals::record::{HolderEntry, Kind};
 
 use super::Checker;
@@ -86,24 +87,18 @@ impl Checker {
         let bound = (wait + POLL + Duration::from_millis(100)).mul_f64(self.slow_second);
         // A waiter with a ticket also has to list the queue.
         let due = now + bound + self.round_trip * 5;
-        let unaware = self.group_unaware_of_break(now, lock, hosts);
+        let unaware = self.lease_unaware_of_break(now, lock, hosts);
         let vacancy = Vacancy { lock, since: now, is_takeover, due, unaware };
         events.add(due, Event::Check(Check::Successor(vacancy)));
     }
 
-    /// The group whose guard of `lock` is trusted although an operator has removed its entry.
-    fn group_unaware_of_break(
-        &self,
-        now: Time,
-        lock: usize,
-        hosts: &[Host],
-    ) -> Option<HandoffGroup> {
+    /// The lease on `lock` that a guard trusts although an operator has removed its entry.
+    fn lease_unaware_of_break(&self, now: Time, lock: usize, hosts: &[Host]) -> Option<HolderId> {
+        let is_removed = |id: &HolderId| {
+            self.locks[lock].acquisitions.get(id).is_some_and(|it| it.excused.is_some())
+        };
         let in_use = self.guards.iter().filter(|guard| guard.lock == lock && !guard.over);
-        in_use
-            .filter(|guard| trusts(guard, now, hosts))
-            .filter_map(|guard| self.locks[lock].acquisitions.get(&guard.id))
-            .filter(|acquisition| acquisition.excused.is_some())
-            .find_map(|acquisition| Some(acquisition.handoff.as_ref()?.group))
+        in_use.filter(|guard| trusts(guard, now, hosts)).map(|guard| guard.id).find(is_removed)
     }
 
     /// Whether the process for which the entry was made has died.
@@ -141,13 +136,15 @@ impl Checker {
             return;
         }
 
+        let unaware =
+            vacancy.unaware.and_then(|id| tracked.acquisitions.get(&id)?.handoff.as_ref());
         let waiter = self.calls.iter().find(|call| {
             let host = &hosts[call.process];
             // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
             // not put the check off until the lease has ended.
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
-            let is_behind_guard = call.group.is_some() && call.group == vacancy.unaware;
+            let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
             call.lock == lock
                 && call.mode == Mode::Forever
                 && !is_behind_guard
