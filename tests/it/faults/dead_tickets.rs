@@ -348,7 +348,8 @@ async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
         }
 
         assert_eq!(world.tickets(), 0, "{way}");
-        assert_eq!(world.record().history[0].ended, EndReason::Broken);
+        // Before it stands the release of the writer, which stays as the last success.
+        assert_eq!(world.record().history[1].ended, EndReason::Broken);
         assert!(world.is_free_for_a_writer().await, "{way}");
     }
 }
