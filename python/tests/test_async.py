@@ -216,13 +216,13 @@ def test_each_waiting_method_has_a_coroutine():
         leaselock.Latch: set(),
         leaselock.Barrier: {"round"},
         leaselock.Once: set(),
-        leaselock.Run: {"check", "heartbeat", "on_lost", "lost_async"},
+        leaselock.Run: {"check", "heartbeat", "on_lost", "fence", "lost_async"},
         leaselock.Session: {"lock", "read_lock", "write_lock", "semaphore", "check", "on_lost", "lost_async"},
         leaselock.Shards: set(),
         leaselock.ShardWorker: {"check", "on_lost", "lost_async"},
         leaselock.Store: {
             *("lock", "read_lock", "write_lock", "semaphore", "lock_all", "election", "once", "shards"),
-            *("latch", "barrier", "list", "list_once", "names", "objects"),
+            *("once_per", "each", "latch", "barrier", "list", "list_once", "names", "objects"),
         },
     }
     for kind, known in plain.items():

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import subprocess
 import sys
 import threading
@@ -26,7 +27,19 @@ def test_check_is_false_until_the_job_has_succeeded(store):
     assert not store.check("job", succeeded_within=3600, once=False)
 
 
-def test_history_has_locks_and_keys_and_names_the_program(store):
+def test_holder_is_named_after_its_user_and_program(tmp_path):
+    program = tmp_path / "report.py"
+    program.write_text(
+        "import leaselock\n"
+        "lock = leaselock.open('memory:///').lock('x')\n"
+        "with lock:\n"
+        "    print(lock.inspect()['holders'][0]['owner']['label'])\n"
+    )
+    printed = subprocess.check_output([sys.executable, program], env={**os.environ, "USER": "ana"}, text=True)
+    assert printed == "ana:report.py\n"
+
+
+def test_history_has_locks_and_keys(store):
     with pytest.raises(KeyError), store.lock("etl/a"):
         raise KeyError
     store.once("etl/b").run(lambda: 7)
@@ -35,7 +48,7 @@ def test_history_has_locks_and_keys_and_names_the_program(store):
 
     assert [(it["name"], it["hold"]["ended"]) for it in history["ended"]] == [("etl/a", "failed"), ("etl/b", "finished")]
     [current] = history["current"]
-    assert current["name"] == "etl/c" and "pytest" in current["holder"]["owner"]["label"]
+    assert current["name"] == "etl/c"
     assert len(asyncio.run(store.history_async())["ended"]) == 4
 
 
