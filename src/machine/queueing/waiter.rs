@@ -14,6 +14,7 @@ use crate::machine::context::Context;
 use crate::machine::io::{AcquireRequest, Role, Wait};
 use crate::machine::queueing::poll::Outlook;
 use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::queue::ListedTicket;
 use crate::record::Ticket;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -39,6 +40,8 @@ pub(in crate::machine) struct Waiter {
     watched_until: Option<BootTime>,
     /// When a priority ticket first kept it from a lock that had room.
     paused_since: Option<BootTime>,
+    /// The tickets that were ahead of it when its last attempt first met the queue.
+    first_ahead: Option<Box<[HolderId]>>,
     /// The last holder in another process that it has seen.
     remote_holder: Option<HolderId>,
     /// The time that it last tried to write into the record as a sign that it waits, and when.
@@ -179,6 +182,11 @@ impl Waiter {
     /// Notes that a priority ticket is in its way, and returns since when one has been.
     pub(in crate::machine) fn on_paused(&mut self, now: BootTime) -> BootTime {
         *self.paused_since.get_or_insert(now)
+    }
+
+    /// Notes that its last attempt has found these tickets `ahead`. Returns those that it found first.
+    pub(in crate::machine) fn on_tickets_ahead(&mut self, ahead: &[ListedTicket]) -> &[HolderId] {
+        self.first_ahead.get_or_insert_with(|| ahead.iter().map(|it| it.ticket.id).collect())
     }
 }
 

@@ -332,9 +332,14 @@ impl Decider<'_> {
             return self.await_listing(cx);
         };
 
-        if let Some(earlier) = first_overtaken(record, listing.ahead_of(self.place(cx))) {
+        let ahead = listing.ahead_of(self.place(cx));
+        if let Some(earlier) = first_overtaken(record, ahead) {
+            // A ticket that has appeared during a last attempt is alive. If we read it, it might have
+            // had its turn by then, and a distant caller would chase a fast queue for ever.
+            let (waiter, _) = self.acquire.waiter_mut();
+            let is_new = is_last_attempt && !waiter.on_tickets_ahead(ahead).contains(&earlier.id);
             // Nobody else may be watching that waiter, and not every store's listing shows its age.
-            if !self.sessions.contains(earlier.id) {
+            if !is_new && !self.sessions.contains(earlier.id) {
                 return Some(self.query_sessions(vec![(earlier.address(), earlier.ttl)]));
             }
             if !self.batch.is_empty() {
