@@ -17,7 +17,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// that had gone ahead of a waiter was timed too late. The checker overlooked a task that waits behind a guard
 /// which has not noticed a forced break (64,043,408), a group's ticket that could be neither deleted nor closed
 /// (65,003,917), and the timeout of a write that was applied (65,010,317). 1,127: the session of one among several
-/// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue.
+/// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue. 66,009,610: as
+/// 1,609, on a store that tells no time at all.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -35,6 +36,7 @@ const REGRESSIONS: &[u64] = &[
     65_003_917,
     65_010_317,
     66_009_254,
+    66_009_610,
     63_011_619,
     63_003_991,
     63_013_944,

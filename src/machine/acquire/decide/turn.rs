@@ -204,10 +204,9 @@ impl Decider<'_> {
             return Some(next);
         }
 
-        // A ticket that is created after ours can still go before it. On a store that dates its answers
-        // but not its objects, we have to time that ticket, and must not begin only when our turn is due.
+        // A ticket that is created after ours can still go before it. On a store that does not date
+        // its objects, we have to time that ticket, and must not begin only when our turn is due.
         if let Some(listed_at) = self.queue.listed_without_ages()
-            && snapshot.store_time().is_some()
             && snapshot.last_seen().since(listed_at) >= longest_pause_with(ticket)
         {
             self.list(cx);
