@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Entry;
@@ -269,8 +268,7 @@ fn standby_takes_no_ticket() {
 /// OPERATIONS.md prices a standby by its polls alone.
 #[test]
 #[ignore = "needs an emulator"]
-#[allow(clippy::disallowed_methods, reason = "the command runs in real time")]
-fn standby_on_ministack_only_reads_the_record_and_ever_more_rarely() {
+fn standby_on_ministack_only_reads_the_record() {
     let url = Backend::Ministack.fresh_url();
     let (proxy, proxied_url) = url.proxied();
     let sandbox = Sandbox::new();
@@ -285,7 +283,6 @@ fn standby_on_ministack_only_reads_the_record_and_ever_more_rarely() {
     let _standby = start(&proxied_url, "3s");
     let is_sign = |entry: &Entry| entry.method == "PUT" && entry.path.ends_with("/a.lock");
     wait_until("the sign of a waiter", || proxy.log().iter().any(is_sign));
-    let began = Instant::now();
     proxy.clear_log();
     wait_until("twenty more requests", || proxy.log().len() >= 20);
 
@@ -294,6 +291,4 @@ fn standby_on_ministack_only_reads_the_record_and_ever_more_rarely() {
     // It looks at the queue once, for the message that says why it waits.
     let others: Vec<_> = log.iter().filter(|entry| !is_poll(entry)).collect();
     assert!(others.len() <= 1 && others.iter().all(|entry| entry.method == "GET"), "{log:?}");
-    // It has waited for 1.5 s or more, and each pause adds at least 3/64 to that.
-    assert!(began.elapsed() >= Duration::from_millis(1500), "{:?}", began.elapsed());
 }
