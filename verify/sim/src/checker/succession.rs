@@ -214,11 +214,11 @@ impl Checker {
             // Its owner may have given it up, and have failed to delete or close it.
             let renewal = self.sessions.last_renewal(id);
             let ttl = self.sessions.ttl(id);
+            let has_left = self.sessions.is_over(id);
             let is_unused = renewal.sent + ttl < vacancy.since
                 || tracked.unneeded_since.is_some()
-                || tracked.is_given_up
+                || (tracked.is_given_up && !has_left)
                 || self.sessions.is_copy(id);
-            let has_left = self.sessions.is_over(id);
             if is_dead || is_unused || has_left {
                 due = due.max(vacancy.due + step);
             }
