@@ -464,6 +464,19 @@ impl MultiLockGuard {
         let outcomes = self.guards.iter().map(LockGuard::release_shared).collect();
         combine_releases(outcomes, self.guards.len())
     }
+
+    /// As [`release_shared`](Self::release_shared), for locks under which no work has begun: see
+    /// [`LockGuard::release_unused`].
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn release_unused(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let outcomes = self.guards.iter().map(LockGuard::release_unused).collect();
+        combine_releases(outcomes, self.guards.len())
+    }
 }
 
 /// Releases all guards concurrently, and [combines](combine_releases) their outcomes.

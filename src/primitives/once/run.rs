@@ -140,8 +140,8 @@ impl Run {
         self.guard.release().await
     }
 
-    /// Releases the lease without a result or a failure, for work that has not begun. The next
-    /// caller runs it.
+    /// Releases the lease without a result or a failure. The history says `released`, and the next
+    /// caller runs the work.
     ///
     /// # Errors
     /// As [`LockGuard::release`].
@@ -151,6 +151,20 @@ impl Run {
     pub async fn abandon(self) -> Result<ReleaseOutcome> {
         self.guard.state.on_work_returned();
         self.guard.release().await
+    }
+
+    /// Releases the lease of work that has not begun, for example because its caller has gone.
+    ///
+    /// For the next run, it is as if this one had never started: that run has the same
+    /// [`attempt`](Self::attempt) and the same [`previous`](LockGuard::previous).
+    ///
+    /// # Errors
+    /// As [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.guard.abandon()
     }
 
     /// As [`fail`](Self::fail), but a mark that the work has left on its guard comes first.
