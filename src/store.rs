@@ -6,6 +6,7 @@
 //! Most methods here, such as [`Store::lock`], only make a builder for one primitive. They send no
 //! request and cannot fail. A name is checked when the primitive is first used.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::sync::Arc;
 use std::thread;
@@ -36,6 +37,7 @@ use crate::record::Kind;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
+use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::storage::check::diagnosis::Diagnosis;
 #[cfg(feature = "__http")]
@@ -83,6 +85,8 @@ impl fmt::Debug for Store {
 pub struct StoreBuilder {
     location: StoreLocation,
     options: OpenOptions,
+    /// `None` for those that the process has when the store is opened.
+    variables: Option<Variables>,
     /// Whether the user has replaced the system's clocks.
     has_custom_clock: bool,
     allows_late_renewals: bool,
@@ -470,6 +474,7 @@ impl StoreBuilder {
         Self {
             location,
             options: OpenOptions::default(),
+            variables: None,
             has_custom_clock: false,
             allows_late_renewals: false,
             runtime: TaskRuntime::default(),
@@ -503,6 +508,56 @@ impl StoreBuilder {
             self = self.option(key, value);
         }
         self
+    }
+
+    /// Gives the store these environment variables instead of those of the process.
+    ///
+    /// They then decide everything that variables can: the server, credentials, profiles, the home
+    /// directory, proxies and the system's certificates. A program that provides credentials, such
+    /// as a `credential_process`, gets exactly these, so include `PATH` if you use one. Only the
+    /// folder in which the processes of a host wake each other, below `XDG_RUNTIME_DIR` or `TMPDIR`,
+    /// belongs to the whole process.
+    ///
+    /// Without this call, the store copies the variables of the process when it is opened.
+    ///
+    /// # Examples
+    /// ```
+    /// let builder = leaselock::Store::builder("s3://bucket/locks")
+    ///     .environment([("AWS_PROFILE", "staging"), ("HOME", "/srv/tenant-7")]);
+    /// ```
+    pub fn environment<K: Into<OsString>, V: Into<OsString>>(
+        mut self,
+        variables: impl IntoIterator<Item = (K, V)>,
+    ) -> Self {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        self.variables = Some(Variables::new(variables));
+        self
+    }
+
+    /// Trusts the certificates in `pem`, which is the content of a PEM file, beside those of the
+    /// system and of earlier calls. They apply to a cloud store, its proxy and its token services.
+    ///
+    /// Opening such a store fails with [`InvalidOptions`](ErrorKind::InvalidOptions) if `pem` has
+    /// no valid certificate. Other stores ignore it.
+    pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
+        self.options.root_certificates.push(pem.into());
+        self
+    }
+
+    /// Whether this is a cloud store on a host without root certificates, such as a slim container.
+    ///
+    /// A program that brings [its own](Self::root_certificates) can ask this first, and so spare
+    /// all other hosts the time to load them. The answer depends on the
+    /// [environment](Self::environment). It blocks to look for a few files, but reads none.
+    pub fn lacks_root_certificates(&self) -> bool {
+        match &self.location {
+            StoreLocation::Url(url) => open::lacks_root_certificates(url, &self.variables()),
+            StoreLocation::Objects(_) => false,
+        }
+    }
+
+    fn variables(&self) -> Variables {
+        self.variables.clone().unwrap_or_else(Variables::of_process)
     }
 
     /// Adds a prefix for all keys, below the one in the URL.
@@ -649,11 +704,11 @@ impl StoreBuilder {
     /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
     ///
     /// Equal cloud stores of one process share their credentials and connections, even if one is
-    /// dropped before the next is opened. Stores are equal if they have the same URL, options and
-    /// provider of credentials, and if neither an environment variable nor a file with credentials
-    /// has changed in between. The process remembers the last 16, and keeps their providers alive.
-    /// Locks, sessions and a [shutdown](Store::shutdown) are never shared. A store with
-    /// [`TaskRuntime::Current`] or a [clock](Self::clock) of your own shares nothing.
+    /// dropped before the next is opened. Stores are equal if they have the same URL, options,
+    /// environment variables, root certificates and provider of credentials, and if no file with
+    /// credentials has changed in between. The process remembers the last 16, and keeps their
+    /// providers alive. Locks, sessions and a [shutdown](Store::shutdown) are never shared. A store
+    /// with [`TaskRuntime::Current`] or a [clock](Self::clock) of your own shares nothing.
     ///
     /// # Errors
     /// - [`Unavailable`](crate::ErrorKind::Unavailable): the file system did not respond within
@@ -664,6 +719,8 @@ impl StoreBuilder {
     /// Cancel safe.
     pub async fn open(mut self) -> Result<Store> {
         let tasks = self.runtime.start()?;
+        let variables = self.variables();
+        self.options.variables = variables.clone();
 
         // A connection is served by the runtime in which it was made, and a runtime of the program
         // may end or be blocked while another store needs that connection. A client also keeps the
@@ -683,8 +740,8 @@ impl StoreBuilder {
         // The program's own runtime may have no I/O driver for the pipes.
         let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;
 
-        let allows_late_renewals = self.allows_late_renewals;
-        let client = Client::new(store, url, tasks, Features { has_wakeups, allows_late_renewals });
+        let features = Features { has_wakeups, allows_late_renewals: self.allows_late_renewals };
+        let client = Client::new(store, url, tasks, features, &variables);
         Ok(Store::with_client(client))
     }
 }

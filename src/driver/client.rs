@@ -28,6 +28,7 @@ use crate::protocol::admission::Access;
 use crate::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record, key};
 use crate::runtime::clock::{ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
+use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -49,7 +50,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(store: RecordStore, url: String, tasks: Tasks, features: Features) -> Self {
+    pub(crate) fn new(
+        store: RecordStore,
+        url: String,
+        tasks: Tasks,
+        features: Features,
+        variables: &Variables,
+    ) -> Self {
         let store = Arc::new(store);
         let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
 
@@ -70,7 +77,14 @@ impl Client {
 
         let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start));
 
-        Self { store, url, detached_tasks: tasks, services, driver, notices: Notices::new() }
+        Self {
+            store,
+            url,
+            detached_tasks: tasks,
+            services,
+            driver,
+            notices: Notices::new(variables),
+        }
     }
 
     /// Whether a name certainly means the same record for both. A store without an identity, such

@@ -23,6 +23,7 @@ use crate::protocol::admission::Access;
 use crate::record::{HeldLock, Kind, Notice, key};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
+use crate::runtime::variables::Variables;
 use crate::storage::{RecordStore, USUAL_REQUEST, Version};
 use crate::types::error::{ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
@@ -67,9 +68,9 @@ pub(super) struct Wanted<'a> {
 }
 
 impl Notices {
-    pub(super) fn new() -> Self {
-        let lines = std::env::var(HELD_BY_OUTER_COMMANDS).unwrap_or_default();
-        let locks = HeldLock::from_lines(&lines);
+    pub(super) fn new(variables: &Variables) -> Self {
+        let lines = variables.exact(HELD_BY_OUTER_COMMANDS).unwrap_or_default();
+        let locks = HeldLock::from_lines(lines);
         let inherited =
             if locks.is_empty() { None } else { Some(Arc::new(Holding::new().inherited(locks))) };
         Self { inherited, claimed: Arc::default() }

@@ -21,6 +21,9 @@ pub(crate) const UNKNOWN_HOST: &[&str] =
 pub(crate) const RESOLVER_HINT: &str =
     "is this host online? Its DNS servers are in /etc/resolv.conf";
 
+/// The variable that names the user's home directory.
+pub(crate) const HOME_VARIABLE: &str = "HOME";
+
 /// `gcloud` keeps its login in the folder [`GCLOUD_FOLDER`], below the one that this variable names.
 pub(crate) const GCLOUD_PARENT_VARIABLE: &str = "HOME";
 pub(crate) const GCLOUD_FOLDER: &str = ".config/gcloud";
@@ -40,9 +43,9 @@ pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The environment variables of this process.
-pub(crate) fn variables() -> impl Iterator<Item = (OsString, OsString)> {
-    std::env::vars_os()
+/// The form in which we keep the name of an environment variable.
+pub(crate) fn variable_name(name: OsString) -> OsString {
+    name
 }
 
 /// How many files and connections this process may have open. `None` if there is no limit.

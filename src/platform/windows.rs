@@ -27,6 +27,9 @@ pub(crate) const UNKNOWN_HOST: &[&str] = &["(os error 11001)"];
 /// Where a person finds out why no name can be resolved.
 pub(crate) const RESOLVER_HINT: &str = "is this host online? `ipconfig /all` shows its DNS servers";
 
+/// The variable that names the user's home directory.
+pub(crate) const HOME_VARIABLE: &str = "USERPROFILE";
+
 /// `gcloud` keeps its login in the folder [`GCLOUD_FOLDER`], below the one that this variable names.
 pub(crate) const GCLOUD_PARENT_VARIABLE: &str = "APPDATA";
 pub(crate) const GCLOUD_FOLDER: &str = "gcloud";
@@ -75,12 +78,12 @@ pub(crate) fn host_name() -> String {
     String::from_utf16_lossy(&name[..length as usize])
 }
 
-/// The environment variables of this process, with their names in capitals.
+/// The form in which we keep the name of an environment variable: in capitals.
 ///
 /// Windows ignores the case of names, so the providers' tools obey `Aws_Endpoint_Url` too. If we
 /// overlooked it, we would lock on another server than the user means.
-pub(crate) fn variables() -> impl Iterator<Item = (OsString, OsString)> {
-    std::env::vars_os().map(|(name, value)| (name.to_ascii_uppercase(), value))
+pub(crate) fn variable_name(name: OsString) -> OsString {
+    name.to_ascii_uppercase()
 }
 
 /// Windows has no setting that limits the files and connections of a process.

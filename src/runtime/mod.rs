@@ -1,4 +1,5 @@
-//! What the library needs from its surroundings: clocks, random numbers, and a place for its tasks.
+//! What the library needs from its surroundings: clocks, random numbers, environment
+//! variables, and a place for its tasks.
 //!
 //! No other module reads a clock or draws a random number by itself. Each store is given a
 //! [`Clock`](clock::Clock) and a source of [`Randomness`](rng::Randomness), and starts its tasks
@@ -12,3 +13,4 @@ pub(crate) mod mutex;
 pub(crate) mod process_local;
 pub(crate) mod rng;
 pub(crate) mod tasks;
+pub(crate) mod variables;

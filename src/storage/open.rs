@@ -15,6 +15,7 @@ use crate::platform;
 use crate::record::key;
 use crate::runtime::clock::Clock;
 use crate::runtime::rng::Randomness;
+use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::check::capabilities::Capabilities;
@@ -87,6 +88,16 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     };
     opened.prefix = full_prefix(&opened.prefix, &options)?;
     Ok((assemble(opened, options), url.to_string()))
+}
+
+/// Whether the URL `text` may be that of a cloud, and the system has no root certificates for it.
+#[cfg_attr(not(feature = "__http"), allow(unused_variables))]
+pub(crate) fn lacks_root_certificates(text: &str, variables: &Variables) -> bool {
+    #[cfg(feature = "__http")]
+    if Url::parse(text).is_ok_and(|url| !matches!(url.scheme(), "file" | "memory")) {
+        return cloud::certificates::RootFiles::are_missing(variables);
+    }
+    false
 }
 
 /// Opens a store on the caller's own [`ObjectStore`], and returns it with a name to print.

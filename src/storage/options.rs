@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::runtime::variables::Variables;
 use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::ConditionalDelete;
 #[cfg(feature = "__http")]
@@ -22,6 +23,9 @@ const MAX_SLOTS: usize = 4096;
 pub(crate) struct OpenOptions {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
+    pub(crate) variables: Variables,
+    /// Texts in the PEM format, whose certificates are trusted beside those of the system.
+    pub(crate) root_certificates: Vec<Vec<u8>>,
     /// Settings of the backend by name, such as `aws_region`.
     pub(crate) store_options: BTreeMap<String, String>,
     /// The store option of this name, once [`take_max_requests`](Self::take_max_requests) has checked it.
@@ -53,6 +57,8 @@ impl Default for OpenOptions {
         Self {
             clock: Arc::new(SystemClock),
             rng: Arc::new(SystemRandomness),
+            variables: Variables::default(),
+            root_certificates: Vec::new(),
             store_options: BTreeMap::new(),
             max_requests: None,
             hedges: true,

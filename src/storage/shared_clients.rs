@@ -89,6 +89,7 @@ struct ClientKey {
     prefix: Option<String>,
     check: bool,
     own_credentials: Option<usize>,
+    root_certificates: Vec<Vec<u8>>,
     /// We compare all variables, because a profile can name a program that hands out credentials,
     /// and we cannot know which variables that reads.
     variables: BTreeMap<OsString, OsString>,
@@ -100,8 +101,9 @@ struct ClientKey {
 
 impl ClientKey {
     fn new(url: &Url, options: &OpenOptions) -> Self {
+        let relevant = options.variables.iter().filter(|(name, _)| *name != TRACE_VARIABLE);
         let variables: BTreeMap<_, _> =
-            platform::variables().filter(|(name, _)| name != TRACE_VARIABLE).collect();
+            relevant.map(|(name, value)| (name.clone(), value.clone())).collect();
 
         // We do not know which settings are paths. Any other value just names no file.
         let mut paths: Vec<PathBuf> = options.store_options.values().map(PathBuf::from).collect();
@@ -111,13 +113,13 @@ impl ClientKey {
                 paths.push(value.into());
             }
         }
-        if let Some(folder) = env::var_os("CLOUDSDK_CONFIG") {
-            paths.push(Path::new(&folder).join(GCLOUD_LOGIN));
+        if let Some(folder) = options.variables.path("CLOUDSDK_CONFIG") {
+            paths.push(folder.join(GCLOUD_LOGIN));
         }
-        if let Some(parent) = env::var_os(platform::GCLOUD_PARENT_VARIABLE) {
-            paths.push(Path::new(&parent).join(platform::GCLOUD_FOLDER).join(GCLOUD_LOGIN));
+        if let Some(parent) = options.variables.path(platform::GCLOUD_PARENT_VARIABLE) {
+            paths.push(parent.join(platform::GCLOUD_FOLDER).join(GCLOUD_LOGIN));
         }
-        if let Some(home) = env::home_dir() {
+        if let Some(home) = options.variables.home() {
             // Amazon's tools allow a path to begin with a tilde.
             for path in &mut paths {
                 if let Ok(below_home) = path.strip_prefix("~") {
@@ -134,6 +136,7 @@ impl ClientKey {
             prefix: options.prefix.clone(),
             check: options.check,
             own_credentials: options.credentials.as_ref().map(Callback::identity),
+            root_certificates: options.root_certificates.clone(),
             variables,
             directory: env::current_dir().ok(),
             files: paths.iter().map(|path| version_of(path)).collect(),

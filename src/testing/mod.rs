@@ -51,6 +51,7 @@ use crate::record::Kind;
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;
 use crate::runtime::tasks::{Spawn, TaskRuntime};
+use crate::runtime::variables::Variables;
 use crate::storage::conditional_store::ConditionalStore;
 use crate::storage::open::{self, OpenOptions};
 use crate::store::Store;
@@ -113,8 +114,9 @@ impl FakeStore {
                 ..OpenOptions::default()
             };
             let records = open::in_memory(connection.into_object_store(), options);
-            let client =
-                Client::new(records, "memory:///".to_owned(), tasks.clone(), Features::default());
+            let url = "memory:///".to_owned();
+            let variables = Variables::default();
+            let client = Client::new(records, url, tasks.clone(), Features::default(), &variables);
             Store::with_client(client)
         };
         let connection = Connection::new(clock.clone());

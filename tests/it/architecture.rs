@@ -195,7 +195,7 @@ fn clocks_and_random_numbers_have_one_source() {
 
 #[test]
 fn only_the_platform_and_what_windows_lacks_call_the_system() {
-    let calls = ["rustix", "windows_sys", "std::os::", "net::unix", "vars_os"];
+    let calls = ["rustix", "windows_sys", "std::os::", "net::unix"];
     let allowed = [
         "src/platform/",
         "src/driver/runtime_dir.rs",
@@ -204,6 +204,22 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
         "src/storage/open.rs",
     ];
     assert_eq!(offenders("src", &calls, &allowed), [""; 0]);
+}
+
+/// A store may have variables of its own, and must then not fall back on those of the process.
+#[test]
+fn variables_and_http_clients_have_one_source() {
+    let reads = ["env::var", "env::home_dir", "temp_dir", "from_env", "OsEnv", "Command::new"];
+    // The runtime directory belongs to the process, and not to a store.
+    let allowed = ["src/runtime/variables.rs", "src/driver/runtime_dir.rs"];
+    assert_eq!(offenders("src", &reads, &allowed), [""; 0]);
+    assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
+    assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
+    assert_eq!(offenders("src", &["Variables::of_process"], &["src/store.rs"]), [""; 0]);
+
+    // These find a proxy and certificates by the variables of the process, unless they are told.
+    let clients = ["ReqwestConnector", "reqwest::Client", "load_native_certs", "probe::probe"];
+    assert_eq!(offenders("src", &clients, &["src/storage/cloud/http_clients.rs"]), [""; 0]);
 }
 
 #[test]

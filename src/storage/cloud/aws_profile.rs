@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws_profile::syntax::{Quoting, Section};
-use crate::storage::cloud::settings::variable;
 
 mod syntax;
 
@@ -19,6 +19,7 @@ pub(super) struct ProfileChoice {
     named_by: Option<&'static str>,
     config_file: Option<PathBuf>,
     credentials_file: Option<PathBuf>,
+    variables: Variables,
 }
 
 /// The name of the store option that chooses a profile.
@@ -30,7 +31,8 @@ impl ProfileChoice {
     /// # Errors
     /// Two variables name different profiles, and the AWS tools do not agree on which of them wins.
     /// Or a variable has a path that we cannot follow.
-    pub(super) fn new(option: Option<String>) -> Result<Self, String> {
+    pub(super) fn new(option: Option<String>, variables: &Variables) -> Result<Self, String> {
+        let variable = |name| variables.get(name).map(str::to_owned);
         let (name, named_by) =
             match (option, variable("AWS_PROFILE"), variable("AWS_DEFAULT_PROFILE")) {
                 (Some(name), _, _) => (name, Some(PROFILE_OPTION)),
@@ -48,8 +50,13 @@ impl ProfileChoice {
         Ok(Self {
             name,
             named_by,
-            config_file: file_path("AWS_CONFIG_FILE", "~/.aws/config")?,
-            credentials_file: file_path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")?,
+            config_file: file_path(variables, "AWS_CONFIG_FILE", "~/.aws/config")?,
+            credentials_file: file_path(
+                variables,
+                "AWS_SHARED_CREDENTIALS_FILE",
+                "~/.aws/credentials",
+            )?,
+            variables: variables.clone(),
         })
     }
 
@@ -76,6 +83,7 @@ impl ProfileChoice {
             credentials: titled(credentials, name),
             services: None,
             sso_session: None,
+            variables: self.variables.clone(),
         };
         let referred_to = |kind, key| section(&config_file, kind, profile.get(key)?);
         let services = referred_to("services", "services");
@@ -106,6 +114,8 @@ pub(super) struct Profile {
     services: Option<Section>,
     /// The section to which the key `sso_session` refers.
     sso_session: Option<Section>,
+    /// They override some keys.
+    variables: Variables,
 }
 
 impl Profile {
@@ -166,8 +176,8 @@ impl Profile {
     /// A setting from its variable (`AWS_` and the key in capitals) or else from its key. As for
     /// boto3, even an empty variable wins.
     pub(super) fn setting(&self, key: &str) -> Option<String> {
-        let variable = std::env::var(format!("AWS_{}", key.to_ascii_uppercase()));
-        variable.ok().or(self.get(key).map(str::to_owned))
+        let variable = self.variables.exact(&format!("AWS_{}", key.to_ascii_uppercase()));
+        variable.or(self.get(key)).map(str::to_owned)
     }
 
     /// Whether a [`setting`](Self::setting) is on.
@@ -191,16 +201,16 @@ pub(super) fn command_words(command: &str) -> Option<Vec<String>> {
 ///
 /// # Errors
 /// Such a file is malformed.
-pub(super) fn obsolete_file_with_keys() -> Result<Option<String>, String> {
-    if let Some(path) = variable("AWS_CREDENTIAL_FILE") {
-        return Ok(Some(path));
+pub(super) fn obsolete_file_with_keys(variables: &Variables) -> Result<Option<String>, String> {
+    if let Some(path) = variables.get("AWS_CREDENTIAL_FILE") {
+        return Ok(Some(path.to_owned()));
     }
-    let paths = match std::env::var("BOTO_CONFIG") {
-        Ok(path) => vec![path],
-        Err(_) => vec!["/etc/boto.cfg".to_owned(), "~/.boto".to_owned()],
+    let paths = match variables.exact("BOTO_CONFIG") {
+        Some(path) => vec![path.to_owned()],
+        None => vec!["/etc/boto.cfg".to_owned(), "~/.boto".to_owned()],
     };
     for path in paths {
-        let keys = titled(read(with_home(&path).as_deref())?, "Credentials");
+        let keys = titled(read(with_home(variables, &path).as_deref())?, "Credentials");
         if keys.is_some_and(|keys| keys.contains_key("aws_access_key_id")) {
             return Ok(Some(path));
         }
@@ -213,9 +223,9 @@ pub(super) fn obsolete_file_with_keys() -> Result<Option<String>, String> {
 /// # Errors
 /// boto3 would expand a variable or another user's home in the path. If we just found no file there,
 /// we would go on to another server or identity.
-fn file_path(name: &str, default: &str) -> Result<Option<PathBuf>, String> {
-    let text = std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    let path = with_home(&text);
+fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<PathBuf>, String> {
+    let text = variables.exact(name).unwrap_or(default);
+    let path = with_home(variables, text);
     let has_variable = text.contains('$') || (cfg!(windows) && text.contains('%'));
     if let Some(path) = &path
         && (has_variable || path.to_string_lossy().starts_with('~'))
@@ -227,10 +237,10 @@ fn file_path(name: &str, default: &str) -> Result<Option<PathBuf>, String> {
 }
 
 /// Replaces a leading `~/` by the home. Returns `None` if that is needed, and there is none.
-fn with_home(path: &str) -> Option<PathBuf> {
+fn with_home(variables: &Variables, path: &str) -> Option<PathBuf> {
     // On Windows, a backslash may follow the tilde.
     match path.strip_prefix('~').and_then(|rest| rest.strip_prefix(std::path::is_separator)) {
-        Some(below_home) => Some(std::env::home_dir()?.join(below_home)),
+        Some(below_home) => Some(variables.home()?.join(below_home)),
         None => Some(path.into()),
     }
 }

@@ -2,20 +2,23 @@
 
 use std::sync::Arc;
 
-use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
+use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use url::Url;
 
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Azure, deleter};
-use crate::storage::cloud::credentials::ProviderSource;
+use crate::storage::cloud::credentials::Source;
+use crate::storage::cloud::credentials::azure::AzureCommand;
 use crate::storage::cloud::credentials::client::CredentialConnector;
-use crate::storage::cloud::settings::{Settings, Variables, take_option};
+use crate::storage::cloud::http_clients::HttpClients;
+use crate::storage::cloud::location::azure::EMULATOR_ACCOUNT;
+use crate::storage::cloud::settings::{ProviderVariables, Settings, take_option};
 use crate::storage::cloud::{connection_string, location};
 use crate::storage::options::OpenOptions;
 use crate::types::error::Result;
 
-const VARIABLES: Variables = Variables {
+const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "AZURE_",
     synonyms: &[
         ("AZURE_STORAGE_ACCOUNT", "azure_storage_account_name"),
@@ -30,6 +33,10 @@ const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_CONNECTION_STRING, or \
      AZURE_CLIENT_ID with its secret and tenant, or AZURE_USE_AZURE_CLI=true after `az login`; \
      leaselock also reads workload and managed identities";
 
+/// The key of [`EMULATOR_ACCOUNT`], which Microsoft has published.
+const EMULATOR_KEY: &str =
+    "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+
 /// Makes the client for `url`, without sending a request.
 ///
 /// # Errors
@@ -37,22 +44,26 @@ const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_CONNECTION_STRING, or \
 pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     // The settings are the environment's variables, overridden by the options.
     let string_option = take_option(&mut options.store_options, connection_string::OPTION_NAMES);
-    let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     connection_string::apply(string_option, url, &mut settings)?;
 
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
-    let (builder, address, container) = location::azure::locate(url, builder, &settings)?;
+    let (mut builder, address, container) = location::azure::locate(url, builder, &settings)?;
 
-    // `object_store` knows all of Azure's logins, so we have no source of our own. Credentials are
-    // only fetched for the first request, so missing ones are usually no error here.
-    let source = None::<ProviderSource<AzureCredential>>;
-    let connector = CredentialConnector::new(options.clock.clone());
+    // Credentials are only fetched for the first request, so missing ones are usually no error here.
+    let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
+    if settings.is_on("azure_storage_use_emulator") {
+        builder = for_emulator(builder, &settings);
+    } else if let Some(command) = AzureCommand::if_chosen(&settings) {
+        source = Some(Box::new(command));
+    }
+    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
 
     // Only the emulator works without the name of an account.
     let account = location::azure::account_in(url).or(settings.get("azure_storage_account_name"));
-    let provider = Azure { account: account.unwrap_or("devstoreaccount1").to_owned(), container };
+    let provider = Azure { account: account.unwrap_or(EMULATOR_ACCOUNT).to_owned(), container };
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
@@ -65,4 +76,27 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         prefix: address.prefix,
         queue: Some(options.new_queue()),
     })
+}
+
+/// Sets the builder up for the emulator Azurite, whose endpoint it has already. Its own switch for
+/// that would take the address from a variable of the process, and not of the store.
+fn for_emulator(
+    builder: MicrosoftAzureBuilder,
+    settings: &Settings<AzureConfigKey>,
+) -> MicrosoftAzureBuilder {
+    let account = settings.get("azure_storage_account_name").unwrap_or(EMULATOR_ACCOUNT);
+    let key = settings.get("azure_storage_account_key");
+    // A real identity, such as that of the host, is never sent to an emulator.
+    let login =
+        match (key, settings.get("azure_storage_token"), settings.get("azure_storage_sas_key")) {
+            (None, Some(_), _) => "bearer_token",
+            (None, None, Some(_)) => "sas_token",
+            _ => "access_key",
+        };
+    builder
+        .with_use_emulator(false)
+        .with_allow_http(true)
+        .with_account(account)
+        .with_access_key(key.unwrap_or(EMULATOR_KEY))
+        .with_config(AzureConfigKey::CredentialType, login)
 }

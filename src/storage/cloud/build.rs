@@ -12,6 +12,7 @@ use object_store::{ClientOptions, RetryConfig};
 
 use crate::storage::cloud::credentials::refusal::Reauthenticating;
 use crate::storage::cloud::credentials::without_quoted_input;
+use crate::storage::cloud::http_clients::NO_ROOTS;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
@@ -64,7 +65,7 @@ macro_rules! build_store {
         let help = if own.is_some() { OWN_CREDENTIAL_HELP } else { $help };
         let source: object_store::Result<Box<dyn Source<_>>> = match (own, $source) {
             (Some(own), _) => Ok(Box::new(own)),
-            (None, Some(source)) => Ok(Box::new(source)),
+            (None, Some(source)) => Ok(source),
             (None, None) => {
                 // A builder reveals which provider it has chosen only through a finished store, so
                 // we build one just for that. The provider keeps this connector, so its responses
@@ -76,10 +77,11 @@ macro_rules! build_store {
         };
 
         source.and_then(|source| {
+            let clients = $connector.clients().clone();
             let cached = CachedCredentials::new(source, $connector, help, $options.clock.clone());
             let cached = Arc::new(cached);
             let store_connector =
-                StoreConnector::new($options.clock.clone(), $options.max_in_flight());
+                StoreConnector::new($options.clock.clone(), $options.max_in_flight(), clients);
             let store = $builder
                 .with_http_connector(store_connector.clone())
                 .with_credentials(cached.clone())
@@ -103,6 +105,12 @@ pub(super) fn finish<C, K>(
     reject_plain_http(settings)?;
 
     built.map_err(|error| {
+        if with_causes(&error).contains(NO_ROOTS) {
+            let hint =
+                "install the package ca-certificates, or set SSL_CERT_FILE to a file that has some";
+            return Error::new(ErrorKind::InvalidUrl, NO_ROOTS).with_hint(hint);
+        }
+
         let fault = without_values(&error, settings);
         // This only chooses the hint. The two phrases are how `object_store` reports a value that
         // it cannot parse, and options from which it can make no HTTP client. Its other complaints

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use object_store::azure::AzureConfigKey;
 use url::Url;
 
-use crate::storage::cloud::location::azure::account_in;
-use crate::storage::cloud::settings::{Rank, Settings, variable};
+use crate::storage::cloud::location::azure::{EMULATOR_ACCOUNT, account_in};
+use crate::storage::cloud::settings::{Rank, Settings};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The names of the store option. The short one is that of adlfs and PyIceberg.
@@ -49,7 +49,8 @@ pub(super) fn apply(
     url: &Url,
     settings: &mut Settings<AzureConfigKey>,
 ) -> Result<()> {
-    let (text, rank, origin) = match (option, variable(VARIABLE)) {
+    let (text, rank, origin) = match (option, settings.variables().get(VARIABLE).map(str::to_owned))
+    {
         (Some(text), _) => (text, Rank::Option, "the store option connection_string".to_owned()),
         (None, Some(text)) => (text, Rank::Variable, format!("the variable {VARIABLE}")),
         (None, None) => return Ok(()),
@@ -131,11 +132,7 @@ impl ConnectionString {
             if part("developmentstorageproxyuri").is_some() {
                 return Err("DevelopmentStorageProxyUri is not supported; use BlobEndpoint");
             }
-            return Ok(Self {
-                account: "devstoreaccount1".to_owned(),
-                endpoint: None,
-                secret: None,
-            });
+            return Ok(Self { account: EMULATOR_ACCOUNT.to_owned(), endpoint: None, secret: None });
         }
 
         let (account, endpoint) = match (part("accountname"), part("blobendpoint")) {

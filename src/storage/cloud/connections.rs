@@ -17,13 +17,14 @@ use http::{Method, StatusCode};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use object_store::client::{
-    ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
-    HttpResponse, ReqwestConnector,
+    ClientConfigKey, HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
 };
 use object_store::{ClientOptions, PutPayload};
 
 use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
+use crate::storage::cloud::certificates::SystemRoots;
+use crate::storage::cloud::http_clients::{HttpClients, Route};
 use crate::storage::transport::hedge::Leg;
 use crate::types::error::with_causes;
 
@@ -40,10 +41,13 @@ pub(super) const STORED_ENCODING: &str = "x-goog-stored-content-encoding";
 
 #[derive(Debug)]
 pub(super) struct Connections {
+    clients: HttpClients,
     options: ClientOptions,
     clock: Arc<dyn Clock>,
     /// False as long as all requests may be plain HTTP. It never becomes false again.
-    needs_tls: AtomicBool,
+    is_https: AtomicBool,
+    /// Whether a handshake has failed over a certificate. It never becomes false again.
+    needs_all_roots: AtomicBool,
     current: Mutex<Pool>,
 }
 
@@ -57,8 +61,8 @@ struct Pool {
 }
 
 impl Pool {
-    fn new(options: &ClientOptions, certificates: Certificates) -> object_store::Result<Self> {
-        Ok(Self { client: new_client(options, certificates)?, is_stale: Arc::default() })
+    fn new(client: HttpClient) -> Self {
+        Self { client, is_stale: Arc::default() }
     }
 
     /// Makes the next request replace this pool. All clones share the flag. Requests in flight keep
@@ -68,20 +72,13 @@ impl Pool {
     }
 }
 
-/// Whether a client gets the system's trusted certificates. To read them takes longer than all the
-/// rest of making a client, so we skip it for plain HTTP.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Certificates {
-    Load,
-    Skip,
-}
-
 impl Connections {
     /// Makes the first pool, which connects only when a request is sent.
     ///
     /// # Errors
     /// The options make no HTTP client, or the certificates cannot be loaded.
     pub(super) fn new(
+        clients: HttpClients,
         options: ClientOptions,
         max_in_flight: usize,
         clock: Arc<dyn Clock>,
@@ -97,10 +94,16 @@ impl Connections {
         // once. A wrong guess only costs time: `send` loads them when it meets the first HTTPS
         // request.
         let allow_http = options.get_config_value(&ClientConfigKey::AllowHttp);
-        let needs_tls = allow_http.is_none_or(|allowed| allowed == "false");
-        let certificates = if needs_tls { Certificates::Load } else { Certificates::Skip };
-        let current = Mutex::new(Pool::new(&options, certificates)?);
-        Ok(Self { options, clock, needs_tls: needs_tls.into(), current })
+        let is_https = allow_http.is_none_or(|allowed| allowed == "false");
+        let current = Mutex::new(Pool::new(clients.make(&options, route(is_https, false))?));
+        Ok(Self {
+            clients,
+            options,
+            clock,
+            is_https: is_https.into(),
+            needs_all_roots: false.into(),
+            current,
+        })
     }
 
     /// Sends the request, so that it reaches the server at most once. The connector counts each
@@ -110,16 +113,16 @@ impl Connections {
         // To allow plain HTTP does not mean to use it. A pool without certificates would fail this
         // request's handshake.
         if request.uri().scheme_str() == Some("https") {
-            self.enable_tls();
+            self.raise(&self.is_https);
         }
 
         match self.attempt(request.clone()).await {
             // The handshake has failed, so the request has not been sent, and we may try again.
             // `attempt` has marked the pool as stale, so the second attempt has a new one with
-            // fresh certificates. The first may have had none, because a proxy can
-            // lead from plain HTTP to TLS.
+            // fresh certificates. The first has had only the usual ones, or even none, although a
+            // proxy can lead from plain HTTP to TLS.
             Err(error) if is_untrusted_certificate(&error) => {
-                self.enable_tls();
+                self.raise(&self.needs_all_roots);
                 self.attempt(request.clone()).await
             }
             result => result,
@@ -132,11 +135,11 @@ impl Connections {
         self.current.lock().mark_stale();
     }
 
-    /// Makes all later pools load the certificates. Only the first call replaces the pool, which
-    /// has none. Otherwise every HTTPS request would throw away all connections.
-    fn enable_tls(&self) {
-        let was_enabled = self.needs_tls.swap(true, Ordering::Relaxed);
-        if !was_enabled {
+    /// Sets one of the flags by which later pools are made. Only the first call replaces the pool.
+    /// Otherwise every HTTPS request would throw away all connections.
+    fn raise(&self, flag: &AtomicBool) {
+        let was_raised = flag.swap(true, Ordering::Relaxed);
+        if !was_raised {
             self.replace();
         }
     }
@@ -188,10 +191,10 @@ impl Connections {
     fn usable_pool(&self) -> Pool {
         let mut current = self.current.lock();
         if current.is_stale.load(Ordering::Relaxed) {
-            let needs_tls = self.needs_tls.load(Ordering::Relaxed);
-            let certificates = if needs_tls { Certificates::Load } else { Certificates::Skip };
-            match Pool::new(&self.options, certificates) {
-                Ok(pool) => *current = pool,
+            let is_https = self.is_https.load(Ordering::Relaxed);
+            let needs_all_roots = self.needs_all_roots.load(Ordering::Relaxed);
+            match self.clients.make(&self.options, route(is_https, needs_all_roots)) {
+                Ok(client) => *current = Pool::new(client),
                 // The file of certificates may be half written. The old pool is better than none,
                 // and since it stays stale, the next request tries again.
                 Err(error) => tracing::debug!(%error, "keeping the old connections"),
@@ -284,21 +287,16 @@ fn without_redirects(mut request: HttpRequest) -> HttpRequest {
     request
 }
 
-/// Makes the plain HTTP client of `object_store`, which has no connections yet.
-pub(super) fn new_client(
-    options: &ClientOptions,
-    certificates: Certificates,
-) -> object_store::Result<HttpClient> {
-    // rustls needs a provider of cryptography for the process. This fails if the program has chosen
-    // one already, which then stays.
-    #[cfg(feature = "ring")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-
-    let connector = ReqwestConnector::default();
-    match certificates {
-        Certificates::Load => connector.connect(options),
-        Certificates::Skip => connector.connect(&options.clone().with_no_system_certificates(true)),
-    }
+/// A pool gets no more root certificates than it is known to need, because they are slow to load.
+fn route(is_https: bool, needs_all_roots: bool) -> Route {
+    let roots = if needs_all_roots {
+        SystemRoots::All
+    } else if is_https {
+        SystemRoots::Usual
+    } else {
+        SystemRoots::None
+    };
+    Route { is_https, roots }
 }
 
 /// Whether the connection was closed before the whole response had come. The connector repeats such

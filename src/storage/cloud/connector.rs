@@ -22,7 +22,6 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body::Body;
-use hyper_util::client::proxy::matcher::Matcher;
 use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
@@ -32,6 +31,7 @@ use object_store::client::{
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Connections, STORED_ENCODING, was_closed, was_unpacked};
+use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::time_bounds::DateMonitor;
 use crate::storage::transport::error::NOT_FROM_THE_STORE;
 use crate::storage::transport::hedge::Leg;
@@ -59,12 +59,13 @@ const HEDGE_HEADER: &str = "leaselock-hedge";
 pub(super) struct StoreConnector {
     clock: Arc<dyn Clock>,
     max_in_flight: usize,
+    clients: HttpClients,
     last_client: Arc<Mutex<Option<HttpClient>>>,
 }
 
 impl StoreConnector {
-    pub(super) fn new(clock: Arc<dyn Clock>, max_in_flight: usize) -> Self {
-        Self { clock, max_in_flight, last_client: Arc::default() }
+    pub(super) fn new(clock: Arc<dyn Clock>, max_in_flight: usize, clients: HttpClients) -> Self {
+        Self { clock, max_in_flight, clients, last_client: Arc::default() }
     }
 
     /// The client that this connector or a clone has made last. A builder makes that of its store
@@ -80,10 +81,12 @@ impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = HttpClient::new(ObservingClient {
             connections: Connections::new(
+                self.clients.clone(),
                 options.clone(),
                 self.max_in_flight,
                 Arc::clone(&self.clock),
             )?,
+            clients: self.clients.clone(),
             configured_proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
             clock: Arc::clone(&self.clock),
             dates: DateMonitor::default(),
@@ -102,6 +105,7 @@ impl HttpConnector for StoreConnector {
 #[derive(Debug)]
 struct ObservingClient {
     connections: Connections,
+    clients: HttpClients,
     /// The proxy in the options. Without one, that of the environment applies. We keep it only to
     /// explain failures, since the client finds its proxy by itself.
     configured_proxy: Option<String>,
@@ -262,7 +266,9 @@ impl ObservingClient {
         // The addresses go into messages, and may have a password before an `@`.
         let without_user = |text: &str| text.rsplit('@').next().unwrap_or_default().to_owned();
 
-        let proxy = self.configured_proxy.clone().or_else(|| proxy_from_environment(uri));
+        // Without the proxy, we would blame the store's URL when the proxy is down, and fail at once
+        // instead of trying again.
+        let proxy = self.configured_proxy.clone().or_else(|| self.clients.proxy_for(uri));
         NoConnection {
             store: uri.authority().map(|store| without_user(store.as_str())).unwrap_or_default(),
             proxy: proxy.as_deref().map(without_user),
@@ -339,15 +345,6 @@ fn explain_redirect(server: &str, is_passing: bool) -> Error {
     let message = format!("the store redirects requests to {server}");
     let hint = "set the region or the endpoint of that server";
     Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
-}
-
-/// The host and port of the proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the
-/// client's own rules. `None` means a direct connection: no such variable is set, or `NO_PROXY`
-/// lists the host. It only serves to explain a failed connection. We would otherwise blame the
-/// store's URL for a proxy that is down, and fail at once instead of trying again.
-fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
-    let proxy = Matcher::from_env().intercept(uri)?;
-    proxy.uri().authority().map(ToString::to_string)
 }
 
 /// Whether no byte of the request can have left: there was no connection, or the client refused to

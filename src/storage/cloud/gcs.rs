@@ -3,22 +3,26 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
 use url::Url;
 
 use crate::platform::{GCLOUD_FOLDER, GCLOUD_PARENT_VARIABLE};
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Google, deleter};
+use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::client::CredentialConnector;
-use crate::storage::cloud::credentials::google::TokenExchange;
+use crate::storage::cloud::credentials::google::{MetadataService, TokenExchange};
+use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::cloud::location;
-use crate::storage::cloud::settings::{Rank, Settings, Variables, variable};
+use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings};
 use crate::storage::options::OpenOptions;
 use crate::types::error::Result;
 
-const VARIABLES: Variables =
-    Variables { prefix: "GOOGLE_", synonyms: &[("SERVICE_ACCOUNT", "google_service_account")] };
+const VARIABLES: ProviderVariables = ProviderVariables {
+    prefix: "GOOGLE_",
+    synonyms: &[("SERVICE_ACCOUNT", "google_service_account")],
+};
 
 /// The hint for a person without credentials.
 const CREDENTIAL_HELP: &str = "run `gcloud auth application-default login`, or set \
@@ -36,22 +40,26 @@ const EXPLICIT_LOGINS: [&str; 3] =
 /// The URL or a setting is invalid, or they could mean two places.
 pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     // The settings are the environment's variables, overridden by the options.
-    let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
     let builder = configured_builder!(GoogleCloudStorageBuilder, settings);
     let (mut builder, address) = location::gcs::locate(url, builder, &settings)?;
 
     // Credentials are only fetched for the first request, so missing ones are usually no error here.
-    let connector = CredentialConnector::new(options.clock.clone());
-    let mut source = None;
+    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    let mut source: Option<Box<dyn Source<GcpCredential>>> = None;
     if !EXPLICIT_LOGINS.iter().any(|login| settings.contains(login)) {
         if is_emulator || settings.is_on("google_skip_signature") {
             // Like Google's libraries, we send no real token to an emulator. It takes an empty one,
             // because `object_store` fetches a token for each write even if it skips signatures.
             builder = builder.with_bearer_token("");
         } else if let Some(file) = default_credentials_file(&settings) {
-            source = TokenExchange::of_file(&file, &settings, &connector);
+            if let Some(exchange) = TokenExchange::of_file(&file, &settings, &connector) {
+                source = Some(Box::new(exchange));
+            }
             builder = builder.with_application_credentials(file);
+        } else {
+            source = Some(Box::new(MetadataService::new(&settings, &connector, &options.clock)));
         }
     }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
@@ -73,7 +81,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
 /// Directs the store to the emulator in `STORAGE_EMULATOR_HOST`, as Google's libraries do, and
 /// returns whether it has. A setting that names the server wins.
 fn add_emulator(settings: &mut Settings<GoogleConfigKey>) -> Result<bool> {
-    let Some(host) = variable("STORAGE_EMULATOR_HOST") else { return Ok(false) };
+    let Some(host) = settings.variables().get("STORAGE_EMULATOR_HOST") else { return Ok(false) };
     // People write it with or without a scheme, and with or without the path of Google's JSON API.
     let host = host.trim_end_matches('/').trim_end_matches("/storage/v1");
     let address = if host.contains("://") { host.to_owned() } else { format!("http://{host}") };
@@ -93,9 +101,11 @@ fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Option<Stri
     if let Some(file) = settings.get("google_application_credentials") {
         return Some(file.to_owned());
     }
-    let folder = match variable("CLOUDSDK_CONFIG") {
+    let folder = match settings.variables().get("CLOUDSDK_CONFIG") {
         Some(folder) => PathBuf::from(folder),
-        None => PathBuf::from(variable(GCLOUD_PARENT_VARIABLE)?).join(GCLOUD_FOLDER),
+        None => {
+            PathBuf::from(settings.variables().get(GCLOUD_PARENT_VARIABLE)?).join(GCLOUD_FOLDER)
+        }
     };
     let file = folder.join("application_default_credentials.json");
     if file.exists() { file.to_str().map(str::to_owned) } else { None }

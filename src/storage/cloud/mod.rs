@@ -8,7 +8,8 @@
 //!    store lead to the same records.
 //! 3. [`build`] makes the client, without the retries and timeouts of `object_store`. It gets our
 //!    HTTP [`connector`], which observes each request and replaces dead [`connections`], and
-//!    [`credentials`] that survive a short outage of their source.
+//!    [`credentials`] that survive a short outage of their source. Both send through
+//!    [`http_clients`], which have the proxy and the [`certificates`] of this store.
 //! 4. [`conditional_delete`] adds the deletions that `object_store` lacks.
 
 #[cfg(feature = "aws-base")]
@@ -16,6 +17,7 @@ mod aws_profile;
 #[cfg(feature = "azure-base")]
 pub(super) mod azure;
 mod build;
+pub(super) mod certificates;
 mod conditional_delete;
 #[cfg(feature = "azure-base")]
 mod connection_string;
@@ -24,6 +26,7 @@ pub(crate) mod connector;
 mod credentials;
 #[cfg(feature = "gcp-base")]
 pub(super) mod gcs;
+mod http_clients;
 mod location;
 #[cfg(feature = "aws-base")]
 pub(super) mod s3;

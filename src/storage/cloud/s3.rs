@@ -14,16 +14,18 @@ use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::aws_profile::{PROFILE_OPTION, Profile, ProfileChoice, is_true};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Amazon, deleter};
+use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::aws::{AwsSources, CREDENTIAL_HELP};
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::cloud::location;
 use crate::storage::cloud::location::amazon::HostPreferences;
-use crate::storage::cloud::settings::{Rank, Settings, Variables, take_option, variable};
+use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
 use crate::storage::cloud::write_headers;
 use crate::storage::options::OpenOptions;
 use crate::types::error::{Error, ErrorKind, Result};
 
-const VARIABLES: Variables = Variables { prefix: "AWS_", synonyms: &[] };
+const VARIABLES: ProviderVariables = ProviderVariables { prefix: "AWS_", synonyms: &[] };
 
 const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
@@ -38,12 +40,12 @@ const S3_ENDPOINT: &str = "aws_endpoint_url_s3";
 pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let profile_option = take_option(&mut options.store_options, &[PROFILE_OPTION]);
     let profile_option = profile_option.filter(|name| !name.is_empty());
-    let choice = ProfileChoice::new(profile_option).map_err(invalid_profile)?;
+    let choice = ProfileChoice::new(profile_option, &options.variables).map_err(invalid_profile)?;
     let headers = write_headers::take_options(&mut options.store_options)?;
-    let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     // boto3 prefers this older name to AWS_SESSION_TOKEN.
-    if let Some(token) = variable("AWS_SECURITY_TOKEN") {
-        settings.imply(Rank::Variable, "the variable AWS_SECURITY_TOKEN", SESSION_TOKEN, &token)?;
+    if let Some(token) = options.variables.get("AWS_SECURITY_TOKEN") {
+        settings.imply(Rank::Variable, "the variable AWS_SECURITY_TOKEN", SESSION_TOKEN, token)?;
     }
     remove_overridden_variables(&mut settings, &choice);
 
@@ -73,11 +75,11 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     let provider = provider_for_deletes(&builder, &settings);
 
-    let connector = CredentialConnector::new(options.clock.clone());
-    let source = if settings_decide_signing {
+    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    let source: Option<Box<dyn Source<_>>> = if settings_decide_signing {
         None
     } else {
-        Some(AwsSources::new(choice, &profile, &settings, &connector, &options.clock))
+        Some(Box::new(AwsSources::new(choice, &profile, &settings, &connector, &options.clock)))
     };
     let built = build_store!(builder.clone(), options, source, connector, CREDENTIAL_HELP);
     let built = built.and_then(|built| write_headers::add(built, builder, headers));

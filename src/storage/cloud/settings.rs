@@ -12,19 +12,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use crate::platform;
+use crate::runtime::variables::Variables;
 use crate::storage::urls::option_name;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Describes the environment variables of one provider.
-pub(super) struct Variables {
+pub(super) struct ProviderVariables {
     /// The beginning of their names.
     pub(super) prefix: &'static str,
     /// Other variables that the provider's own tools read, each with its name in `object_store`.
     pub(super) synonyms: &'static [(&'static str, &'static str)],
 }
 
-impl Variables {
+impl ProviderVariables {
     /// The name under which `object_store` may know a variable, such as `aws_region` for
     /// `AWS_REGION`. It is `None` for a variable that does not belong to this provider. Otherwise
     /// an unrelated one such as `TOKEN` or `ENDPOINT` would be taken for the short name of a
@@ -65,17 +65,26 @@ pub(super) struct Settings<K> {
     by_name: BTreeMap<String, Setting<K>>,
     /// The canonical names that an option has set, if only to the empty value.
     option_names: BTreeSet<String>,
+    variables: Variables,
 }
 
 impl<K: FromStr + AsRef<str>> Settings<K> {
-    /// Reads the environment, and then the `options`, which win. An empty value counts as unset, so
+    /// Reads the `variables`, and then the `options`, which win. An empty value counts as unset, so
     /// an empty option cancels a variable.
     ///
     /// # Errors
     /// An option is unknown, two options name different servers, or a value is invalid.
-    pub(super) fn load(variables: &Variables, options: &BTreeMap<String, String>) -> Result<Self> {
-        let mut settings = Self { by_name: BTreeMap::new(), option_names: BTreeSet::new() };
-        settings.add_environment(variables)?;
+    pub(super) fn load(
+        provider: &ProviderVariables,
+        variables: &Variables,
+        options: &BTreeMap<String, String>,
+    ) -> Result<Self> {
+        let mut settings = Self {
+            by_name: BTreeMap::new(),
+            option_names: BTreeSet::new(),
+            variables: variables.clone(),
+        };
+        settings.add_environment(provider, variables)?;
         settings.add_options(options)?;
         // Only now, so that an empty option has first replaced its variable. A builder would take
         // an empty value for a real key or endpoint.
@@ -83,20 +92,21 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(settings)
     }
 
-    /// Adds the provider's variables of this process that `object_store` knows, and skips all
-    /// others.
+    /// Adds the provider's variables that `object_store` knows, and skips all others.
     ///
     /// # Errors
     /// One of them has an invalid value.
-    fn add_environment(&mut self, variables: &Variables) -> Result<()> {
-        // Sorted, so that all processes choose the same one of two variables for one setting. The
-        // later name wins.
-        let environment: BTreeMap<_, _> = platform::variables().collect();
-
-        for (variable, value) in &environment {
+    fn add_environment(
+        &mut self,
+        provider: &ProviderVariables,
+        variables: &Variables,
+    ) -> Result<()> {
+        // They are sorted, so all processes choose the same one of two variables for one setting.
+        // The later name wins.
+        for (variable, value) in variables.iter() {
             // A name that is not UTF-8 cannot be that of a setting.
             let Some(variable) = variable.to_str() else { continue };
-            let Some(name) = variables.setting_name(variable) else { continue };
+            let Some(name) = provider.setting_name(variable) else { continue };
             // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
             // To refuse it would make the store unusable wherever one such as `AWS_PAGER` is set.
             let Ok(key) = name.parse::<K>() else { continue };
@@ -187,6 +197,11 @@ impl<K> Settings<K> {
         self.by_name.values()
     }
 
+    /// All variables of the store, also those that `object_store` does not know.
+    pub(super) fn variables(&self) -> &Variables {
+        &self.variables
+    }
+
     /// The value from an option or else from a variable, or `None` if it is unset or empty. The
     /// defaults of `object_store` do not show here.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -203,8 +218,7 @@ impl<K> Settings<K> {
     /// we would disagree with the builder, and for example refuse plain HTTP that it allows. A
     /// switch that is unset counts as off, as does a value that is neither on nor off.
     pub(super) fn is_on(&self, name: &str) -> bool {
-        let Some(value) = self.get(name) else { return false };
-        ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
+        self.get(name).is_some_and(means_on)
     }
 
     /// Whether an option has set this, and not only the environment. That includes an empty option,
@@ -225,11 +239,9 @@ impl<K> Settings<K> {
     }
 }
 
-/// The value of a variable that `object_store` does not know. As for the settings, white space
-/// around it is dropped, and an empty one is unset.
-pub(super) fn variable(name: &str) -> Option<String> {
-    let value = std::env::var(name).ok()?.trim().to_owned();
-    if value.is_empty() { None } else { Some(value) }
+/// Whether this is one of the spellings in which `object_store` lets a switch be turned on.
+pub(super) fn means_on(value: &str) -> bool {
+    ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
 }
 
 /// Removes an option that `object_store` would refuse as unknown, and returns its value. Like all
@@ -383,8 +395,12 @@ mod tests {
         let load = |second: &str| {
             let options = [("aws_endpoint", "https://a"), ("endpoint", second)];
             let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let variables = Variables { prefix: "NO_SUCH_PROVIDER_", synonyms: &[] };
-            Settings::<object_store::aws::AmazonS3ConfigKey>::load(&variables, &options.into())
+            let provider = ProviderVariables { prefix: "AWS_", synonyms: &[] };
+            Settings::<object_store::aws::AmazonS3ConfigKey>::load(
+                &provider,
+                &Variables::default(),
+                &options.into(),
+            )
         };
         assert_eq!(load("https://a").unwrap().get("aws_endpoint"), Some("https://a"));
         assert!(load("https://b").is_err());

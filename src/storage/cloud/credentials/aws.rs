@@ -20,6 +20,7 @@ use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result
 use serde::Deserialize;
 
 use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws_profile::{self, Profile, ProfileChoice};
 use crate::storage::cloud::credentials::aws::token_service::{
     IssuedKeys, Proof, Role, TokenService,
@@ -52,6 +53,7 @@ const HOP_LIMIT: &str = "EC2's metadata service does not answer the request for 
 /// All sources of credentials, other than keys in the settings.
 pub(in crate::storage::cloud) struct AwsSources {
     choice: ProfileChoice,
+    variables: Variables,
     /// Settings that name no token service are only an error for somebody who needs a role.
     token_service: std::result::Result<TokenService, String>,
     /// The address of EC2's metadata service, unless it is the usual one.
@@ -103,12 +105,13 @@ impl AwsSources {
             allows_imdsv1,
             clock: Arc::clone(clock),
         };
-        let context = reqsign::context(effective_variables(settings, &choice), http);
+        let variables = settings.variables().clone();
+        let context = reqsign::context(&variables, effective_variables(settings, &choice), http);
         let of_profile = profile.get("ec2_metadata_service_endpoint").filter(|url| !url.is_empty());
         let metadata_endpoint = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let metadata_endpoint = metadata_endpoint.or(of_profile.map(str::to_owned));
         let token_service = TokenService::new(settings, profile);
-        Self { choice, token_service, metadata_endpoint, context, allows_imdsv1 }
+        Self { choice, variables, token_service, metadata_endpoint, context, allows_imdsv1 }
     }
 
     /// Gets the credentials of the first source that is configured. Each call reads the files
@@ -127,7 +130,8 @@ impl AwsSources {
         if let Some(credentials) = self.of_profile(&profile, &variables).await? {
             return Ok(credentials);
         }
-        if let Some(file) = aws_profile::obsolete_file_with_keys().map_err(Error::config_invalid)? {
+        let obsolete_file = aws_profile::obsolete_file_with_keys(&self.variables);
+        if let Some(file) = obsolete_file.map_err(Error::config_invalid)? {
             return Err(Error::config_invalid(format!(
                 "boto3 would use the keys in {file}, whose format leaselock does not read: move \
                  them to ~/.aws/credentials"
@@ -375,10 +379,10 @@ fn effective_variables(
     settings: &Settings<AmazonS3ConfigKey>,
     choice: &ProfileChoice,
 ) -> HashMap<String, String> {
-    let mut variables = reqsign::environment();
+    let mut variables = reqsign::environment(settings.variables());
     // For boto3, these override the profile even if they are empty.
     for name in WEB_IDENTITY_VARIABLES {
-        if std::env::var_os(name).is_some() {
+        if settings.variables().exact(name).is_some() {
             variables.entry(name.to_owned()).or_default();
         }
     }

@@ -382,7 +382,7 @@ mod tests {
     fn cache(next: Next) -> (Arc<World>, CachedCredentials<u32>) {
         let world =
             Arc::new(World { seconds: 0.into(), next: Mutex::new(next), fetches: 0.into() });
-        let connector = CredentialConnector::new(Arc::clone(&world) as _);
+        let connector = CredentialConnector::new(Arc::clone(&world) as _, Default::default());
         let source = Box::new(Arc::clone(&world));
         let cache = CachedCredentials::new(source, connector, "a hint", Arc::clone(&world) as _);
         (world, cache)

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -24,7 +24,9 @@ use object_store::client::{
 use crate::platform::CONNECTION_REFUSED;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::mutex::Mutex;
-use crate::storage::cloud::connections::{Certificates, new_client};
+use crate::runtime::variables::Variables;
+use crate::storage::cloud::certificates::SystemRoots;
+use crate::storage::cloud::http_clients::{HttpClients, Route, without_proxy};
 use crate::types::error::with_causes;
 
 /// How long a service that exists may take. It leaves time for another attempt within the 30
@@ -45,6 +47,9 @@ const STARTUP_PAUSE: Duration = Duration::from_millis(500);
 const TRANSIENT_CODES: [&str; 4] =
     [">Throttling<", ">ThrottlingException<", ">RequestLimitExceeded<", ">IDPCommunicationError<"];
 
+/// The header with the secret that Azure's App Service and Functions demand for a token.
+const IDENTITY_SECRET: &str = "x-identity-header";
+
 /// What has become of a request to a credential service.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -62,6 +67,7 @@ pub(super) enum Outcome {
 #[derive(Clone, Debug)]
 pub(in crate::storage::cloud) struct CredentialConnector {
     clock: Arc<dyn Clock>,
+    clients: HttpClients,
     observed: Arc<Mutex<Observations>>,
 }
 
@@ -85,8 +91,12 @@ impl Observations {
 }
 
 impl CredentialConnector {
-    pub(in crate::storage::cloud) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, observed: Arc::default() }
+    pub(in crate::storage::cloud) fn new(clock: Arc<dyn Clock>, clients: HttpClients) -> Self {
+        Self { clock, clients, observed: Arc::default() }
+    }
+
+    pub(in crate::storage::cloud) fn clients(&self) -> &HttpClients {
+        &self.clients
     }
 
     /// A client with these options. Bad ones only show at the first request.
@@ -114,8 +124,9 @@ struct CredentialClient {
 
 #[async_trait]
 impl HttpService for CredentialClient {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let CredentialConnector { clock, observed } = &self.connector;
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let CredentialConnector { clock, clients, observed } = &self.connector;
+        set_identity_secret(&mut request, clients.variables());
         loop {
             let result = self.send(request.clone()).await;
             let may_be_starting = is_for_metadata_service(&request)
@@ -133,7 +144,7 @@ impl HttpService for CredentialClient {
 impl CredentialClient {
     /// Sends the request once, receives the whole response, and notes the outcome.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let CredentialConnector { clock, observed } = &self.connector;
+        let CredentialConnector { clock, clients, observed } = &self.connector;
         let is_metadata_service = is_for_metadata_service(&request);
         let may_be_absent = is_metadata_service && !observed.lock().metadata_service_has_responded;
 
@@ -146,9 +157,10 @@ impl CredentialClient {
         }
         // These requests are rare, so each can have a new client. It then cannot meet a connection
         // that a NAT has forgotten, or outdated certificates (hazards H50, H51).
-        let is_plain = request.uri().scheme_str() == Some("http");
-        let certificates = if is_plain { Certificates::Skip } else { Certificates::Load };
-        let client = new_client(&options, certificates)
+        let is_https = request.uri().scheme_str() == Some("https");
+        let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
+        let client = clients
+            .make(&options, Route { is_https, roots })
             .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
 
         let exchange = async {
@@ -177,6 +189,18 @@ impl CredentialClient {
             Err(_) => Outcome::Final,
         });
         result.map(|(head, body)| HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// Gives a request for a managed identity of Azure the secret in the store's `variables`.
+/// `object_store` has given it the one in the variables of the process.
+fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
+    let headers = request.headers_mut();
+    headers.remove(IDENTITY_SECRET);
+    if headers.contains_key("metadata")
+        && let Some(Ok(secret)) = variables.get("IDENTITY_HEADER").map(HeaderValue::from_str)
+    {
+        headers.insert(IDENTITY_SECRET, secret);
     }
 }
 
@@ -210,7 +234,7 @@ fn is_for_metadata_service(request: &HttpRequest) -> bool {
     let is_google = has("metadata-flavor");
     // App Service and Functions use the same protocol. But they configure their service, and add
     // a secret for it.
-    let is_azure = has("metadata") && !has("x-identity-header");
+    let is_azure = has("metadata") && !has(IDENTITY_SECRET);
     is_amazon || is_google || is_azure
 }
 
@@ -225,12 +249,6 @@ fn is_local(host: &str) -> bool {
         }
         Err(_) => host.eq_ignore_ascii_case("localhost"),
     }
-}
-
-/// `object_store` has no switch for direct connections. But a proxy in the options replaces those
-/// of the environment, so we name one, and exempt all names and addresses from it.
-fn without_proxy(options: ClientOptions) -> ClientOptions {
-    options.with_proxy_url("http://unused.invalid").with_proxy_excludes("*,0.0.0.0/0,::/0")
 }
 
 #[cfg(test)]
@@ -265,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn metadata_service_gets_time_to_start_but_only_once() {
         let clock = Arc::new(PauseCounter::default());
-        let connector = CredentialConnector::new(Arc::clone(&clock) as _);
+        let connector = CredentialConnector::new(Arc::clone(&clock) as _, HttpClients::default());
         let client = connector.client(ClientOptions::new().with_allow_http(true));
 
         for _ in 0..2 {

@@ -1,19 +1,25 @@
-//! Google's logins without a long-lived key, which `object_store` does not read.
+//! Google's logins without a long-lived key.
 //!
 //! With *workload identity federation*, a job exchanges a token of its own platform, such as GitHub
 //! Actions, for one of Google's. With *impersonation*, a person's login is exchanged for that of a
 //! service account. A JSON file describes the exchange, and takes the place of a key file.
+//!
+//! On Google's own hosts, the *metadata service* hands out tokens of the host's service account.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use object_store::gcp::{GcpCredential, GoogleConfigKey};
-use reqsign_core::{Context, ProvideCredential};
+use reqsign_core::{Context, HttpSend, ProvideCredential};
 use reqsign_google::FileCredentialProvider;
+use serde::Deserialize;
 
+use crate::runtime::clock::Clock;
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
-use crate::storage::cloud::credentials::{Fetched, Source};
+use crate::storage::cloud::credentials::{Expiry, Fetched, Source, checked_token};
 use crate::storage::cloud::settings::Settings;
 use crate::storage::credentials::Occasion;
 
@@ -38,7 +44,12 @@ impl TokenExchange {
         if !TYPES.contains(&file["type"].as_str()?) {
             return None;
         }
-        let context = reqsign::context(reqsign::environment(), Http::new(connector, settings));
+        let variables = settings.variables();
+        let context = reqsign::context(
+            variables,
+            reqsign::environment(variables),
+            Http::new(connector, settings),
+        );
         Some(Self { path: path.to_owned(), context })
     }
 }
@@ -57,6 +68,70 @@ impl Source<GcpCredential> for TokenExchange {
         Ok(Fetched {
             credentials: Arc::new(GcpCredential { bearer: token.access_token }),
             expiry: reqsign::expiry(token.expires_at),
+        })
+    }
+}
+
+/// The service account of this host.
+pub(in crate::storage::cloud) struct MetadataService {
+    /// The service's name, and then its address, for hosts whose resolver does not know the name.
+    hosts: [String; 2],
+    http: Http,
+    clock: Arc<dyn Clock>,
+}
+
+#[derive(Deserialize)]
+struct IssuedToken {
+    access_token: String,
+    /// Seconds from now.
+    expires_in: u32,
+}
+
+impl MetadataService {
+    pub(in crate::storage::cloud) fn new(
+        settings: &Settings<GoogleConfigKey>,
+        connector: &CredentialConnector,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        let variables = settings.variables();
+        let name = variables.get("GCE_METADATA_HOST").or(variables.get("GCE_METADATA_ROOT"));
+        let address = variables.get("GCE_METADATA_IP");
+        let hosts =
+            [name.unwrap_or("metadata.google.internal"), address.unwrap_or("169.254.169.254")];
+        let http = Http::new(connector, settings);
+        Self { hosts: hosts.map(str::to_owned), http, clock: Arc::clone(clock) }
+    }
+
+    async fn ask(&self, host: &str) -> Result<IssuedToken, String> {
+        let url =
+            format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
+        let request =
+            http::Request::get(url).header("Metadata-Flavor", "Google").body(Bytes::new());
+        let request =
+            request.map_err(|_| format!("{host:?} is no address of a metadata service"))?;
+
+        let response = self.http.http_send(request).await.map_err(|error| with_context(&error))?;
+        if !response.status().is_success() {
+            return Err(format!("the metadata service {host} says {}", response.status()));
+        }
+        // The parser's message could quote the token.
+        serde_json::from_slice(response.body())
+            .map_err(|_| format!("the answer of the metadata service {host} has no token"))
+    }
+}
+
+#[async_trait]
+impl Source<GcpCredential> for MetadataService {
+    async fn fetch(&self, _: Occasion) -> Result<Fetched<GcpCredential>, String> {
+        let asked = self.clock.now().wall;
+        let [name, address] = &self.hosts;
+        let issued = match self.ask(name).await {
+            Ok(issued) => issued,
+            Err(_) => self.ask(address).await?,
+        };
+        Ok(Fetched {
+            credentials: Arc::new(GcpCredential { bearer: checked_token(issued.access_token)? }),
+            expiry: Expiry::At(asked.plus(Duration::from_secs(issued.expires_in.into()))),
         })
     }
 }

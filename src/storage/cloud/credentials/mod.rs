@@ -2,6 +2,8 @@
 //!
 //! A [`Source`] fetches credentials. Ours read what `object_store` does not: the files of the AWS
 //! tools (`aws.rs`) and Google's federated logins (`google.rs`), both with the library `reqsign`.
+//! They also replace those providers of `object_store` that would use the variables of the process
+//! and not of the store: Google's metadata service, and the command `az` (`azure.rs`).
 //! The program may have a [`callback`] of its own. All others are providers of `object_store`, behind
 //! a [`ProviderSource`]. The rest is the same for every cloud:
 //!
@@ -11,11 +13,14 @@
 
 #[cfg(feature = "aws-base")]
 pub(super) mod aws;
+#[cfg(feature = "azure-base")]
+pub(super) mod azure;
 pub(super) mod cache;
 mod callback;
 pub(super) mod client;
 #[cfg(feature = "gcp-base")]
 pub(super) mod google;
+mod program;
 pub(super) mod refusal;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 mod reqsign;
@@ -89,6 +94,15 @@ impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
         let credentials = provider.get_credential().await.map_err(|error| describe(&error))?;
         Ok(Fetched { credentials, expiry: Expiry::Hidden })
     }
+}
+
+/// Returns the bearer token if a header can hold it.
+#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
+fn checked_token(token: String) -> Result<String, String> {
+    if token.is_empty() || !token.chars().all(|letter| letter.is_ascii_graphic()) {
+        return Err("the access token is empty, or has an unusual character".to_owned());
+    }
+    Ok(token)
 }
 
 /// The text of a provider's error, without the "Generic … error" that `object_store` puts before it.

@@ -3,48 +3,41 @@
 //! It knows the formats and protocols of Amazon's and Google's logins, but does no I/O of its own.
 
 use std::collections::HashMap;
-use std::io::{self, Read};
-use std::process::{Command, Stdio};
-use std::thread;
 
 use bytes::Bytes;
 use object_store::ClientOptions;
 use object_store::client::HttpClient;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::time::Timestamp;
-use reqsign_core::{
-    CommandExecute, CommandOutput, Context, Env, FileRead, HttpSend, OsEnv, StaticEnv,
-};
+use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
 use ring::{digest, hmac};
 
-use crate::platform;
-use crate::storage::cloud::credentials::Expiry;
+use crate::runtime::variables::Variables;
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::{Expiry, program};
 use crate::storage::cloud::settings::Settings;
 use crate::types::error::with_causes;
 
-/// The surroundings in which `reqsign` works: this host, with these `variables`.
-pub(super) fn context(variables: HashMap<String, String>, http: impl HttpSend) -> Context {
+/// The surroundings in which `reqsign` works: this host, with the `variables` of the store. What it
+/// reads itself are the `shown` ones.
+pub(super) fn context(
+    variables: &Variables,
+    shown: HashMap<String, String>,
+    http: impl HttpSend,
+) -> Context {
     Context::new()
-        .with_env(StaticEnv { home_dir: OsEnv.home_dir(), envs: variables })
+        .with_env(StaticEnv { home_dir: variables.home(), envs: shown })
         .with_file_read(System)
-        .with_command_execute(System)
+        .with_command_execute(Programs(variables.clone()))
         .with_http_send(http)
         .with_crypto(System)
 }
 
-/// The variables of this process. As in the settings, white space around a value is dropped, and an
+/// The `variables` as text. As in the settings, white space around a value is dropped, and an
 /// empty value is unset. Otherwise `reqsign` would look for a file with an empty name.
-pub(super) fn environment() -> HashMap<String, String> {
-    let mut variables = HashMap::new();
-    for (name, value) in platform::variables() {
-        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
-            && !value.trim().is_empty()
-        {
-            variables.insert(name.to_owned(), value.trim().to_owned());
-        }
-    }
-    variables
+pub(super) fn environment(variables: &Variables) -> HashMap<String, String> {
+    let names = variables.iter().filter_map(|(name, _)| name.to_str());
+    names.filter_map(|name| Some((name.to_owned(), variables.get(name)?.to_owned()))).collect()
 }
 
 pub(super) fn expiry(end: Option<Timestamp>) -> Expiry {
@@ -62,7 +55,7 @@ pub(super) fn with_context(error: &reqsign_core::Error) -> String {
     text
 }
 
-/// The files, commands and hash functions of this host.
+/// The files and hash functions of this host.
 #[derive(Debug)]
 struct System;
 
@@ -77,7 +70,11 @@ impl FileRead for System {
     }
 }
 
-impl CommandExecute for System {
+/// Runs programs with these variables.
+#[derive(Debug)]
+struct Programs(Variables);
+
+impl CommandExecute for Programs {
     /// Runs a program that prints credentials, such as a profile's `credential_process`. A failing
     /// exit code is no error here, but a part of the output that `reqsign` judges. If this future
     /// is dropped, the program runs on.
@@ -86,60 +83,14 @@ impl CommandExecute for System {
         program: &'a str,
         args: &'a [&'a str],
     ) -> reqsign_core::Result<CommandOutput> {
-        let mut command = Command::new(program);
+        let mut command = self.0.command(program);
         command.args(args);
-
-        // The program may take long, and must not block the thread that renews leases.
-        let result = tokio::task::spawn_blocking(move || output_of(&mut command)).await;
-
-        let failed = |error: &dyn std::fmt::Display| {
+        let output = program::run(command).await.map_err(|error| {
             let message = format!("the credential process {program:?} cannot run: {error}");
             reqsign_core::Error::unexpected(message)
-        };
-        match result {
-            Ok(Ok(output)) => Ok(output),
-            Ok(Err(io_error)) => Err(failed(&io_error)),
-            // The task has panicked, or the runtime is shutting down.
-            Err(join_error) => Err(failed(&join_error)),
-        }
+        })?;
+        Ok(CommandOutput { status: output.status, stdout: output.stdout, stderr: output.stderr })
     }
-}
-
-/// As [`Command::output`], but it also works in a program that reaps all its children or ignores
-/// SIGCHLD, as many servers do.
-///
-/// The exit code is lost there. Like Python's `subprocess` we then assume a success, which is safe
-/// because the output must still be a valid set of credentials.
-fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
-    fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        // Both pipes are requested below, so there always is one.
-        if let Some(mut pipe) = pipe {
-            pipe.read_to_end(&mut bytes)?;
-        }
-        Ok(bytes)
-    }
-
-    let mut child =
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-
-    // Both pipes are read at once, or the child could block on the one that we are not reading.
-    let stderr_pipe = child.stderr.take();
-    let stderr_reader = thread::Builder::new().spawn(move || read_all(stderr_pipe));
-    let stdout = read_all(child.stdout.take());
-
-    // We report errors of the pipes only after the wait, so that no zombie is left behind.
-    let status = match child.wait() {
-        // A child that a signal has ended has no code. Any but zero makes `reqsign` report a
-        // failure, instead of reading output that may be cut short.
-        Ok(status) => status.code().unwrap_or(-1),
-        // Its exit code is lost.
-        Err(error) if platform::is_already_reaped(&error) => 0,
-        Err(error) => return Err(error),
-    };
-    // The join fails only if the reader has panicked. The credentials are in the other pipe.
-    let stderr = stderr_reader?.join().unwrap_or_else(|_| Ok(Vec::new()))?;
-    Ok(CommandOutput { status, stdout: stdout?, stderr })
 }
 
 /// Sends the requests of `reqsign` to token services and metadata services.

@@ -16,6 +16,7 @@
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use url::Url;
 
+use crate::runtime::variables::Variables;
 use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
     split_path, without_last_slash,
@@ -23,6 +24,9 @@ use crate::storage::cloud::location::{
 use crate::storage::cloud::settings::Settings;
 use crate::storage::urls::azure_domain;
 use crate::types::error::Result;
+
+/// The account that the emulator Azurite has by default.
+pub(in crate::storage::cloud) const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 
 const ENDPOINT: &str = "azure_storage_endpoint";
 
@@ -52,13 +56,13 @@ pub(in crate::storage::cloud) fn locate(
         Some(endpoint) => Some(parse_endpoint(url, endpoint)?),
         None => None,
     };
-    // For the emulator the builder ignores the endpoint, so the checks of the other branch do not
+    // The emulator has an address of its own, so the checks of the other branch do not
     // apply. `emulator_account` only makes sure that the endpoint names no other server. With
     // neither the emulator nor an endpoint, requests go to the account's host, and there is nothing
     // to check.
     let mut service = format!("https://{}", address.server);
     if settings.is_on("azure_storage_use_emulator") {
-        let emulator = emulator_account(url, endpoint.as_ref(), account)?;
+        let emulator = emulator_account(url, endpoint.as_ref(), account, settings.variables())?;
         address.server = server_of(&emulator);
         service = emulator.into();
     } else if let Some(endpoint) = endpoint {
@@ -168,17 +172,19 @@ fn account_and_server<'a>(
     (account, format!("{account}.blob.{domain}"))
 }
 
-/// The URL of the account that the builder uses in the emulator Azurite. The defaults here, for the
-/// address and the account, are the builder's own. With others, we would refuse an endpoint that
-/// does name the emulator in use.
+/// The URL of the account in the emulator Azurite, with the defaults of `object_store`.
 ///
 /// # Errors
-/// The `endpoint` is another server. The builder would ignore it, and silently keep the locks in
-/// the emulator.
-fn emulator_account(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<Url> {
-    let variable = std::env::var("AZURITE_BLOB_STORAGE_URL");
-    let emulator = parse_endpoint(url, variable.as_deref().unwrap_or("http://127.0.0.1:10000"))?;
-    let account = if account.is_empty() { "devstoreaccount1" } else { account };
+/// The `endpoint` is another server. To ignore it would silently keep the locks in the emulator.
+fn emulator_account(
+    url: &Url,
+    endpoint: Option<&Url>,
+    account: &str,
+    variables: &Variables,
+) -> Result<Url> {
+    let variable = variables.get("AZURITE_BLOB_STORAGE_URL");
+    let emulator = parse_endpoint(url, variable.unwrap_or("http://127.0.0.1:10000"))?;
+    let account = if account.is_empty() { EMULATOR_ACCOUNT } else { account };
     let mut with_account = emulator.clone();
     with_account.path_segments_mut().expect("an endpoint has a path").push(account);
 

@@ -14,7 +14,7 @@ use url::{Url, form_urlencoded};
 
 use crate::storage::cloud::aws_profile::Profile;
 use crate::storage::cloud::location::amazon::{self, GLOBAL_REGION};
-use crate::storage::cloud::settings::{Settings, variable};
+use crate::storage::cloud::settings::Settings;
 
 /// The name under which the service's logs show our use of a role, unless the user has chosen one.
 const SESSION_NAME: &str = "leaselock";
@@ -205,8 +205,8 @@ fn configured_endpoint(
     if profile.is_on("ignore_configured_endpoint_urls") && !settings.is_option(SETTING) {
         return Ok(None);
     }
-    match settings.get(SETTING).map(str::to_owned).or_else(|| variable("AWS_ENDPOINT_URL")) {
-        Some(endpoint) => Ok(Some(endpoint)),
+    match settings.get(SETTING).or(settings.variables().get("AWS_ENDPOINT_URL")) {
+        Some(endpoint) => Ok(Some(endpoint.to_owned())),
         None => Ok(profile.endpoint("sts")?.map(str::to_owned)),
     }
 }

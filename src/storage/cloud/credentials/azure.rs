@@ -1,0 +1,98 @@
+//! The login of Azure's command `az`.
+//!
+//! `object_store` can ask that command too. But it would pass on the variables of the process and
+//! not of the store, and would block the thread that renews leases until the command has ended.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use async_trait::async_trait;
+use object_store::azure::{AzureConfigKey, AzureCredential};
+use serde::Deserialize;
+
+use crate::runtime::variables::Variables;
+use crate::storage::cloud::credentials::{Expiry, Fetched, Source, program};
+use crate::storage::cloud::settings::Settings;
+use crate::storage::credentials::Occasion;
+
+/// The logins that `object_store` prefers to `azure_use_azure_cli`, each with the settings it needs.
+const STRONGER_LOGINS: [&[&str]; 6] = [
+    &[
+        "azure_fabric_token_service_url",
+        "azure_fabric_workload_host",
+        "azure_fabric_session_token",
+        "azure_fabric_cluster_identifier",
+    ],
+    &["azure_storage_token"],
+    &["azure_storage_account_key"],
+    &["azure_storage_client_id", "azure_storage_tenant_id", "azure_federated_token_file"],
+    &["azure_storage_client_id", "azure_storage_tenant_id", "azure_storage_client_secret"],
+    &["azure_storage_sas_key"],
+];
+
+const ARGUMENTS: [&str; 6] = [
+    "account",
+    "get-access-token",
+    "--output",
+    "json",
+    "--scope",
+    "https://storage.azure.com/.default",
+];
+
+pub(in crate::storage::cloud) struct AzureCommand {
+    variables: Variables,
+}
+
+/// What the command prints.
+#[derive(Deserialize)]
+struct Printed {
+    #[serde(rename = "accessToken")]
+    token: String,
+    /// Seconds since 1970. Versions before 2.54 print only a local time, without its zone.
+    expires_on: Option<u32>,
+}
+
+impl AzureCommand {
+    /// Returns `None` if the settings choose another login.
+    pub(in crate::storage::cloud) fn if_chosen(
+        settings: &Settings<AzureConfigKey>,
+    ) -> Option<Self> {
+        let is_complete = |login: &&[&str]| login.iter().all(|name| settings.get(name).is_some());
+        let is_chosen = match settings.get("azure_credential_type").unwrap_or("auto") {
+            "auto" => {
+                settings.is_on("azure_use_azure_cli") && !STRONGER_LOGINS.iter().any(is_complete)
+            }
+            named => named == "azure_cli",
+        };
+        is_chosen.then(|| Self { variables: settings.variables().clone() })
+    }
+}
+
+#[async_trait]
+impl Source<AzureCredential> for AzureCommand {
+    async fn fetch(&self, _: Occasion) -> Result<Fetched<AzureCredential>, String> {
+        // On Windows it is a batch file.
+        let mut command = self.variables.command(if cfg!(windows) { "cmd" } else { "az" });
+        if cfg!(windows) {
+            command.args(["/C", "az"]);
+        }
+        command.args(ARGUMENTS);
+
+        let output = program::run(command).await;
+        let output = output.map_err(|error| format!("the command `az` cannot run: {error}"))?;
+        if output.status != 0 {
+            let complaint = String::from_utf8_lossy(&output.stderr);
+            return Err(format!("the command `az` has failed: {}", complaint.trim()));
+        }
+
+        // The parser's message could quote the token.
+        let printed: Printed = serde_json::from_slice(&output.stdout)
+            .map_err(|_| "the command `az` prints no access token")?;
+        let expiry = match printed.expires_on {
+            Some(seconds) => Expiry::At((UNIX_EPOCH + Duration::from_secs(seconds.into())).into()),
+            None => Expiry::Unknown,
+        };
+        let token = super::checked_token(printed.token)?;
+        Ok(Fetched { credentials: Arc::new(AzureCredential::BearerToken(token)), expiry })
+    }
+}

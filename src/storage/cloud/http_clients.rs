@@ -1,0 +1,162 @@
+//! Makes the plain HTTP clients of one store, with its proxy and its root certificates.
+//!
+//! Left to itself, the client of `object_store` finds both by the variables of the process. A store
+//! may have [variables](Variables) of its own, so we always tell the client what to use.
+
+use std::sync::Arc;
+
+use http::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+use object_store::client::{ClientConfigKey, HttpClient, HttpConnector, ReqwestConnector};
+use object_store::{Certificate, ClientOptions};
+
+use crate::runtime::variables::Variables;
+use crate::storage::cloud::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
+use crate::storage::cloud::settings::means_on;
+use crate::storage::options::OpenOptions;
+use crate::types::error::Result;
+
+/// Why no client can be made for HTTPS.
+pub(super) const NO_ROOTS: &str = "this host has no root certificates, which HTTPS needs";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct HttpClients {
+    variables: Variables,
+    /// The caller's, which are trusted beside the system's.
+    own_roots: Arc<[Certificate]>,
+}
+
+/// What the requests of a client need.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Route {
+    /// Decides which of the variables names the proxy.
+    pub(super) is_https: bool,
+    pub(super) roots: SystemRoots,
+}
+
+impl HttpClients {
+    /// # Errors
+    /// The caller's root certificates are invalid.
+    pub(super) fn new(options: &OpenOptions) -> Result<Self> {
+        let own_roots = certificates::parse(&options.root_certificates)?.into();
+        Ok(Self { variables: options.variables.clone(), own_roots })
+    }
+
+    pub(super) fn variables(&self) -> &Variables {
+        &self.variables
+    }
+
+    /// Makes a client, which has no connections yet.
+    ///
+    /// # Errors
+    /// The options are invalid, or the route needs root certificates and there are none.
+    pub(super) fn make(
+        &self,
+        options: &ClientOptions,
+        route: Route,
+    ) -> object_store::Result<HttpClient> {
+        // rustls needs a provider of cryptography for the process. This fails if the program has
+        // chosen one already, which then stays.
+        #[cfg(feature = "ring")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+
+        let options = self.with_proxy(options.clone(), route.is_https);
+        let options = self.with_roots(options, route.roots)?;
+        ReqwestConnector::default().connect(&options)
+    }
+
+    /// The host and port of the proxy that the variables choose for `uri`. `None` means a direct
+    /// connection: no such variable is set, or `NO_PROXY` lists the host.
+    pub(super) fn proxy_for(&self, uri: &Uri) -> Option<String> {
+        let proxy = self.proxy(uri.scheme_str() == Some("https"))?;
+        let matcher = Matcher::builder().all(proxy).no(self.proxy_excludes()).build();
+        matcher.intercept(uri)?.uri().authority().map(ToString::to_string)
+    }
+
+    fn with_proxy(&self, options: ClientOptions, is_https: bool) -> ClientOptions {
+        if options.get_config_value(&ClientConfigKey::ProxyUrl).is_some() {
+            return options;
+        }
+        match self.proxy(is_https) {
+            Some(proxy) => options.with_proxy_url(proxy).with_proxy_excludes(self.proxy_excludes()),
+            None => without_proxy(options),
+        }
+    }
+
+    /// The proxy in the variables, by the rules that the client has for those of the process.
+    fn proxy(&self, is_https: bool) -> Option<String> {
+        // In a CGI program, whoever sends the header `Proxy` sets HTTP_PROXY.
+        if self.variables.exact("REQUEST_METHOD").is_some() {
+            return None;
+        }
+        let for_scheme = if is_https { "HTTPS_PROXY" } else { "HTTP_PROXY" };
+        let candidates = [for_scheme, "ALL_PROXY"].map(|name| self.in_either_case(name));
+        let proxy = candidates.into_iter().flatten().find(|address| is_proxy_address(address))?;
+        Some(if proxy.contains("://") { proxy.to_owned() } else { format!("http://{proxy}") })
+    }
+
+    fn proxy_excludes(&self) -> &str {
+        self.in_either_case("NO_PROXY").unwrap_or_default()
+    }
+
+    fn in_either_case(&self, name: &str) -> Option<&str> {
+        self.variables.exact(name).or_else(|| self.variables.exact(&name.to_ascii_lowercase()))
+    }
+
+    fn with_roots(
+        &self,
+        options: ClientOptions,
+        wanted: SystemRoots,
+    ) -> object_store::Result<ClientOptions> {
+        let is_on = |key| options.get_config_value(&key).is_some_and(|value| means_on(&value));
+        if wanted == SystemRoots::None || is_on(ClientConfigKey::AllowInvalidCertificates) {
+            return Ok(options.with_no_system_certificates(true));
+        }
+        let reads_files = ROOTS_ARE_FILES && !is_on(ClientConfigKey::NoSystemCertificates);
+
+        let mut options = options;
+        let mut roots = self.own_roots.to_vec();
+        if reads_files {
+            roots.extend(RootFiles::read(&self.variables, wanted));
+            let of_proxy = options.get_config_value(&ClientConfigKey::ProxyCaCertificate);
+            if roots.is_empty() && of_proxy.is_none() {
+                return Err(object_store::Error::Generic { store: "TLS", source: NO_ROOTS.into() });
+            }
+            options = options.with_no_system_certificates(true);
+        }
+        Ok(roots.into_iter().fold(options, ClientOptions::with_root_certificate))
+    }
+}
+
+/// `object_store` has no switch for direct connections. But a proxy in the options replaces those
+/// of the environment, so we name one, and exempt all names and addresses from it.
+pub(super) fn without_proxy(options: ClientOptions) -> ClientOptions {
+    options.with_proxy_url("http://unused.invalid").with_proxy_excludes("*,0.0.0.0/0,::/0")
+}
+
+/// The client ignores a variable with any other value.
+fn is_proxy_address(text: &str) -> bool {
+    let matcher = Matcher::builder().all(text).build();
+    matcher.intercept(&Uri::from_static("http://example.invalid/")).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_choose_the_proxy_by_scheme_and_host() {
+        let proxy = |uri, variables: &[(&str, &str)]| {
+            let variables = variables.iter().map(|&(name, value)| (name.into(), value.into()));
+            let clients = HttpClients { variables: Variables::new(variables), ..<_>::default() };
+            clients.proxy_for(&Uri::from_static(uri)).unwrap_or_default()
+        };
+        let both = [("https_proxy", "user:secret@secure:1"), ("ALL_PROXY", "http://any:2")];
+        assert_eq!(proxy("https://store", &both), "secure:1");
+        assert_eq!(proxy("http://store", &both), "any:2");
+        assert_eq!(proxy("http://store", &[("HTTP_PROXY", "ftp://a"), both[1]]), "any:2");
+        assert_eq!(proxy("http://store", &[("HTTP_PROXY", ""), both[0]]), "");
+        assert_eq!(proxy("http://a.store", &[("no_proxy", "store"), both[1]]), "");
+        assert_eq!(proxy("http://store", &[("REQUEST_METHOD", "GET"), both[1]]), "");
+    }
+}
