@@ -29,8 +29,10 @@
 
 mod errors;
 mod fence;
+mod headers;
 mod objects;
 mod requests;
 
 pub use crate::fencing::fence::{Claimed, Fence};
+pub use crate::fencing::headers::header;
 pub use crate::fencing::objects::{Object, Objects};

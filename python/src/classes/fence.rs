@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leaselock::fencing;
 use leaselock::object_store::{Attribute, Attributes};
-use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
+use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tokio::sync::Mutex;
@@ -18,43 +18,22 @@ use crate::calls::call::Call;
 use crate::convert::{errors, values};
 use crate::interpreter::forks::ForkLocal;
 
-/// The HTTP headers that an object can have.
-const HEADERS: [(&str, Attribute); 5] = [
-    ("Cache-Control", Attribute::CacheControl),
-    ("Content-Disposition", Attribute::ContentDisposition),
-    ("Content-Encoding", Attribute::ContentEncoding),
-    ("Content-Language", Attribute::ContentLanguage),
-    ("Content-Type", Attribute::ContentType),
-];
-
 /// Converts the arguments `headers` and `metadata` of `Guard.fence`.
 ///
 /// # Errors
-/// A header is not one of [`HEADERS`].
+/// Objects have no such header.
 pub(super) fn object_attributes(
     headers: BTreeMap<String, String>,
     metadata: BTreeMap<String, String>,
 ) -> PyResult<Attributes> {
     let mut attributes = Attributes::new();
     for (name, value) in headers {
-        attributes.insert(header_attribute(&name)?, value.into());
+        attributes.insert(fencing::header(&name).map_err(errors::from_library)?, value.into());
     }
     for (name, value) in metadata {
         attributes.insert(Attribute::Metadata(name.into()), value.into());
     }
     Ok(attributes)
-}
-
-fn header_attribute(name: &str) -> PyResult<Attribute> {
-    for (header, attribute) in HEADERS {
-        if header.eq_ignore_ascii_case(name) {
-            return Ok(attribute);
-        }
-    }
-
-    let known = HEADERS.map(|(header, _)| header).join(", ");
-    let message = format!("objects have no header {name:?}, but {known}; use metadata for others");
-    Err(PyValueError::new_err(message))
 }
 
 /// Says why `what` cannot be pickled, and what to do instead.
