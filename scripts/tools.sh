@@ -69,6 +69,15 @@ install_node() {
     from_conda node nodejs==22.22.3
 }
 
+# The oldest release line of Node.js that our package supports, and the current one.
+install_oldest_node() {
+    from_conda node-20 nodejs==20.20.2
+}
+
+install_current_node() {
+    from_conda node-26 nodejs==26.10.0
+}
+
 # Installs packages of npm in target/FOLDER, where `require` then finds them.
 from_npm() { # folder packages…
     local folder=$repository/target/$1
