@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# Builds and tests the package. LEASELOCK_ADDON is the native part (default: a new build), and LEASELOCK_COMMAND the
+# command. Uses the stores in the variables of localstack/env.sh.
+#
+#   node/check.sh               lints the package, and tests it on the oldest and on the current Node.js
+#   node/check.sh --build       only builds it, so that `require("./node")` works
+#   node/check.sh --javascript  only builds dist/, which needs no Rust
+set -euo pipefail
+cd "$(dirname "$0")"
+# shellcheck source-path=SCRIPTDIR source=../scripts/tools.sh
+. ../scripts/tools.sh
+
+mode=${1-}
+case $mode in
+    '' | --build | --javascript) ;;
+    *)
+        echo "usage: node/check.sh [--build | --javascript]" >&2
+        exit 64
+        ;;
+esac
+
+# A release also builds dist/ on macOS and Windows, where the host's npm has to do.
+if [[ $mode != --javascript ]] || ! command -v npm >/dev/null; then
+    install_current_node
+fi
+
+wanted=$(cksum <package-lock.json)
+if ! is_installed node_modules "$wanted"; then
+    echo "installing the tools of node/package.json"
+    npm ci --ignore-scripts --no-audit --no-fund --no-update-notifier --loglevel=error
+    mark_installed node_modules "$wanted"
+fi
+npm run --silent build
+[[ $mode != --javascript ]] || exit 0
+
+addon=${LEASELOCK_ADDON:-}
+if [[ -z $addon ]]; then
+    cargo build -p leaselock-node
+    addon=${CARGO_TARGET_DIR:-$repository/target}/debug/libleaselock_node.so
+fi
+# Writing into the file would crash a process that has loaded it.
+rm -f leaselock.node
+cp "$addon" leaselock.node
+[[ $mode != --build ]] || exit 0
+
+npm run --silent lint
+npx tsc --project test
+
+for install in install_oldest_node install_current_node; do
+    (
+        "$install"
+        echo "-- Node.js $(node --version)"
+        # The tests mostly wait, so more of them can run at once than there are cores.
+        node --test --test-concurrency=6 --test-reporter=dot test/*.test.mjs
+    )
+done

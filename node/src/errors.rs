@@ -1,0 +1,48 @@
+//! Errors on their way to JavaScript.
+//!
+//! An error of napi-rs has only a message, so ours carry JSON in it. `ts/errors.ts` makes the real
+//! error from that, with its class, its properties and the caller's stack.
+
+use leaselock::{Error, ErrorKind};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// An error of the library. Its message includes the causes and the hint.
+pub(crate) fn from_library(error: Error) -> napi::Error {
+    let details = match error.kind() {
+        ErrorKind::Busy => json!({ "holder": error.holder() }),
+        ErrorKind::Lost => {
+            json!({ "reason": error.loss_reason().map_or(RELEASED, |reason| reason.as_str()) })
+        }
+        ErrorKind::GaveUp => json!({
+            "attempts": error.lock_info().map_or(0, |info| info.attempts),
+            "last_failure": error.lock_info().and_then(|info| info.last_failure()),
+        }),
+        _ => json!({}),
+    };
+    let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+    encode(error.kind(), &format!("{error:#}{hint}"), details)
+}
+
+/// The reason of a `LostError` for a lease that this program has ended.
+pub(crate) const RELEASED: &str = "released";
+
+/// A `LostError`.
+pub(crate) fn lost(message: &str, reason: &str) -> napi::Error {
+    encode(ErrorKind::Lost, message, json!({ "reason": reason }))
+}
+
+/// An error that the binding has found itself.
+pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> napi::Error {
+    from_library(Error::new(kind, message))
+}
+
+/// The JSON text of a report, for `fromJson` in `ts/info.ts`.
+pub(crate) fn to_json(report: &impl Serialize) -> napi::Result<String> {
+    serde_json::to_string(report).map_err(|error| new(ErrorKind::Internal, error.to_string()))
+}
+
+fn encode(kind: ErrorKind, message: &str, details: Value) -> napi::Error {
+    let error = json!({ "kind": kind.as_str(), "message": message, "details": details });
+    napi::Error::from_reason(error.to_string())
+}

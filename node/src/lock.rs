@@ -1,0 +1,130 @@
+//! [`Lock`]: one class for everything that is acquired and gives a guard.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use leaselock::MultiLock;
+use leaselock::quorum::QuorumLock;
+use napi::bindgen_prelude::ClassInstance;
+use napi_derive::napi;
+
+use crate::call::Call;
+use crate::guard::{Guard, Hold};
+use crate::store::Store;
+use crate::{errors, options};
+
+/// A lock of the library.
+#[derive(Clone)]
+enum AnyLock {
+    /// A plain lock, one side of a read-write lock, or permits of a semaphore.
+    Single(leaselock::Lock),
+    Multi(MultiLock),
+    Quorum(QuorumLock),
+}
+
+impl AnyLock {
+    async fn acquire(&self, timeout: Option<Duration>) -> leaselock::Result<Hold> {
+        match self {
+            Self::Single(lock) => lock.acquire_timeout(timeout).await.map(Hold::Lock),
+            Self::Multi(locks) => locks.acquire_timeout(timeout).await.map(Hold::Multi),
+            Self::Quorum(lock) => lock.acquire_timeout(timeout).await.map(Hold::Lock),
+        }
+    }
+}
+
+/// In all constructors, `options` is the JSON text of the options that every primitive takes.
+#[napi]
+pub struct Lock {
+    lock: AnyLock,
+    /// A lock for each record that an acquisition may write to, for the cleanup after an abort.
+    records: Vec<leaselock::Lock>,
+}
+
+impl Lock {
+    fn single(lock: leaselock::Lock, options: &str) -> napi::Result<Self> {
+        let lock = lock.options(options::lease_options(options)?);
+        Ok(Self { records: vec![lock.clone()], lock: AnyLock::Single(lock) })
+    }
+}
+
+#[napi]
+impl Lock {
+    /// A plain lock.
+    #[napi(factory, catch_unwind)]
+    pub fn plain(store: &Store, name: String, options: String) -> napi::Result<Self> {
+        Self::single(store.inner.lock(name), &options)
+    }
+
+    /// A read-write lock, to be held as a reader.
+    #[napi(factory, catch_unwind)]
+    pub fn reader(store: &Store, name: String, options: String) -> napi::Result<Self> {
+        Self::single(store.inner.rwlock(name).reader(), &options)
+    }
+
+    /// A read-write lock, to be held as the writer.
+    #[napi(factory, catch_unwind)]
+    pub fn writer(store: &Store, name: String, options: String) -> napi::Result<Self> {
+        Self::single(store.inner.rwlock(name).writer(), &options)
+    }
+
+    /// Some permits of a semaphore.
+    #[napi(factory, catch_unwind)]
+    pub fn permits(
+        store: &Store,
+        name: String,
+        limit: u32,
+        permits: u32,
+        options: String,
+    ) -> napi::Result<Self> {
+        Self::single(store.inner.semaphore(name, limit).permits(permits), &options)
+    }
+
+    /// Several locks, all or none.
+    #[napi(factory, catch_unwind)]
+    pub fn all(store: &Store, names: Vec<String>, options: String) -> napi::Result<Self> {
+        let records = names.iter().map(|name| store.inner.lock(name)).collect();
+        let locks = store.inner.lock_all(names).options(options::lease_options(&options)?);
+        Ok(Self { lock: AnyLock::Multi(locks), records })
+    }
+
+    /// A lock on a majority of several stores.
+    #[napi(factory, catch_unwind)]
+    pub fn on_quorum(quorum: &Quorum, name: String, options: String) -> napi::Result<Self> {
+        let records = quorum.stores.iter().map(|store| store.lock(&name)).collect();
+        let lock = quorum.inner.lock(name).options(options::lease_options(&options)?);
+        Ok(Self { lock: AnyLock::Quorum(lock), records })
+    }
+
+    /// Results in a `Guard`. A timeout of zero tries once, and none waits forever.
+    #[napi(catch_unwind)]
+    pub fn acquire(&self, timeout_ms: Option<f64>) -> Call {
+        let lock = self.lock.clone();
+        let acquire = async move {
+            let hold = lock.acquire(timeout_ms.map(options::duration)).await;
+            hold.map(Guard::new).map_err(errors::from_library)
+        };
+
+        let records = self.records.clone();
+        Call::new(acquire).with_cleanup(async move {
+            join_all(records.iter().map(leaselock::Lock::flush)).await;
+        })
+    }
+}
+
+/// Several independent stores.
+#[napi]
+pub struct Quorum {
+    inner: leaselock::quorum::Quorum,
+    stores: Vec<leaselock::Store>,
+}
+
+#[napi]
+impl Quorum {
+    /// Fails if the stores do not form a quorum.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(stores: Vec<ClassInstance<'_, Store>>) -> napi::Result<Self> {
+        let stores: Vec<_> = stores.iter().map(|store| (*store.inner).clone()).collect();
+        let inner = leaselock::quorum::Quorum::new(stores.clone()).map_err(errors::from_library)?;
+        Ok(Self { inner, stores })
+    }
+}

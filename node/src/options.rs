@@ -1,0 +1,64 @@
+//! Reads the options that `ts/arguments.ts` has checked and written as JSON.
+//!
+//! An absent option keeps its default, so the defaults and the ranges exist only in the library.
+
+use std::time::Duration;
+
+use leaselock::{ErrorKind, LockOptions, Payload};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::errors;
+
+/// Reads the fields of `T`, and ignores all others.
+pub(crate) fn parse<T: DeserializeOwned>(json: &str) -> napi::Result<T> {
+    serde_json::from_str(json)
+        .map_err(|error| errors::new(ErrorKind::InvalidOptions, error.to_string()))
+}
+
+/// A number of milliseconds, which is not negative. What is too long becomes the longest duration.
+pub(crate) fn duration(ms: f64) -> Duration {
+    Duration::try_from_secs_f64(ms / 1000.0).unwrap_or(Duration::MAX)
+}
+
+pub(crate) fn payload(json: &str) -> napi::Result<Payload> {
+    Payload::from_json_str(json).map_err(errors::from_library)
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LeaseOptions {
+    ttl_ms: Option<f64>,
+    renew_every_ms: Option<f64>,
+    auto_renew: Option<bool>,
+    max_hold_ms: Option<f64>,
+    heartbeat_every_ms: Option<f64>,
+    owner: Option<String>,
+    note: Option<String>,
+    identity: Option<String>,
+    /// JSON text, so that a payload of `null` differs from none.
+    payload: Option<String>,
+    fair: Option<bool>,
+    store_clock: Option<bool>,
+    local_handoff: Option<bool>,
+}
+
+/// The options that every primitive takes.
+pub(crate) fn lease_options(json: &str) -> napi::Result<LockOptions> {
+    let given: LeaseOptions = parse(json)?;
+
+    let mut options = LockOptions::new();
+    options.ttl = given.ttl_ms.map(duration);
+    options.renew_every = given.renew_every_ms.map(duration);
+    options.auto_renew = given.auto_renew.unwrap_or(options.auto_renew);
+    options.max_hold = given.max_hold_ms.map(duration);
+    options.heartbeat_every = given.heartbeat_every_ms.map(duration);
+    options.owner = given.owner;
+    options.note = given.note;
+    options.identity = given.identity;
+    options.payload = given.payload.as_deref().map(payload).transpose()?;
+    options.fair = given.fair.unwrap_or(options.fair);
+    options.store_clock = given.store_clock.unwrap_or(options.store_clock);
+    options.local_handoff = given.local_handoff.unwrap_or(options.local_handoff);
+    Ok(options)
+}

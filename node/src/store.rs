@@ -1,0 +1,101 @@
+//! [`Store`], and the [`StoreBuilder`] that opens one.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use leaselock::ErrorKind;
+use napi_derive::napi;
+use serde::Deserialize;
+
+use crate::call::Call;
+use crate::credentials::{self, Provider};
+use crate::{errors, options, thread};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct OpenOptions {
+    storage_options: BTreeMap<String, String>,
+    env: BTreeMap<String, String>,
+    prefix: Option<String>,
+    check: Option<bool>,
+}
+
+/// The library's builder, which `open` uses up.
+#[napi]
+pub struct StoreBuilder {
+    builder: Option<leaselock::StoreBuilder>,
+}
+
+#[napi]
+impl StoreBuilder {
+    /// `options` is the JSON text of `OpenOptions`.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(url: String, options: String) -> napi::Result<Self> {
+        let options: OpenOptions = options::parse(&options)?;
+        // In workers, Jest and Bun, `process.env` is not the environment of the process.
+        let mut builder = leaselock::Store::builder(url)
+            .options(options.storage_options)
+            .environment(options.env);
+        if let Some(prefix) = options.prefix {
+            builder = builder.prefix(prefix);
+        }
+        if let Some(check) = options.check {
+            builder = builder.check_preconditions(check);
+        }
+        Ok(Self { builder: Some(builder) })
+    }
+
+    /// Whether the store needs certificates, and the system has none.
+    #[napi(catch_unwind)]
+    pub fn lacks_root_certificates(&self) -> bool {
+        self.builder.as_ref().is_some_and(leaselock::StoreBuilder::lacks_root_certificates)
+    }
+
+    /// Trusts these certificates beside those of the system.
+    #[napi(catch_unwind)]
+    pub fn root_certificates(&mut self, pem: String) {
+        self.builder = self.builder.take().map(|builder| builder.root_certificates(pem));
+    }
+
+    /// Gets credentials from `provider`. Equal ids stand for the same function of the program.
+    #[napi(catch_unwind)]
+    pub fn credentials(&mut self, id: String, provider: Provider) {
+        let callback = credentials::callback_of(id, provider);
+        self.builder = self.builder.take().map(|builder| builder.credentials(callback));
+    }
+
+    /// Blocks while the library reads its configuration files. It sends no request.
+    #[napi(catch_unwind)]
+    pub fn open(&mut self) -> napi::Result<Store> {
+        let used = || errors::new(ErrorKind::Internal, "the builder has been used");
+        let opening = self.builder.take().ok_or_else(used)?.open();
+        let store = Rc::new(leaselock::block_on(opening).map_err(errors::from_library)?);
+        thread::shut_down_at_end(&store);
+        Ok(Store { inner: store })
+    }
+}
+
+/// The library's store. The classes that need one take it as an argument of their constructors.
+#[napi]
+pub struct Store {
+    pub(crate) inner: Rc<leaselock::Store>,
+}
+
+#[napi]
+impl Store {
+    /// The URL, without credentials and options.
+    #[napi(catch_unwind)]
+    pub fn url(&self) -> String {
+        self.inner.url().to_owned()
+    }
+
+    /// Releases all locks and ends all waits.
+    #[napi(catch_unwind)]
+    pub fn shutdown(&self) -> Call {
+        let store = Rc::clone(&self.inner);
+        Call::new(async move {
+            store.shutdown().await;
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,71 @@
+// Turns an asynchronous operation of the addon into a promise. src/call.rs explains why this thread polls it.
+
+import { attempt } from "./errors.js";
+import type { NativeCall } from "./native.js";
+
+interface Waiting {
+  /** An abort drops the operation, and rejects with the signal's reason. */
+  signal?: AbortSignal | undefined;
+  /** Lets the process end while the operation is pending. */
+  isWeak?: boolean;
+}
+
+/**
+ * Starts an operation before it returns, and waits for its result.
+ *
+ * The stack of an error shows only callers that are suspended in an `await`, so write `return await call(…)`.
+ */
+export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Waiting = {}): Promise<T> {
+  if (signal?.aborted) throw signal.reason;
+  const operation = attempt(start);
+
+  let wake = () => {};
+  const listener = () => wake();
+  const stopListening = onAbort(signal, listener);
+  try {
+    attempt(() => (isWeak ? operation.listenWeakly(listener) : operation.listen(listener)));
+
+    let isCancelled = false;
+    for (;;) {
+      if (!isCancelled && signal?.aborted) {
+        isCancelled = true;
+        attempt(() => operation.cancel());
+      }
+      const ready = attempt(() => operation.poll());
+      if (ready && isCancelled) throw signal?.reason;
+      if (ready) return ready[0];
+
+      await new Promise<void>((resolve) => {
+        wake = resolve;
+      });
+    }
+  } finally {
+    stopListening();
+    operation.close();
+  }
+}
+
+/** Our listeners of each signal. */
+const listenersOf = new WeakMap<AbortSignal, Set<() => void>>();
+
+function notifyListeners(this: AbortSignal): void {
+  for (const listener of listenersOf.get(this) ?? []) listener();
+}
+
+/**
+ * Calls `listener` when `signal` aborts, and returns a function that ends that.
+ *
+ * A server may give one signal to all of its calls. They share one real listener, because Node.js warns of more than ten.
+ */
+export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
+  if (!signal) return () => {};
+
+  const listeners = listenersOf.get(signal) ?? new Set();
+  listenersOf.set(signal, listeners);
+  if (listeners.size === 0) signal.addEventListener("abort", notifyListeners);
+  listeners.add(listener);
+
+  return () => {
+    if (listeners.delete(listener) && listeners.size === 0) signal.removeEventListener("abort", notifyListeners);
+  };
+}

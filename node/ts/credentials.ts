@@ -1,0 +1,50 @@
+// Lets the library get credentials from a function of the program.
+
+import { checkText, invalid } from "./arguments.js";
+import type { NativeCredentialsRequest, NativeStoreBuilder } from "./native.js";
+
+/** What the credential providers of the AWS SDK return. */
+export interface AwsCredentials {
+  accessKeyId: string;
+  secretAccessKey: string;
+  sessionToken?: string | undefined;
+  /** The function is called again shortly before this time. */
+  expiration?: Date | undefined;
+}
+
+/** Copies of the package share the addon, so their ids must differ. */
+const COPY = Math.random();
+const ids = new WeakMap<object, string>();
+let count = 0;
+
+/** @internal */
+export function useCredentials(builder: NativeStoreBuilder, provider: () => unknown): void {
+  const id = ids.get(provider) ?? `${COPY}/${count++}`;
+  ids.set(provider, id);
+  builder.credentials(id, (request) => void answer(request, provider));
+}
+
+/** Never rejects, because nobody could catch that. */
+async function answer(request: NativeCredentialsRequest, provider: () => unknown): Promise<void> {
+  try {
+    request.resolve(toJson(await provider()));
+  } catch (error) {
+    const { message } = Object(error);
+    request.reject(typeof message === "string" ? message : "the function `credentials` has failed");
+  }
+}
+
+function toJson(credentials: unknown): string {
+  const { accessKeyId, secretAccessKey, sessionToken, expiration } = Object(credentials);
+  const expiresAt = expiration?.getTime?.();
+  if (expiration != null && !Number.isFinite(expiresAt)) {
+    invalid("the expiration of the credentials", "a valid Date", expiration);
+  }
+
+  return JSON.stringify({
+    accessKeyId: checkText(accessKeyId, "the accessKeyId of the credentials"),
+    secretAccessKey: checkText(secretAccessKey, "the secretAccessKey of the credentials"),
+    sessionToken: sessionToken ? checkText(sessionToken, "the sessionToken of the credentials") : undefined,
+    expiresAt: expiresAt === undefined ? undefined : Math.max(expiresAt, 0),
+  });
+}

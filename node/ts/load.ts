@@ -1,0 +1,106 @@
+// Finds the addon. npm installs it as an optional dependency, in a package for the host's platform.
+
+/** `build.mjs` fills this in. */
+declare const PACKAGE_VERSION: string;
+
+/** The version of this package. */
+export const version: string = PACKAGE_VERSION;
+
+// Each name is spelt out, so that bundlers and tools that trace a program's files find it. They tolerate a missing
+// package only inside `try`.
+function requirePlatformPackage(name: string): unknown {
+  try {
+    switch (name) {
+      case "leaselock-linux-x64-gnu":
+        return require("leaselock-linux-x64-gnu");
+      case "leaselock-linux-arm64-gnu":
+        return require("leaselock-linux-arm64-gnu");
+      case "leaselock-darwin-arm64":
+        return require("leaselock-darwin-arm64");
+      case "leaselock-win32-x64-msvc":
+        return require("leaselock-win32-x64-msvc");
+      default:
+        return undefined;
+    }
+  } catch (error) {
+    return error;
+  }
+}
+
+/** The addon of a checkout, or one that the user has built for another platform. */
+function requireOwnBuild(): unknown {
+  try {
+    return require("../leaselock.node");
+  } catch (error) {
+    return error;
+  }
+}
+
+interface Versioned {
+  version(): string;
+}
+
+function isAddon(loaded: unknown): loaded is Versioned {
+  return typeof (loaded as Partial<Versioned> | undefined)?.version === "function";
+}
+
+/** Loads the addon, or throws an error that says what to do. */
+export function load(): unknown {
+  const suffix = { linux: "-gnu", win32: "-msvc" }[process.platform as string] ?? "";
+  const name = `leaselock-${process.platform}-${process.arch}${suffix}`;
+
+  const published = requirePlatformPackage(name);
+  const addon = isAddon(published) ? published : requireOwnBuild();
+  if (!isAddon(addon)) {
+    const failure = isMissing(addon) ? published : addon;
+    throw new Error(`leaselock cannot load its native addon: ${explain(name, failure)}`, { cause: failure });
+  }
+  if (addon.version() !== version) {
+    throw new Error(
+      `leaselock ${version} has found its native addon in version ${addon.version()}. Install ${name}@${version}.`,
+    );
+  }
+  return addon;
+}
+
+function isMissing(failure: unknown): boolean {
+  const { code, message } = Object(failure);
+  return code === "MODULE_NOT_FOUND" || /^Cannot find (module|package)/.test(message);
+}
+
+/** `failure` is what `require` has thrown or returned, and undefined if no package exists for the platform. */
+function explain(name: string, failure: unknown): string {
+  const ownBuild = "or build the addon from the source, and copy it to leaselock.node in the package's folder.";
+  const bundlers =
+    "If you bundle your program, leave leaselock out of the bundle (esbuild: --external:leaselock, " +
+    "Next.js: serverExternalPackages) and install it beside that, or use esbuild's --loader:.node=copy.";
+
+  if (failure === undefined) {
+    return `there is none for ${process.platform} on ${process.arch}. Use another platform, ${ownBuild}`;
+  }
+  if (usesMusl()) {
+    return `it needs glibc, and this Linux has musl, as Alpine does. Use an image such as node:slim, ${ownBuild}`;
+  }
+  if (isMissing(failure)) {
+    return (
+      `the package ${name} is not installed. It is an optional dependency, so do not install with --omit=optional, ` +
+      `and do not copy node_modules from another platform. ${bundlers}`
+    );
+  }
+
+  const { message } = Object(failure);
+  if (typeof message !== "string") {
+    return `a bundler has replaced ${name} with something else. ${bundlers}`;
+  }
+  const glibc = /GLIBC_([\d.]+)' not found/.exec(message);
+  if (glibc) {
+    return `it needs glibc ${glibc[1]} or later. Use a newer Linux, ${ownBuild}`;
+  }
+  return `${message}. ${bundlers}`;
+}
+
+/** This is slow, so it only serves to explain a failure. */
+function usesMusl(): boolean {
+  const { header, sharedObjects } = Object(process.platform === "linux" ? process.report?.getReport() : undefined);
+  return !header?.glibcVersionRuntime && sharedObjects?.some((file: string) => file.includes("musl")) === true;
+}

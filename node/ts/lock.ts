@@ -1,0 +1,89 @@
+// Locks of every kind: plain, for readers and writers, permits of a semaphore, several at once, and on a quorum.
+
+import { checkFunction, checkOptions, checkSignal, nativeTimeout } from "./arguments.js";
+import { call } from "./call.js";
+import { BusyError } from "./errors.js";
+import { type Guard, guardOf, type OwnedGuard, ownedGuardOf } from "./guard.js";
+import { Lease } from "./lease.js";
+import type { NativeLock, NativeStore } from "./native.js";
+import { CALL_OPTIONS, type CallOptions } from "./options.js";
+
+/** @internal */
+export interface LockParts {
+  name: string;
+  native: NativeLock;
+  stores: readonly NativeStore[];
+  timeoutMs: number | undefined;
+}
+
+/**
+ * A lock, which a `Store` or a `Quorum` makes. Any number of calls can use it at the same time, and they exclude each
+ * other just as other processes do. It is not reentrant: work that asks for its own lock waits for itself.
+ *
+ * Waiting for a lock keeps the process alive, and holding one does not.
+ */
+export class Lock {
+  /** The lock's name. For `lockAll`, the names with commas between them. */
+  readonly name: string;
+  readonly #parts: LockParts;
+
+  /** @internal */
+  constructor(parts: LockParts) {
+    this.name = parts.name;
+    this.#parts = parts;
+  }
+
+  /**
+   * Acquires the lock, runs `work`, releases the lock, and returns what the work has returned.
+   *
+   * ```ts
+   * await store.lock("etl/nightly").run(async ({ signal, token }) => {
+   *   await rebuild({ signal, token });
+   * }, { timeoutMs: 5_000 });
+   * ```
+   *
+   * After a loss or an abort, `guard.signal` tells the work to stop, and `run` waits until it has. If the work throws,
+   * the next holder's `previous` says "failed" with the error's name, and `run` rejects with that error.
+   *
+   * @throws {BusyError} The timeout has passed, and the work has not run.
+   * @throws {LostError} The lease was lost during the work, which may have overlapped with another holder's.
+   */
+  async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
+    checkFunction(work, "the work of run()");
+    const lease = await this.acquireLease(checkOptions(options, CALL_OPTIONS, "run()"));
+    const result = await lease.perform(() => work(guardOf(lease)));
+    await lease.release();
+    return result;
+  }
+
+  /**
+   * Waits for the lock, and returns a guard that you must release. Prefer `run`, which cannot forget that.
+   *
+   * ```ts
+   * await using guard = await store.lock("report").acquire();
+   * ```
+   *
+   * @throws {BusyError} The timeout has passed.
+   */
+  async acquire(options?: CallOptions): Promise<OwnedGuard> {
+    return ownedGuardOf(await this.acquireLease(checkOptions(options, CALL_OPTIONS, "acquire()")));
+  }
+
+  /** As `acquire`, but returns null if the lock is busy. `await using` accepts that. */
+  async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
+    const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");
+    try {
+      return ownedGuardOf(await this.acquireLease({ signal, timeoutMs: 0 }));
+    } catch (error) {
+      if (error instanceof BusyError && error !== signal?.reason) return null;
+      throw error;
+    }
+  }
+
+  /** @internal */
+  protected async acquireLease({ signal, timeoutMs = this.#parts.timeoutMs }: CallOptions): Promise<Lease> {
+    const { name, native, stores } = this.#parts;
+    const guard = await call(() => native.acquire(nativeTimeout(timeoutMs)), { signal });
+    return new Lease(guard, name, stores, signal);
+  }
+}

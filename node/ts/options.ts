@@ -1,0 +1,118 @@
+// The options that all primitives share.
+
+import {
+  type Checked,
+  checkBoolean,
+  checkDuration,
+  checkJson,
+  checkSignal,
+  checkText,
+  checkTimeout,
+} from "./arguments.js";
+
+/**
+ * A lock is held as a lease, which expires unless it is renewed, so that a crash cannot leave it busy forever.
+ *
+ * If an option cannot work for a kind of lock, such as `identity` for a reader, the acquisition rejects with the code
+ * "InvalidOptions" and says why.
+ */
+export interface LeaseOptions {
+  /**
+   * How long the lease lasts without a renewal: 1 s to 24 h, and 30 s by default. If the holder crashes, others wait
+   * about this long. Renewals come from a thread of their own, so a blocked event loop does not lose the lease.
+   */
+  ttlMs?: number | undefined;
+  /** How often the lease is renewed. The default is a third of `ttlMs`. */
+  renewEveryMs?: number | undefined;
+  /** With false, nothing renews the lease in the background, and you must call `guard.renew()` in time. */
+  autoRenew?: boolean | undefined;
+  /** The longest hold. The lease is lost then, so that work which hangs does not block others forever. */
+  maxHoldMs?: number | undefined;
+  /** The lease is lost unless the work calls `guard.heartbeat()` at least this often. */
+  heartbeatEveryMs?: number | undefined;
+  /** Who holds the lock, for people who look at it: at most 128 bytes. The default is the user and the script. */
+  owner?: string | undefined;
+  /** Why the lock is held: at most 1,024 bytes. */
+  note?: string | undefined;
+  /**
+   * A name that only one process has at a time, such as that of a Kubernetes pod. After a crash, the next process with
+   * that name gets the lock at once. If two processes or workers have it together, both may hold the lock.
+   */
+  identity?: string | undefined;
+  /** A JSON value that others can read with `inspect()`. */
+  payload?: unknown;
+  /**
+   * Join the lock's queue at once, so that waiters are served in their order of arrival. By default a waiter first only
+   * polls, and joins when it notices others or has waited for half of `ttlMs`.
+   */
+  fair?: boolean | undefined;
+  /**
+   * By default a waiter takes an expired lease at once, if the store's clock and its own agree on that. With false it
+   * trusts neither, and first watches the lease for a whole TTL.
+   */
+  storeClock?: boolean | undefined;
+  /** Whether a release passes the lock straight to a waiter on the same `Store`, without a request. Default: true. */
+  localHandoff?: boolean | undefined;
+}
+
+/** The options of every kind of lock. */
+export interface LockOptions extends LeaseOptions {
+  /** The timeout of the calls that name none. By default they wait forever. */
+  timeoutMs?: number | undefined;
+}
+
+/** The options of one call that waits. */
+export interface CallOptions {
+  /** How long to wait before a `BusyError`. 0 tries once, and Infinity waits forever. It does not limit the work. */
+  timeoutMs?: number | undefined;
+  /**
+   * An abort ends the wait, and the call rejects with the signal's reason. Once the lock is held, it aborts
+   * `guard.signal` instead. It never releases the lock, because the work may still be running.
+   */
+  signal?: AbortSignal | undefined;
+}
+
+/** @internal */
+export const LEASE_OPTIONS = {
+  ttlMs: checkDuration,
+  renewEveryMs: checkDuration,
+  autoRenew: checkBoolean,
+  maxHoldMs: checkDuration,
+  heartbeatEveryMs: checkDuration,
+  owner: checkText,
+  note: checkText,
+  identity: checkText,
+  payload: checkJson,
+  fair: checkBoolean,
+  storeClock: checkBoolean,
+  localHandoff: checkBoolean,
+};
+
+/** @internal */
+export const LOCK_OPTIONS = { ...LEASE_OPTIONS, timeoutMs: checkTimeout };
+
+/** @internal */
+export const CALL_OPTIONS = { timeoutMs: checkTimeout, signal: checkSignal };
+
+/** @internal The JSON text of checked options, for src/options.rs. */
+export function optionsJson(options: Checked<typeof LEASE_OPTIONS>): string {
+  return JSON.stringify({ ...options, owner: options.owner ?? defaultOwner() });
+}
+
+const MAX_OWNER_BYTES = 128;
+let knownOwner: string | undefined;
+
+/** Such as `ana:report.js`. The script's arguments stay out of the store, because they may contain secrets. */
+function defaultOwner(): string {
+  if (knownOwner === undefined) {
+    const user = process.env.USER || process.env.LOGNAME || process.env.USERNAME;
+    // With `node -e` there is no script, and this would be the first argument.
+    const isEvaluated = process.execArgv.some((option) => /^(-e|-p|-pe|--eval|--print)(=|$)/.test(option));
+    const script = (!isEvaluated && process.argv[1]?.split(/[/\\]/).pop()) || "node";
+
+    const letters = [...(user ? `${user}:${script}` : script).toWellFormed()];
+    while (Buffer.byteLength(letters.join("")) > MAX_OWNER_BYTES) letters.pop();
+    knownOwner = letters.join("");
+  }
+  return knownOwner;
+}

@@ -1,0 +1,126 @@
+// `Store` and `Quorum`, which make all other objects.
+
+import { type Checked, checkCount, checkName, checkOptions, invalid } from "./arguments.js";
+import { call } from "./call.js";
+import { attempt } from "./errors.js";
+import { Lock, type LockParts } from "./lock.js";
+import { type NativeLock, type NativeQuorum, type NativeStore, native } from "./native.js";
+import { LOCK_OPTIONS, type LockOptions, optionsJson } from "./options.js";
+
+function lockParts(
+  name: string,
+  stores: readonly NativeStore[],
+  options: Checked<typeof LOCK_OPTIONS>,
+  make: (optionsJson: string) => NativeLock,
+): LockParts {
+  return { name, stores, timeoutMs: options.timeoutMs, native: attempt(() => make(optionsJson(options))) };
+}
+
+/**
+ * A place for locks, which `open` returns. The methods that make locks send no request.
+ *
+ * A name is a path such as "etl/nightly", and `escape` turns any text into a part of one. The first use of a name
+ * decides whether it is a plain lock, a read-write lock or a semaphore.
+ */
+export class Store implements AsyncDisposable {
+  /** The URL, without credentials and options. */
+  readonly url: string;
+  readonly #native: NativeStore;
+
+  /** @internal */
+  constructor(store: NativeStore) {
+    this.url = store.url();
+    this.#native = store;
+  }
+
+  /** @internal The addon's store for an argument that should be a `Store`. */
+  static nativeOf(store: unknown, what: string): NativeStore {
+    const isStore = typeof store === "object" && store !== null && #native in store;
+    return isStore ? store.#native : invalid(what, "a Store of this copy of leaselock", store);
+  }
+
+  /** A lock that has one holder at a time. */
+  lock(name: string, options?: LockOptions): Lock {
+    return this.#single("plain", name, options, "lock()");
+  }
+
+  /** A read-write lock, to be held as a reader. Many readers can hold it together, but not beside a writer. */
+  readLock(name: string, options?: LockOptions): Lock {
+    return this.#single("reader", name, options, "readLock()");
+  }
+
+  /** A read-write lock, to be held as the writer, which excludes readers and other writers. */
+  writeLock(name: string, options?: LockOptions): Lock {
+    return this.#single("writer", name, options, "writeLock()");
+  }
+
+  #single(kind: "plain" | "reader" | "writer", name: string, options: unknown, method: string): Lock {
+    checkName(name, `the name of ${method}`);
+    const checked = checkOptions(options, LOCK_OPTIONS, method);
+    return new Lock(lockParts(name, [this.#native], checked, (json) => native.Lock[kind](this.#native, name, json)));
+  }
+
+  /**
+   * A lock with `limit` permits in all, of which each acquisition takes `permits`, by default one. So with a limit of
+   * 4, at most four jobs run together. All processes must pass the same limit, or they get the code "LimitMismatch".
+   */
+  semaphore(name: string, limit: number, options?: LockOptions & { permits?: number | undefined }): Lock {
+    checkName(name, "the name of semaphore()");
+    checkCount(limit, "the limit of semaphore()");
+    const checked = checkOptions(options, { ...LOCK_OPTIONS, permits: checkCount }, "semaphore()");
+    const make = (json: string) => native.Lock.permits(this.#native, name, limit, checked.permits ?? 1, json);
+    return new Lock(lockParts(name, [this.#native], checked, make));
+  }
+
+  /**
+   * One lock that stands for all of `names`: you get all of them or none. They are acquired in a fixed order, so two
+   * callers cannot deadlock, even if they list the names in different orders.
+   */
+  lockAll(names: readonly string[], options?: LockOptions): Lock {
+    if (!Array.isArray(names)) invalid("the names of lockAll()", "an array", names, "InvalidName");
+    const all = Array.from(names, (name) => checkName(name, "each name of lockAll()"));
+    const checked = checkOptions(options, LOCK_OPTIONS, "lockAll()");
+    const make = (json: string) => native.Lock.all(this.#native, all, json);
+    return new Lock(lockParts(all.join(", "), [this.#native], checked, make));
+  }
+
+  /**
+   * Releases all locks of this store as "interrupted", which aborts their signals. Calls that wait, and all later ones,
+   * reject with the code "ShutDown". Work of `once` that is running keeps its key, and its success is still recorded.
+   *
+   * It does not wait for your work, so let that end first. A program need not call this before it exits.
+   */
+  async shutdown(): Promise<void> {
+    await call(() => this.#native.shutdown());
+  }
+
+  /** The same as `shutdown`, for `await using`. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.shutdown();
+  }
+}
+
+/** Several independent stores. A lock on them is held on a majority, so it survives the failure of the others. */
+export class Quorum {
+  readonly #stores: readonly NativeStore[];
+  readonly #native: NativeQuorum;
+
+  /**
+   * All processes must pass the same stores, in any order.
+   *
+   * @throws {LeaselockError} With the code "InvalidOptions" if the stores do not form a quorum.
+   */
+  constructor(stores: readonly Store[]) {
+    if (!Array.isArray(stores)) invalid("the stores of a Quorum", "an array", stores);
+    const all = Array.from(stores, (store) => Store.nativeOf(store, "each store of a Quorum"));
+    this.#stores = all;
+    this.#native = attempt(() => new native.Quorum(all));
+  }
+
+  /** The lock `name` on these stores. */
+  lock(name: string, options?: LockOptions): Lock {
+    checkName(name, "the name of lock()");
+    const checked = checkOptions(options, LOCK_OPTIONS, "lock()");
+    return new Lock(lockParts(name, this.#stores, checked, (json) => native.Lock.onQuorum(this.#native, name, json)));
+  }
+}
