@@ -48,7 +48,7 @@ test("an error has its class, its code and the caller's stack", async () => {
 
   assert.ok(error instanceof BusyError && error instanceof LeaselockError && error instanceof Error);
   assert.equal(error.code, "Busy");
-  assert.match(error.stack, /^BusyError: [^]*payOrder/);
+  assert.match(error.stack, /^BusyError: .*payOrder/s);
 });
 
 test("instanceof recognises the errors of another copy, and nothing else", (t) => {
@@ -59,7 +59,8 @@ test("instanceof recognises the errors of another copy, and nothing else", (t) =
   assert.notEqual(copy.LostError, LostError);
   assert.ok(error instanceof LostError && error instanceof LeaselockError && new Own("") instanceof Own);
   assert.ok(!(error instanceof BusyError) && !(error instanceof Own));
-  for (const other of [undefined, null, "Lost", { code: "Lost" }, new Error()]) assert.ok(!(other instanceof LostError));
+  for (const other of [undefined, null, "Lost", { code: "Lost" }, new Error()])
+    assert.ok(!(other instanceof LostError));
 });
 
 test("the loader says why it has no addon", (t) => {

@@ -118,7 +118,8 @@ fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers
 
 #[test]
 fn files_import_each_other_without_a_circle() {
-    for src in ["src", "python/src", "verify/sim/src", "verify/model/src", "crates/directory/src"] {
+    let others = ["verify/sim/src", "verify/model/src", "crates/directory/src"];
+    for src in ["src", "node/src", "python/src"].into_iter().chain(others) {
         assert_eq!(Imports::read(&root().join(src)).in_circles(), [""; 0], "in {src}");
     }
 }
