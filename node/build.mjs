@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
 
 /** The files of ts/ that package.json exports. */
-const entries = ["index"];
+const entries = ["index", "testing"];
 
 process.chdir(fileURLToPath(new URL(".", import.meta.url)));
 const { version } = JSON.parse(readFileSync("package.json", "utf8"));

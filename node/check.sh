@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds and tests the package. LEASELOCK_ADDON is the native part (default: a new build), and LEASELOCK_COMMAND the
-# command. Uses the stores in the variables of localstack/env.sh.
+# command. `python3` must find the Python package. Uses the stores in the variables of localstack/env.sh.
 #
 #   node/check.sh               lints the package, and tests it on the oldest and on the current Node.js
 #   node/check.sh --build       only builds it, so that `require("./node")` works

@@ -15,6 +15,7 @@ use napi::bindgen_prelude::{ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status};
 use napi_derive::napi;
+use serde::Serialize;
 
 use crate::errors;
 use crate::thread::{self, Owned};
@@ -48,6 +49,13 @@ impl Call {
         work: impl Future<Output = napi::Result<T>> + 'static,
     ) -> Self {
         Self { work: Owned::new(boxed(work)), cleanup: None, wakeup: Arc::default() }
+    }
+
+    /// A read of the store that results in JSON text, for `fromJson` in `ts/info.ts`.
+    pub(crate) fn reporting(
+        read: impl Future<Output = leaselock::Result<impl Serialize>> + 'static,
+    ) -> Self {
+        Self::new(async move { errors::to_json(&read.await.map_err(errors::from_library)?) })
     }
 
     /// Lets an abort wait for `cleanup`, such as `Lock::flush`. A serverless function is frozen when

@@ -4,7 +4,9 @@ use std::rc::Rc;
 use std::slice;
 
 use futures::future::try_join_all;
+use leaselock::election::Leadership;
 use leaselock::inspect::PastHolder;
+use leaselock::once::Run;
 use leaselock::{ErrorKind, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 use napi_derive::napi;
 
@@ -17,6 +19,9 @@ pub(crate) enum Hold {
     /// A plain lock, a reader or a writer, permits of a semaphore, or a lock on a quorum.
     Lock(LockGuard),
     Multi(MultiLockGuard),
+    Leadership(Leadership),
+    /// An attempt at work that runs once. A release leaves it without a success.
+    Run(Run),
 }
 
 impl Hold {
@@ -25,6 +30,8 @@ impl Hold {
         match self {
             Self::Lock(guard) => slice::from_ref(guard),
             Self::Multi(guard) => guard.guards(),
+            Self::Leadership(leadership) => slice::from_ref(leadership.guard()),
+            Self::Run(run) => slice::from_ref(run.guard()),
         }
     }
 
@@ -32,6 +39,8 @@ impl Hold {
         match self {
             Self::Lock(guard) => guard.watch(),
             Self::Multi(guard) => guard.watch(),
+            Self::Leadership(leadership) => leadership.guard().watch(),
+            Self::Run(run) => run.guard().watch(),
         }
     }
 
@@ -39,6 +48,8 @@ impl Hold {
         match self {
             Self::Lock(guard) => guard.previous(),
             Self::Multi(guard) => guard.previous(),
+            Self::Leadership(leadership) => leadership.guard().previous(),
+            Self::Run(run) => run.guard().previous(),
         }
     }
 
@@ -46,6 +57,8 @@ impl Hold {
         match self {
             Self::Lock(guard) => guard.release().await,
             Self::Multi(guard) => guard.release().await,
+            Self::Leadership(leadership) => leadership.resign().await,
+            Self::Run(run) => run.abandon().await,
         }
     }
 
@@ -53,6 +66,8 @@ impl Hold {
         match self {
             Self::Lock(guard) => guard.release_unused().await,
             Self::Multi(guard) => guard.release_unused().await,
+            Self::Leadership(leadership) => leadership.guard().release_unused().await,
+            Self::Run(run) => run.release_unused().await,
         }
     }
 }

@@ -15,11 +15,16 @@
 
 mod call;
 mod credentials;
+mod each;
+mod election;
 mod errors;
+mod fence;
 mod guard;
 mod lock;
+mod once;
 mod options;
 mod store;
+mod testing;
 mod thread;
 
 use napi::bindgen_prelude::Uint8ArraySlice;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use leaselock::MultiLock;
+use leaselock::election::Election;
 use leaselock::quorum::QuorumLock;
+use leaselock::{ErrorKind, MultiLock};
 use napi::bindgen_prelude::ClassInstance;
 use napi_derive::napi;
 
@@ -20,6 +21,7 @@ enum AnyLock {
     Single(leaselock::Lock),
     Multi(MultiLock),
     Quorum(QuorumLock),
+    Election(Election),
 }
 
 impl AnyLock {
@@ -28,6 +30,9 @@ impl AnyLock {
             Self::Single(lock) => lock.acquire_timeout(timeout).await.map(Hold::Lock),
             Self::Multi(locks) => locks.acquire_timeout(timeout).await.map(Hold::Multi),
             Self::Quorum(lock) => lock.acquire_timeout(timeout).await.map(Hold::Lock),
+            Self::Election(election) => {
+                election.campaign_timeout(timeout).await.map(Hold::Leadership)
+            }
         }
     }
 }
@@ -44,6 +49,10 @@ impl Lock {
     fn single(lock: leaselock::Lock, options: &str) -> napi::Result<Self> {
         let lock = lock.options(options::lease_options(options)?);
         Ok(Self { records: vec![lock.clone()], lock: AnyLock::Single(lock) })
+    }
+
+    pub(crate) fn of_election(election: Election) -> Self {
+        Self { records: vec![election.to_lock()], lock: AnyLock::Election(election) }
     }
 }
 
@@ -109,6 +118,22 @@ impl Lock {
             join_all(records.iter().map(leaselock::Lock::flush)).await;
         })
     }
+
+    /// Results in the JSON text of the lock's record. Fails if it has several.
+    #[napi(catch_unwind)]
+    pub fn inspect(&self) -> napi::Result<Call> {
+        let several = |advice: &str| {
+            let message = format!("this lock has several records: use {advice}");
+            Err(errors::new(ErrorKind::InvalidOptions, message))
+        };
+        let lock = match &self.lock {
+            AnyLock::Single(lock) => lock.clone(),
+            AnyLock::Election(election) => election.to_lock(),
+            AnyLock::Multi(_) => return several("store.lock(name).inspect() for each name"),
+            AnyLock::Quorum(_) => return several("quorum.inspect(name)"),
+        };
+        Ok(Call::reporting(async move { lock.inspect().await }))
+    }
 }
 
 /// Several independent stores.
@@ -126,5 +151,12 @@ impl Quorum {
         let stores: Vec<_> = stores.iter().map(|store| (*store.inner).clone()).collect();
         let inner = leaselock::quorum::Quorum::new(stores.clone()).map_err(errors::from_library)?;
         Ok(Self { inner, stores })
+    }
+
+    /// Results in the JSON text of the records that the lock `name` has on all stores.
+    #[napi(catch_unwind)]
+    pub fn inspect(&self, name: String) -> Call {
+        let lock = self.inner.lock(name);
+        Call::reporting(async move { lock.inspect().await })
     }
 }

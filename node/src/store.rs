@@ -89,6 +89,12 @@ impl Store {
         self.inner.url().to_owned()
     }
 
+    /// Whether a name certainly means the same record in both stores.
+    #[napi(catch_unwind)]
+    pub fn has_same_records(&self, other: &Store) -> bool {
+        self.inner.has_same_records(&other.inner)
+    }
+
     /// Releases all locks and ends all waits.
     #[napi(catch_unwind)]
     pub fn shutdown(&self) -> Call {

@@ -10,6 +10,7 @@ import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import { LeaselockError, open } from "leaselock";
+import { FakeStore } from "leaselock/testing";
 
 /** The URL of a new directory, which is removed after the test. */
 export function directory(t) {
@@ -33,6 +34,27 @@ export function emulator(t, name, options) {
     return undefined;
   }
   return open(url, { prefix: `node-${randomUUID()}`, ...options });
+}
+
+/** A new `FakeStore`, which is closed after the test. */
+export function fakeStore(t, options) {
+  const fake = new FakeStore(options);
+  t.after(() => fake.close());
+  return fake;
+}
+
+/** Work that must not run. */
+export function never() {
+  assert.fail("the work has run");
+}
+
+/** A promise that resolves when its `open` is called. */
+export function gate() {
+  let open;
+  const opened = new Promise((resolve) => {
+    open = resolve;
+  });
+  return Object.assign(opened, { open });
 }
 
 /** Waits until `condition` is true. */

@@ -2,6 +2,7 @@
 
 import { checkJson, checkText } from "./arguments.js";
 import { attempt, LeaselockError } from "./errors.js";
+import { Fence, type FenceOptions } from "./fence.js";
 import { fromJson, type PastHolder } from "./info.js";
 import type { Lease } from "./lease.js";
 
@@ -51,6 +52,8 @@ export interface Guard {
   readonly renew: () => Promise<void>;
   /** Stores a JSON value that others can read with `inspect()`. This also renews the lease, and fails as `renew` does. */
   readonly setPayload: (payload: unknown) => Promise<void>;
+  /** Returns a `Fence`, through which you write objects so that no former holder can overwrite them. */
+  readonly fence: (options?: FenceOptions) => Fence;
 }
 
 /**
@@ -107,6 +110,7 @@ export function guardOf(lease: Lease): Guard {
     confirm: () => lease.request(() => native.confirm()),
     renew: () => lease.request(() => native.renew()),
     setPayload: (payload) => lease.request(() => native.setPayload(checkJson(payload, "the payload"))),
+    fence: (options) => new Fence(lease, options),
   };
 
   // The token of one lock would be no protection for the data of another.

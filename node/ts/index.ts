@@ -2,7 +2,18 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
+export type { AttemptOptions, Period, Run } from "./attempt.js";
 export type { AwsCredentials } from "./credentials.js";
+export {
+  type BatchOptions,
+  type BatchReport,
+  Each,
+  type EachOptions,
+  type Item,
+  type ItemFailure,
+  ItemsFailedError,
+} from "./each.js";
+export { Election, type Leader } from "./election.js";
 export {
   BusyError,
   type ErrorCode,
@@ -16,10 +27,23 @@ export {
   UnconfirmedError,
 } from "./errors.js";
 export { escape } from "./escape.js";
+export { Claimed, type Data, Fence, type FenceOptions, Objects } from "./fence.js";
 export type { Guard, OwnedGuard } from "./guard.js";
-export type { HolderInfo, Owner, PastHolder } from "./info.js";
+export type {
+  Completed,
+  HolderInfo,
+  LockInfo,
+  Owner,
+  PastHolder,
+  PeriodInfo,
+  QuorumInfo,
+  QuorumMember,
+  WaiterInfo,
+} from "./info.js";
+export type { Plain } from "./json.js";
 export { version } from "./load.js";
 export { Lock } from "./lock.js";
+export type { Codec, CodedOnce, Once, OnceOptions, OncePerOptions } from "./once.js";
 export { type OpenOptions, open } from "./open.js";
 export type { CallOptions, LeaseOptions, LockOptions } from "./options.js";
 export { Quorum, Store } from "./store.js";

@@ -1,5 +1,6 @@
 // The state behind a guard, and how work runs under it. Locks, elections and `once` all build on this.
 
+import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
 import { attempt, fromNative, LostError } from "./errors.js";
 import type { NativeCall, NativeGuard, NativeStore } from "./native.js";
@@ -14,6 +15,8 @@ export class Lease {
 
   /** Made at the first use, because it needs a watch of the lease. */
   #controller: AbortController | undefined;
+  /** The AsyncLocalStorage context in which the signal was made. Its listeners run there, whoever notices the end. */
+  #context: AsyncResource | undefined;
   /** Why the work has to stop. The first reason stays. */
   #stop: { reason: unknown } | undefined;
   #stopListeningToCaller = () => {};
@@ -44,6 +47,7 @@ export class Lease {
   get signal(): AbortSignal {
     if (this.#controller) return this.#controller.signal;
     this.#controller = new AbortController();
+    this.#context = new AsyncResource("leaselock");
     const { signal } = this.#controller;
     if (this.#refresh()) return signal;
 
@@ -54,11 +58,21 @@ export class Lease {
       throwIfAborted: { value: () => this.check() },
     });
 
-    // `then` runs its callback, and so the signal's listeners, in the AsyncLocalStorage context of our caller.
-    const refresh = () => void this.#refresh();
+    const refresh = () => this.refresh();
     call(() => this.native.ended(), { isWeak: true }).then(refresh, refresh);
     this.#stopListeningToCaller = onAbort(this.#caller, refresh);
     return signal;
+  }
+
+  /** Aborts the signal now if the work has to stop. */
+  refresh(): void {
+    this.#refresh();
+  }
+
+  /** Keeps the process alive until the lease has ended, and the signal's listeners have heard of that. */
+  keepProcessAlive(): void {
+    const refresh = () => this.refresh();
+    call(() => this.native.ended()).then(refresh, refresh);
   }
 
   /** Finds out whether the work has to stop, and then aborts the signal. Reads the clock, and sends no request. */
@@ -72,7 +86,7 @@ export class Lease {
       // `abort` itself reads these properties in some runtimes, so the real ones have to be back first.
       Reflect.deleteProperty(this.#controller.signal, "aborted");
       Reflect.deleteProperty(this.#controller.signal, "reason");
-      this.#controller.abort(this.#stop.reason);
+      this.#context?.runInAsyncScope(this.#controller.abort, this.#controller, this.#stop.reason);
     }
     return this.#stop;
   }

@@ -4,6 +4,7 @@ import { checkFunction, checkOptions, checkSignal, nativeTimeout } from "./argum
 import { call } from "./call.js";
 import { BusyError } from "./errors.js";
 import { type Guard, guardOf, type OwnedGuard, ownedGuardOf } from "./guard.js";
+import { fromJson, type LockInfo } from "./info.js";
 import { Lease } from "./lease.js";
 import type { NativeLock, NativeStore } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
@@ -78,6 +79,15 @@ export class Lock {
       if (error instanceof BusyError && error !== signal?.reason) return null;
       throw error;
     }
+  }
+
+  /**
+   * Reads from the store who holds the lock, who waits for it, and its history.
+   *
+   * @throws {LeaselockError} With the code "InvalidOptions" for `lockAll` and on a quorum, which have several records.
+   */
+  async inspect(): Promise<LockInfo> {
+    return fromJson(await call(() => this.#parts.native.inspect()));
   }
 
   /** @internal */

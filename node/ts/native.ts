@@ -27,13 +27,17 @@ export interface NativeCredentialsRequest {
 
 export interface NativeStore {
   url(): string;
+  hasSameRecords(other: NativeStore): boolean;
   shutdown(): NativeCall<void>;
 }
 
-export type NativeQuorum = object;
+export interface NativeQuorum {
+  inspect(name: string): NativeCall<string>;
+}
 
 export interface NativeLock {
   acquire(timeoutMs: number | undefined): NativeCall<NativeGuard>;
+  inspect(): NativeCall<string>;
 }
 
 export interface NativeGuard {
@@ -55,6 +59,57 @@ export interface NativeGuard {
   releaseUnused(): NativeCall<void>;
 }
 
+export interface NativeAttempt {
+  guard: NativeGuard;
+  details: string;
+}
+
+export interface NativeOnce {
+  fingerprintBytes(request: Uint8Array): void;
+  fingerprintJson(request: string): void;
+  start(timeoutMs: number | undefined): NativeCall<NativeAttempt | string>;
+  inspect(): NativeCall<string>;
+}
+
+export interface NativeEach {
+  start(items: string[]): NativeBatch;
+}
+
+export interface NativeBatch {
+  claim(): NativeCall<{ item: string; attempt: NativeAttempt } | string>;
+}
+
+export interface NativeElection {
+  lock(): NativeLock;
+  leader(): NativeCall<string>;
+  observe(): { change(): NativeCall<string | null>; close(): void };
+}
+
+export interface NativeObjects {
+  read(path: string): NativeCall<Buffer | null>;
+  putNew(path: string, data: Uint8Array): NativeCall<void>;
+}
+
+export interface NativeFence {
+  token(): number;
+  putNew(path: string, data: Uint8Array): NativeCall<void>;
+  putFenced(path: string, data: Uint8Array): NativeCall<void>;
+  claim(path: string): NativeCall<{ data?: Buffer; writer: NativeClaimed }>;
+}
+
+export interface NativeClaimed {
+  put(data: Uint8Array): NativeCall<void>;
+}
+
+export interface NativeFakeStore {
+  store(): NativeStore;
+  otherProcess(): NativeStore;
+  loseLease(name: string): NativeCall<void>;
+  startOutage(): void;
+  endOutage(): void;
+  advance(ms: number): NativeCall<void>;
+}
+
 interface Addon {
   cleanUpWithThread(): void;
   escape(text: Uint8Array): string;
@@ -68,6 +123,14 @@ interface Addon {
     all(store: NativeStore, names: string[], options: string): NativeLock;
     onQuorum(quorum: NativeQuorum, name: string, options: string): NativeLock;
   };
+  Once: new (store: NativeStore, key: string, options: string) => NativeOnce;
+  recordResult(guard: NativeGuard, result: string): NativeCall<void>;
+  recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<void>;
+  Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;
+  Election: new (store: NativeStore, name: string, options: string) => NativeElection;
+  Objects: new (store: NativeStore) => NativeObjects;
+  Fence: new (guard: NativeGuard, objects: NativeObjects, options: string) => NativeFence;
+  FakeStore: new (skipWaits: boolean) => NativeFakeStore;
 }
 
 export const native = load() as Addon;

@@ -1,10 +1,25 @@
 // `Store` and `Quorum`, which make all other objects.
 
-import { type Checked, checkCount, checkName, checkOptions, invalid } from "./arguments.js";
+import { type Checked, checkCount, checkName, checkOptions, checkText, invalid } from "./arguments.js";
+import { ATTEMPT_OPTIONS } from "./attempt.js";
 import { call } from "./call.js";
+import { Each, type EachOptions } from "./each.js";
+import { Election } from "./election.js";
 import { attempt } from "./errors.js";
+import { Objects } from "./fence.js";
+import { fromJson, type QuorumInfo } from "./info.js";
 import { Lock, type LockParts } from "./lock.js";
 import { type NativeLock, type NativeQuorum, type NativeStore, native } from "./native.js";
+import {
+  AnyOnce,
+  type Codec,
+  type CodedOnce,
+  ONCE_OPTIONS,
+  ONCE_PER_OPTIONS,
+  type Once,
+  type OnceOptions,
+  type OncePerOptions,
+} from "./once.js";
 import { LOCK_OPTIONS, type LockOptions, optionsJson } from "./options.js";
 
 function lockParts(
@@ -84,6 +99,56 @@ export class Store implements AsyncDisposable {
     return new Lock(lockParts(all.join(", "), [this.#native], checked, make));
   }
 
+  /** An election, which chooses one leader among the processes that take part. */
+  election(name: string, options?: LockOptions): Election {
+    checkName(name, "the name of election()");
+    const checked = checkOptions(options, LOCK_OPTIONS, "election()");
+    const election = attempt(() => new native.Election(this.#native, name, optionsJson(checked)));
+    return new Election(
+      { name, stores: [this.#native], timeoutMs: checked.timeoutMs, native: election.lock() },
+      election,
+    );
+  }
+
+  /**
+   * Work that runs once for `key`, however many processes try it, and whose result all of them get. The key is your name
+   * for that piece of work, such as "payments/42". Keys and locks do not share their names.
+   */
+  once(key: string, options?: OnceOptions & { encode?: undefined; decode?: undefined }): Once;
+  /** The same for a result that is not plain data. */
+  once<T, Stored>(key: string, options: OnceOptions & Codec<T, Stored>): CodedOnce<T>;
+  once(key: string, options?: unknown): Once | CodedOnce<unknown> {
+    checkName(key, "the key of once()");
+    return new AnyOnce(this.#native, key, checkOptions(options, ONCE_OPTIONS, "once()"));
+  }
+
+  /**
+   * Work that succeeds once in each period, which lasts from one firing time of `schedule` to the next. This starts
+   * nothing: let your scheduler call `run`, on as many hosts as you like. A call that comes up to 30 s early, and within a
+   * tenth of the period, waits for the firing time even beyond its timeout.
+   *
+   * @param schedule A cron expression such as "30 1 * * *", a word such as "@daily", or a duration such as "10m".
+   */
+  oncePer(key: string, schedule: string, options?: OncePerOptions & { encode?: undefined; decode?: undefined }): Once;
+  /** The same for a result that is not plain data. */
+  oncePer<T, Stored>(key: string, schedule: string, options: OncePerOptions & Codec<T, Stored>): CodedOnce<T>;
+  oncePer(key: string, schedule: string, options?: unknown): Once | CodedOnce<unknown> {
+    checkName(key, "the key of oncePer()");
+    checkText(schedule, "the schedule of oncePer()");
+    return new AnyOnce(this.#native, key, { ...checkOptions(options, ONCE_PER_OPTIONS, "oncePer()"), schedule });
+  }
+
+  /** A list of items that any number of workers share. Each item runs as a key of `once` below `prefix`. */
+  each(prefix: string, options?: EachOptions): Each {
+    checkName(prefix, "the prefix of each()");
+    return new Each(this.#native, prefix, checkOptions(options, ATTEMPT_OPTIONS, "each()"));
+  }
+
+  /** Your own objects in this store, for example to read what was written through a fence. */
+  objects(): Objects {
+    return new Objects(this.#native);
+  }
+
   /**
    * Releases all locks of this store as "interrupted", which aborts their signals. Calls that wait, and all later ones,
    * reject with the code "ShutDown". Work of `once` that is running keeps its key, and its success is still recorded.
@@ -122,5 +187,15 @@ export class Quorum {
     checkName(name, "the name of lock()");
     const checked = checkOptions(options, LOCK_OPTIONS, "lock()");
     return new Lock(lockParts(name, this.#stores, checked, (json) => native.Lock.onQuorum(this.#native, name, json)));
+  }
+
+  /**
+   * Reads the record of the lock `name` from each store, and says what a majority agrees on.
+   *
+   * @throws {UnavailableError} No majority has answered.
+   */
+  async inspect(name: string): Promise<QuorumInfo> {
+    checkName(name, "the name of inspect()");
+    return fromJson(await call(() => this.#native.inspect(name)));
   }
 }

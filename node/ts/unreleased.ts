@@ -9,6 +9,8 @@
 export interface Unreleased {
   /** Called if the event loop has run empty, and the exit code is 0. */
   onOrderlyExit(): void;
+  /** Aborts the signal if the lease has ended. */
+  refresh(): void;
 }
 
 const unreleased = new Set<Unreleased>();
@@ -33,6 +35,11 @@ export function keep(lease: Unreleased): void {
   // A test runner loads many copies of the package, whose listeners would add up if they stayed.
   if (unreleased.size === 0) process.on("beforeExit", onBeforeExit).on("exit", onExit);
   unreleased.add(lease);
+}
+
+/** Lets a test rely on it that signals have aborted. Otherwise a lease hears of its end a moment later. */
+export function refreshAll(): void {
+  for (const lease of unreleased) lease.refresh();
 }
 
 export function forget(lease: Unreleased): void {

@@ -1,0 +1,162 @@
+//! The program's own objects, and writes to them under a fencing token.
+//!
+//! Content is copied at the call, because the program may change its buffer during the write.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::TryFutureExt;
+use futures::lock::Mutex;
+use leaselock::object_store::{Attribute, Attributes};
+use leaselock::{ErrorKind, fencing};
+use napi::bindgen_prelude::{Buffer, Uint8ArraySlice};
+use napi_derive::napi;
+use serde::Deserialize;
+
+use crate::call::Call;
+use crate::guard::Guard;
+use crate::store::Store;
+use crate::{errors, options};
+
+/// The objects of a store.
+#[napi]
+pub struct Objects {
+    objects: fencing::Objects,
+}
+
+#[napi]
+impl Objects {
+    /// This sends no request.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(store: &Store) -> Self {
+        Self { objects: store.inner.objects() }
+    }
+
+    /// Results in the content, or in null.
+    #[napi(catch_unwind)]
+    pub fn read(&self, path: String) -> Call {
+        let objects = self.objects.clone();
+        Call::new(async move {
+            let object = objects.read(path).await.map_err(errors::from_library)?;
+            Ok(object.map(|object| to_buffer(object.bytes())))
+        })
+    }
+
+    /// Creates an object.
+    #[napi(catch_unwind)]
+    pub fn put_new(&self, path: String, data: Uint8ArraySlice<'_>) -> Call {
+        let objects = self.objects.clone();
+        let data = Bytes::copy_from_slice(&data);
+        Call::new(async move { objects.put_new(path, data).await }.map_err(errors::from_library))
+    }
+}
+
+#[derive(Deserialize)]
+struct FenceOptions {
+    name: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+}
+
+/// Writes objects with the token of one lock.
+#[napi]
+pub struct Fence {
+    fence: fencing::Fence,
+}
+
+#[napi]
+impl Fence {
+    /// `options` is the JSON text of `FenceOptions`.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(guard: &Guard, objects: &Objects, options: String) -> napi::Result<Self> {
+        let FenceOptions { name, headers, metadata } = options::parse(&options)?;
+        let mut attributes = Attributes::new();
+        for (name, value) in headers {
+            attributes.insert(fencing::header(&name).map_err(errors::from_library)?, value.into());
+        }
+        for (name, value) in metadata {
+            attributes.insert(Attribute::Metadata(name.into()), value.into());
+        }
+
+        // Tokens of different locks cannot be compared, so we never guess which lock is meant.
+        let hold = guard.hold()?;
+        let meant = match (hold.guards(), name) {
+            (guards, Some(name)) => guards.iter().find(|guard| guard.name() == name),
+            ([only], None) => Some(only),
+            (_, None) => None,
+        };
+        let Some(meant) = meant else {
+            let names: Vec<_> = hold.guards().iter().map(|guard| guard.name()).collect();
+            let message = format!("the option name of fence() must be one of {names:?}");
+            return Err(errors::new(ErrorKind::InvalidOptions, message));
+        };
+        Ok(Self { fence: meant.fence(&objects.objects).attributes(attributes) })
+    }
+
+    /// Tokens end below 2^53, so this is exact.
+    #[napi(catch_unwind)]
+    pub fn token(&self) -> f64 {
+        self.fence.token().get() as f64
+    }
+
+    /// Creates an object.
+    #[napi(catch_unwind)]
+    pub fn put_new(&self, path: String, data: Uint8ArraySlice<'_>) -> Call {
+        let fence = self.fence.clone();
+        let data = Bytes::copy_from_slice(&data);
+        Call::new(async move { fence.put_new(path, data).await }.map_err(errors::from_library))
+    }
+
+    /// Replaces an object, unless a later holder has written it.
+    #[napi(catch_unwind)]
+    pub fn put_fenced(&self, path: String, data: Uint8ArraySlice<'_>) -> Call {
+        let fence = self.fence.clone();
+        let data = Bytes::copy_from_slice(&data);
+        Call::new(async move { fence.put_fenced(path, data).await }.map_err(errors::from_library))
+    }
+
+    /// Results in a `ClaimedObject`.
+    #[napi(catch_unwind)]
+    pub fn claim(&self, path: String) -> Call {
+        let fence = self.fence.clone();
+        Call::new(async move {
+            let claimed = fence.claim(path).await.map_err(errors::from_library)?;
+            Ok(ClaimedObject {
+                data: claimed.bytes().map(to_buffer),
+                writer: Claimed { claimed: Rc::new(Mutex::new(claimed)) },
+            })
+        })
+    }
+}
+
+/// The result of a claim.
+#[napi(object, object_from_js = false)]
+pub struct ClaimedObject {
+    pub data: Option<Buffer>,
+    pub writer: Claimed,
+}
+
+/// An object that has a holder's token on it.
+#[napi]
+pub struct Claimed {
+    /// Locked during a write, because each write builds on the version from the one before.
+    claimed: Rc<Mutex<fencing::Claimed>>,
+}
+
+#[napi]
+impl Claimed {
+    /// Replaces the content, unless a later holder has claimed the object.
+    #[napi(catch_unwind)]
+    pub fn put(&self, data: Uint8ArraySlice<'_>) -> Call {
+        let claimed = Rc::clone(&self.claimed);
+        let data = Bytes::copy_from_slice(&data);
+        Call::new(async move { claimed.lock().await.put(data).await.map_err(errors::from_library) })
+    }
+}
+
+fn to_buffer(bytes: &Bytes) -> Buffer {
+    bytes.to_vec().into()
+}

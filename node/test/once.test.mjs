@@ -1,0 +1,450 @@
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { test } from "node:test";
+import { setImmediate, setTimeout } from "node:timers/promises";
+import { runInNewContext } from "node:vm";
+import { FingerprintMismatchError, GaveUpError, LostError, open, ResultMissingError } from "leaselock";
+import { emulator, fakeStore, gate, never, twoProcesses, withCode } from "./support.mjs";
+
+const DAY = 86_400_000;
+
+/** Calls a function as if another request had made the call, and not the current work. */
+const outside = AsyncLocalStorage.snapshot();
+
+const ends = async (once) => (await once.inspect()).history.map(({ ended }) => ended);
+
+async function contend(stores) {
+  let runs = 0;
+  const pay = async () => ({ receipt: ++runs, at: await setTimeout(20, "shop") });
+  const calls = stores.flatMap((store) => [1, 2, 3, 4].map(() => store.once("pay/1").run(pay)));
+
+  assert.deepEqual(await Promise.all(calls), Array(calls.length).fill({ receipt: 1, at: "shop" }));
+}
+
+test("many callers run the work once and get its result", (t) => contend(twoProcesses(t)));
+
+test("the same holds in a bucket", async (t) => {
+  const store = emulator(t, "MINIO");
+  if (store) await contend([store]);
+});
+
+test("a failure reaches its caller, and the next attempt is told of it", async () => {
+  const once = open("memory:///").once("pay/1");
+  const declined = new RangeError("card 4242 was declined");
+
+  await assert.rejects(
+    once.run(() => Promise.reject(declined)),
+    (error) => error === declined,
+  );
+  const seen = await once.run(({ key, attempt, previous, period, missedPeriods }) => {
+    return [key, attempt, previous.ended, previous.reason, period, missedPeriods];
+  });
+
+  assert.deepEqual(seen, ["pay/1", 2, "failed", "RangeError", null, 0]);
+});
+
+test("a key is given up after maxAttempts, until a caller allows more", async () => {
+  const store = open("memory:///");
+  const once = store.once("import/1", { maxAttempts: 2 });
+  for (const _ of [1, 2]) await assert.rejects(once.run(JSON.parse), SyntaxError);
+
+  const error = await once.run(never).catch((error) => error);
+
+  assert.ok(error instanceof GaveUpError);
+  assert.deepEqual([error.attempts, error.lastFailure.reason], [2, "SyntaxError"]);
+  assert.equal(await store.once("import/1", { maxAttempts: 3 }).run(({ attempt }) => attempt), 3);
+});
+
+test("retryAfterMs keeps a failed key busy", async (t) => {
+  const fake = fakeStore(t);
+  const once = fake.store.once("import/1", { retryAfterMs: DAY, timeoutMs: 0 });
+  await assert.rejects(once.run(JSON.parse), SyntaxError);
+
+  await assert.rejects(once.run(never), withCode("Busy", /may be tried again/));
+  await fake.advance(1.1 * DAY);
+  assert.equal(await once.run(() => 1), 1);
+});
+
+test("a result counts for retentionMs", async (t) => {
+  const fake = fakeStore(t);
+  const once = fake.store.once("rates", { retentionMs: 30 * DAY });
+
+  assert.equal(await once.run(() => 1), 1);
+  await fake.advance(29 * DAY);
+  assert.equal(await once.run(() => 2), 1);
+  await fake.advance(2 * DAY);
+  assert.equal(await once.run(() => 3), 3);
+});
+
+test("a waiter times out or is aborted without running the work", async (t) => {
+  const [one, other] = twoProcesses(t);
+  const controller = new AbortController();
+
+  await one.once("a", { owner: "first" }).run(async () => {
+    const once = other.once("a");
+    await outside(async () => {
+      await assert.rejects(once.run(never, { timeoutMs: 0 }), withCode("Busy", /being run by first/));
+      const waiting = once.run(never, { signal: controller.signal });
+      await setImmediate();
+      controller.abort();
+      await assert.rejects(waiting, (error) => error === controller.signal.reason);
+    });
+  });
+
+  await assert.rejects(other.once("b").run(never, { signal: controller.signal }), { name: "AbortError" });
+  assert.equal((await other.once("b").inspect()).state, "absent");
+});
+
+test("after an abort the key stays held until the work has ended, and work that returns is done", async (t) => {
+  const [one, other] = twoProcesses(t);
+  const controller = new AbortController();
+  const [begun, mayReturn] = [gate(), gate()];
+  const work = async ({ signal }) => {
+    begun.open(signal);
+    return await mayReturn;
+  };
+
+  const running = one.once("pay/1").run(work, { signal: controller.signal });
+  const signal = await begun;
+  controller.abort();
+  assert.equal(signal.reason, controller.signal.reason);
+  await assert.rejects(other.once("pay/1").run(never, { timeoutMs: 0 }), withCode("Busy"));
+  mayReturn.open("receipt");
+
+  assert.equal(await running, "receipt");
+  assert.equal(await other.once("pay/1").run(never), "receipt");
+});
+
+test("work that an abort has stopped counts as interrupted", async () => {
+  const once = open("memory:///").once("a");
+  const controller = new AbortController();
+  const work = ({ check }) => {
+    controller.abort();
+    check();
+  };
+
+  await assert.rejects(once.run(work, { signal: controller.signal }), { name: "AbortError" });
+
+  assert.deepEqual(await ends(once), ["interrupted"]);
+  assert.equal(await once.run(() => 2), 2);
+});
+
+test("work that a loss has stopped rejects with LostError, and only when it has ended", async (t) => {
+  const fake = fakeStore(t);
+  let hasCleanedUp = false;
+  const work = async ({ signal }) => {
+    try {
+      await Promise.all([setTimeout(DAY, null, { signal }), fake.loseLease("a")]);
+    } finally {
+      hasCleanedUp = await setTimeout(20, true);
+    }
+  };
+
+  await assert.rejects(fake.store.once("a").run(work), (error) => error instanceof LostError && !("result" in error));
+
+  assert.ok(hasCleanedUp);
+  assert.equal(await fake.store.once("a").run(({ attempt }) => attempt), 2);
+});
+
+test("work that returns after a loss is recorded, unless another attempt came first", async (t) => {
+  const fake = fakeStore(t);
+  const late = (key, meanwhile) => async () => {
+    await fake.loseLease(key);
+    await meanwhile?.();
+    return "late";
+  };
+
+  assert.equal(await fake.store.once("a").run(late("a")), "late");
+  assert.equal(await fake.otherProcess.once("a").run(never), "late");
+
+  const overtake = () => fake.otherProcess.once("b").run(() => "first");
+  await assert.rejects(fake.store.once("b").run(late("b", overtake)), { code: "Lost", result: "late" });
+  assert.equal(await fake.store.once("b").run(never), "first");
+});
+
+test("a success that an outage has kept from the store is recorded by the next call", async (t) => {
+  const fake = fakeStore(t);
+  const work = () => {
+    fake.startOutage();
+    return 7;
+  };
+
+  await assert.rejects(fake.store.once("a", { recordTimeoutMs: 1000 }).run(work), { code: "Unconfirmed", result: 7 });
+  fake.endOutage();
+
+  assert.equal(await fake.store.once("a").run(never), 7);
+  assert.equal(await fake.otherProcess.once("a").run(never), 7);
+});
+
+test("a shutdown of the store lets running work be recorded", async (t) => {
+  const [one, other] = twoProcesses(t);
+
+  assert.equal(await one.once("a").run(() => one.shutdown().then(() => 7)), 7);
+  assert.equal(await other.once("a").run(never), 7);
+});
+
+test("a nested call of the same key is an error, through any handle of the store", async (t) => {
+  const [one, other] = twoProcesses(t);
+  const elsewhere = open("memory:///");
+
+  const result = await one.once("a").run(async () => {
+    await setTimeout(1);
+    await assert.rejects(one.once("a").run(never), withCode("Deadlock", /"a" calls that key again/));
+    await other.once("b").run(() => assert.rejects(other.once("a").run(never), withCode("Deadlock")));
+    return await elsewhere.once("a").run(() => "another store");
+  });
+
+  assert.equal(result, "another store");
+});
+
+test("what the work has left behind may call its key afterwards", async () => {
+  const once = open("memory:///").once("a");
+  const finished = gate();
+  let later;
+
+  await once.run(() => {
+    later = finished.then(() => once.run(never));
+    return 1;
+  });
+  finished.open();
+
+  assert.equal(await later, 1);
+});
+
+test("the work sees its caller's AsyncLocalStorage after a wait", async (t) => {
+  const fake = fakeStore(t);
+  const request = new AsyncLocalStorage();
+  const [begun, mayFail] = [gate(), gate()];
+  const first = fake.otherProcess.once("a").run(async () => {
+    begun.open();
+    throw await mayFail;
+  });
+  await begun;
+
+  const second = request.run("request 2", () => fake.store.once("a").run(() => request.getStore()));
+  await fake.advance(1000);
+  mayFail.open(new Error("declined"));
+
+  await assert.rejects(first, /declined/);
+  assert.equal(await second, "request 2");
+});
+
+test("plain data of any realm comes back, without what is undefined", async () => {
+  const store = open("memory:///");
+  const numbers = [0, -1.5, 0.1 + 0.2, 1e21, 5e-324, 2 ** 53, 2 ** 63, -(2 ** 63), 2 ** 64, Number.MAX_VALUE];
+  const cases = [
+    [undefined, null],
+    [false, false],
+    ["", ""],
+    [numbers, numbers],
+    [{ "Zoë 😀": '"\n\u2028 9007199254740993' }, { "Zoë 😀": '"\n\u2028 9007199254740993' }],
+    [{ ETag: "1", VersionId: undefined }, { ETag: "1" }],
+    [[undefined], [null]],
+    [runInNewContext("({ list: [{ a: 1 }] })"), { list: [{ a: 1 }] }],
+    [Object.assign(Object.create(null), { a: 1 }), { a: 1 }],
+    [JSON.parse('{"__proto__":{"a":1}}'), JSON.parse('{"__proto__":{"a":1}}')],
+  ];
+
+  for (const [index, [result, stored]] of cases.entries()) {
+    assert.equal(await store.once(`a/${index}`).run(() => result), result ?? null);
+    assert.deepEqual(await store.once(`a/${index}`).run(never), stored);
+  }
+});
+
+test("a result that would not come back is missing, but its work is done", async () => {
+  const store = open("memory:///");
+  const circle = {};
+  circle.self = circle;
+  const cases = [
+    [{ paid: [{ at: new Date() }] }, /result\.paid\[0\]\.at is an instance of Date.*encode and decode/],
+    [new Map(), /result is an instance of Map/],
+    [new (class Receipt {})(), /instance of Receipt/],
+    [Object.create(Object.assign(Object.create(null), { inherited: 1 })), /instance of a class/],
+    [Buffer.from("a"), /instance of Buffer/],
+    [[Number.NaN], /result\[0\] is NaN/],
+    [1n, /is a bigint/],
+    [{ toJSON: () => 1 }, /toJSON is a function/],
+    ["\ud83d", /lone surrogate/],
+    [{ "\ud83d": 1 }, /was not stored/],
+    [circle, /contains itself/],
+    [JSON.parse(`${"[".repeat(150)}${"]".repeat(150)}`), /was not stored/],
+    ["x".repeat(65_536), /over the 65536 allowed/],
+    [Object.defineProperty({}, "a", { enumerable: true, get: () => assert.fail("secret") }), /has thrown/],
+  ];
+
+  for (const [index, [result, reason]] of cases.entries()) {
+    const once = store.once(`a/${index}`);
+    const first = await once.run(() => result).catch((error) => error);
+    const second = await once.run(never).catch((error) => error);
+
+    assert.ok(first instanceof ResultMissingError && first.result === result, `case ${index}: ${first}`);
+    assert.ok(second instanceof ResultMissingError && !("result" in second), `case ${index}: ${second}`);
+    assert.match(second.message, reason);
+    assert.doesNotMatch(second.message, /secret/);
+  }
+});
+
+test("encode and decode store other results", async () => {
+  const store = open("memory:///");
+  const codec = { encode: (date) => date.toISOString(), decode: (text) => new Date(text) };
+  const date = new Date(0);
+
+  assert.equal(await store.once("a", codec).run(() => date), date);
+  assert.deepEqual(await store.once("a", codec).run(never), date);
+  assert.equal(await store.once("a").run(never), "1970-01-01T00:00:00.000Z");
+
+  const error = await store
+    .once("b", codec)
+    .run(() => 5)
+    .catch((error) => error);
+  assert.ok(error instanceof ResultMissingError && error.cause instanceof TypeError && error.result === 5);
+  assert.deepEqual(await ends(store.once("b")), ["finished"]);
+});
+
+test("work that hands back promises or a generator is not done until they are", async () => {
+  const once = open("memory:///").once("a");
+  let hasSlowPartEnded = false;
+  const slowPart = async () => {
+    hasSlowPartEnded = await setTimeout(20, true);
+  };
+  function* lazy() {}
+
+  await assert.rejects(
+    once.run(() => [Promise.reject(new Error("upload failed")), slowPart()]),
+    /upload failed/,
+  );
+  assert.ok(hasSlowPartEnded);
+  await assert.rejects(
+    once.run(() => lazy()),
+    withCode("InvalidOptions", /returned a generator/),
+  );
+  await assert.rejects(once.run(lazy), withCode("InvalidOptions", /generator function/));
+
+  assert.deepEqual(await ends(once), ["failed", "failed"]);
+});
+
+async function digest(fingerprint) {
+  const once = open("memory:///").once("a", { fingerprint });
+  await once.run(() => {});
+  return (await once.inspect()).done.fingerprint;
+}
+
+test("another request under the same key is refused", async () => {
+  const store = open("memory:///");
+  const order = { to: "Zoë", cents: 999 };
+  const once = store.once("pay/1", { fingerprint: order });
+  order.cents = 5;
+
+  assert.equal(await once.run(() => "receipt"), "receipt");
+  assert.equal(await store.once("pay/1", { fingerprint: { cents: 999, to: "Zoë" } }).run(never), "receipt");
+  await assert.rejects(store.once("pay/1", { fingerprint: order }).run(never), FingerprintMismatchError);
+});
+
+test("equal requests have one fingerprint, and different ones do not", async () => {
+  class Order {
+    cents = 5;
+  }
+  const groups = [
+    [{ cents: 5 }, { cents: 5n, note: undefined }, new Order(), '{ "cents": 5.0 }', Buffer.from('{"cents":5}')],
+    [{ at: new Date(0) }, { at: "1970-01-01T00:00:00.000Z" }, runInNewContext("({ at: new Date(0) })")],
+    [
+      { a: "\ud800", b: 1 },
+      { b: 1, a: "\ud800" },
+    ],
+    ["", new Uint8Array()],
+    ...[[2n ** 53n], [2n ** 53n + 1n], [1], ["1"], "\ud800", "\ud801", null, false, 0].map((request) => [request]),
+  ];
+
+  const digests = await Promise.all(groups.map(async (group) => new Set(await Promise.all(group.map(digest)))));
+
+  for (const group of digests) assert.equal(group.size, 1);
+  assert.equal(new Set(digests.flatMap((group) => [...group].filter(Boolean))).size, groups.length);
+});
+
+test("a fingerprint whose content JSON would lose is refused", () => {
+  class Secretive {
+    #cents = 5;
+    cents = () => this.#cents;
+  }
+  const store = open("memory:///");
+
+  for (const fingerprint of [
+    new Map([["cents", 5]]),
+    { items: new Set([1]) },
+    { cents: Number.NaN },
+    { at: new Date(Number.NaN) },
+    new Secretive(),
+    new (class {})(),
+    () => 5,
+    Promise.resolve(5),
+    new ArrayBuffer(1),
+  ]) {
+    assert.throws(() => store.once("a", { fingerprint }), withCode("InvalidOptions", /option fingerprint/));
+  }
+});
+
+test("a key that was made from a missing value is refused, unless it is trusted", async () => {
+  const store = open("memory:///");
+
+  for (const id of [undefined, null, Number.NaN, {}, Promise.resolve()]) {
+    await assert.rejects(store.once(`pay/${id}`).run(never), withCode("InvalidName", /trustKey/));
+  }
+  for (const key of [undefined, 5, "pay/\ud800"]) assert.throws(() => store.once(key), withCode("InvalidName"));
+  assert.equal(await store.once("migrations/not-null", { trustKey: true }).run(() => 1), 1);
+});
+
+test("wrong options are refused before the work", async () => {
+  const store = open("memory:///");
+  const same = (value) => value;
+
+  for (const options of [
+    { retention: 5 },
+    { maxAttempts: 0 },
+    { zone: "UTC" },
+    { encode: same },
+    { decode: same },
+    { encode: async (value) => value, decode: same },
+  ]) {
+    assert.throws(() => store.once("a", options), withCode("InvalidOptions"));
+  }
+  await assert.rejects(store.once("a", { retentionMs: 1 }).run(never), withCode("InvalidOptions"));
+  await assert.rejects(store.once("a").run(Promise.resolve()), withCode("InvalidOptions", /not a promise/));
+  assert.equal((await store.once("a").inspect()).state, "absent");
+});
+
+// So long that no period ends during a test.
+const DECADE = "3650d";
+
+test("work with a schedule runs once in each period, and is told of missed ones", async (t) => {
+  const fake = fakeStore(t);
+  const job = fake.store.oncePer("job", DECADE, { zone: "Asia/Kolkata" });
+  let period;
+
+  await job.run((run) => {
+    period = run.period;
+  });
+  await job.run(never);
+  await fake.advance(3 * 3650 * DAY);
+
+  assert.equal(period.end - period.start, 3650 * DAY);
+  assert.match(period.start.toISOString(), /T18:30:00/);
+  assert.equal(await job.run(({ missedPeriods }) => missedPeriods), 2);
+  const start = new Date(period.start.getTime() + 3 * 3650 * DAY);
+  const end = new Date(start.getTime() + 3650 * DAY);
+  assert.deepEqual((await job.inspect()).period, { start, end, schedule: "3650d (Asia/Kolkata)", missed: 2 });
+  await assert.rejects(fake.store.once("job").run(never), withCode("WrongKind"));
+});
+
+test("a wrong schedule is refused at once", () => {
+  const store = open("memory:///");
+
+  for (const [schedule, options] of [
+    ["61 * * * *"],
+    [undefined],
+    [60_000],
+    ["@daily", { zone: "Europe/Atlantis" }],
+    ["@daily", { retentionMs: DAY }],
+  ]) {
+    assert.throws(() => store.oncePer("job", schedule, options), withCode("InvalidOptions"));
+  }
+});

@@ -1,0 +1,70 @@
+// Only compiled, against the types in dist/.
+import { type BatchReport, ItemsFailedError, type Leader, type LockInfo, open, type Run } from "leaselock";
+import { FakeStore } from "leaselock/testing";
+
+/** Unlike an annotation, this also fails for `any` and `never`. */
+declare function exactly<Expected>(): <Actual>(
+  value: Actual,
+  ...proof: (<T>() => T extends Actual ? 1 : 2) extends <T>() => T extends Expected ? 1 : 2 ? [] : ["another type"]
+) => void;
+
+interface Receipt {
+  id: string;
+  lines: readonly { cents: number; note?: string | undefined }[];
+  parent: Receipt | null;
+  pair: [number, string];
+  extra: Record<string, unknown>;
+}
+declare function charge(options: { idempotencyKey: string; signal: AbortSignal }): Promise<Receipt>;
+declare const either: "paid" | "declined" | undefined;
+
+const store = open("memory:///");
+const once = store.once("pay/1", { fingerprint: { cents: 5 }, maxAttempts: undefined });
+
+exactly<Receipt>()(await once.run(({ key, signal }) => charge({ idempotencyKey: key, signal })));
+exactly<Receipt>()(await once.run(async ({ key, signal }) => await charge({ idempotencyKey: key, signal })));
+exactly<{ attempt: number }>()(await once.run(({ attempt }: Run) => ({ attempt })));
+exactly<null>()(await once.run(async () => {}));
+exactly<"paid" | "declined" | null>()(await once.run(() => either));
+exactly<unknown>()(await once.run(() => new Response().json()));
+exactly<LockInfo>()(await once.inspect());
+
+// @ts-expect-error: a date would come back as a string.
+await once.run(async () => ({ paid: [{ at: new Date() }] }));
+// @ts-expect-error: the same for work that is not async.
+await once.run(() => new Date());
+// @ts-expect-error: a response is not data.
+await once.run(({ signal }) => fetch("http://localhost", { signal }));
+// @ts-expect-error: JSON has no maps.
+await once.run(async () => new Map<string, number>());
+// @ts-expect-error: nor bigints.
+await once.run(async () => 1n);
+// @ts-expect-error: the work has not awaited these.
+await once.run(() => [Promise.resolve(1)]);
+
+const dated = store.once("a", { encode: (date: Date) => date.toISOString(), decode: (text) => new Date(text) });
+exactly<Date>()(await dated.run(async () => new Date()));
+// @ts-expect-error: the work must return what `encode` takes.
+await dated.run(() => 5);
+// @ts-expect-error: `encode` needs `decode`.
+store.once("a", { encode: (date: Date) => date.toISOString() });
+// @ts-expect-error: `encode` must return plain data.
+store.once("a", { encode: (date: Date) => ({ date }), decode: ({ date }: { date: Date }) => date });
+
+exactly<string | null>()(await store.oncePer("a", "@daily", { zone: "UTC" }).run((run) => run.period?.start.toJSON()));
+// @ts-expect-error: a success lasts for its period.
+store.oncePer("a", "@daily", { retentionMs: 5 });
+
+exactly<BatchReport<number>>()(await store.each("job").run(new Set([1, 2]), exactly<number>));
+// @ts-expect-error: an object does not identify its work.
+await store.each("job").run([{ id: 1 }], () => {});
+// @ts-expect-error: its characters would be the items.
+await store.each("job").run("abc", () => {});
+export const failedKeys = (error: unknown) => error instanceof ItemsFailedError && error.report.failures[0]?.key;
+
+exactly<number>()(await store.election("cron").lead(async ({ fence }) => fence().token));
+for await (const leader of store.election("cron").observe()) exactly<Leader | null>()(leader);
+
+await using fake = new FakeStore({ skipWaits: false });
+await using busy = await fake.makeBusy("a");
+exactly<Buffer | null>()((await busy.fence({ objects: fake.store.objects() }).claim("a")).data);

@@ -1,0 +1,161 @@
+// One attempt at work that runs once. `Once` and `Each` share it, and its two rules:
+//
+// - Work that has returned is recorded as done, even after an abort or a loss. Otherwise the next caller would, for
+//   example, charge a card again.
+// - Work that has thrown is not recorded, and its key is free at once.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { checkBoolean, checkCount, checkDuration, checkFunction } from "./arguments.js";
+import { LeaselockError } from "./errors.js";
+import { type Guard, guardOf } from "./guard.js";
+import { fromJson } from "./info.js";
+import { isPlainObject } from "./json.js";
+import { Lease } from "./lease.js";
+import { type NativeAttempt, type NativeStore, native } from "./native.js";
+import { LEASE_OPTIONS, type LeaseOptions } from "./options.js";
+
+/** The guard of one attempt at work that runs once. It holds the lock of the key. */
+export interface Run extends Guard {
+  /** The key, which is the same in every attempt. Pass it to a payment provider as the idempotency key. */
+  readonly key: string;
+  /** The number of this attempt: 1, plus those that have gone wrong since the key's last success. */
+  readonly attempt: number;
+  /** The period for which the work runs, if it comes from `oncePer`. */
+  readonly period: Period | null;
+  /** How many periods in a row have had no success just before this one. It is 0 without a schedule. */
+  readonly missedPeriods: number;
+}
+
+/** The time from one firing of a schedule to the next. */
+export interface Period {
+  /** The firing time with which the period begins. */
+  readonly start: Date;
+  /** The next firing time, which is no longer part of the period. */
+  readonly end: Date;
+}
+
+/** The options that `once` and `each` share. */
+export interface AttemptOptions extends LeaseOptions {
+  /**
+   * How long a success counts: 1 s to 100 years. After that time, the next caller runs the work again. By default it
+   * counts forever.
+   */
+  retentionMs?: number | undefined;
+  /**
+   * Give the key up after this many attempts have failed, crashed or been stopped, until somebody runs `leaselock forget`.
+   * Only the count is stored, so a higher limit lets the work run again. By default there is no limit.
+   */
+  maxAttempts?: number | undefined;
+  /** The least time between the end of a failed attempt and the next one. Until then the key counts as busy. */
+  retryAfterMs?: number | undefined;
+  /**
+   * If the store fails when the work has returned, its success is tried again for one TTL and this much longer. The
+   * default is 5 minutes.
+   */
+  recordTimeoutMs?: number | undefined;
+  /**
+   * Accept a key with a word such as "undefined", "null" or "[object Object]". By default it is refused with the code
+   * "InvalidName", because it was probably made from a missing value, so that unrelated calls would share one result.
+   */
+  trustKey?: boolean | undefined;
+}
+
+/** @internal */
+export const ATTEMPT_OPTIONS = {
+  ...LEASE_OPTIONS,
+  retentionMs: checkDuration,
+  maxAttempts: checkCount,
+  retryAfterMs: checkDuration,
+  recordTimeoutMs: checkDuration,
+  trustKey: checkBoolean,
+};
+
+/** The attempts whose work has called the current code. */
+const enclosing = new AsyncLocalStorage<readonly Attempt[]>();
+
+/** @internal */
+export class Attempt {
+  readonly #store: NativeStore;
+  readonly #lease: Lease;
+  readonly #run: Run;
+  #isWorking = false;
+
+  constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined) {
+    const members = fromJson<Omit<Run, keyof Guard>>(details);
+    this.#store = store;
+    this.#lease = new Lease(guard, members.key, [store], signal);
+    this.#run = Object.assign(guardOf(this.#lease), members);
+  }
+
+  /** The keys of `store` whose work has called the current code, and is still running. */
+  static enclosingKeys(store: NativeStore): string[] {
+    const attempts = Attempt.#stillEnclosing().filter((attempt) => attempt.#store.hasSameRecords(store));
+    return attempts.map((attempt) => attempt.#lease.name);
+  }
+
+  /** A timer inherits the context of the work that has set it, and can outlive that work. */
+  static #stillEnclosing(): Attempt[] {
+    return enclosing.getStore()?.filter((attempt) => attempt.#isWorking) ?? [];
+  }
+
+  /** As `Lease.perform`. If it returns, the caller has to record the success. */
+  async perform<T>(work: (run: Run) => T | PromiseLike<T>): Promise<T> {
+    return await this.#lease.perform(async () => {
+      this.#isWorking = true;
+      try {
+        const result = await enclosing.run([...Attempt.#stillEnclosing(), this], async () => await work(this.#run));
+        await finish(result);
+        return result;
+      } finally {
+        this.#isWorking = false;
+      }
+    });
+  }
+
+  /** Records the success with this JSON text. */
+  async record(result: string): Promise<void> {
+    await this.#lease.end(() => native.recordResult(this.#lease.native, result));
+  }
+
+  /** Records the success with the reason why its result cannot be stored. It rejects with a `ResultMissingError`. */
+  async recordWithoutResult(reason: string): Promise<void> {
+    await this.#lease.end(() => native.recordWithoutResult(this.#lease.native, reason));
+  }
+}
+
+/** @internal The error for a call that would wait for the work which has made it. */
+export function deadlock(key: string): LeaselockError {
+  const message = `the work of ${JSON.stringify(key)} calls that key again, and would wait for itself`;
+  return new LeaselockError(`${message} (hint: give the inner work a key of its own)`, "Deadlock");
+}
+
+/** @internal Refuses a generator function too, which returns before any of its code has run. */
+export function checkWork(work: unknown, what: string): void {
+  checkFunction(work, what);
+  if (tagOf(work).endsWith("GeneratorFunction")) {
+    throw new LeaselockError(`${what} is a generator function, whose code would never run`, "InvalidOptions");
+  }
+}
+
+/**
+ * Waits for what the work has begun and handed back, as `() => files.map(upload)` does. To record that as a success
+ * would skip the rest for ever, even if it fails.
+ */
+async function finish(result: unknown): Promise<void> {
+  if (tagOf(result).endsWith("Generator")) {
+    const message = "the work has returned a generator, so it does not count as done: run that to its end in the work";
+    throw new LeaselockError(message, "InvalidOptions");
+  }
+  if (!Array.isArray(result) && !isPlainObject(result)) return;
+
+  // A getter could throw, and work that is done would then count as failed.
+  const parts = Object.values(Object.getOwnPropertyDescriptors<object>(result)).map(({ value }) => value);
+  for (const outcome of await Promise.allSettled(parts.filter((part) => tagOf(part) === "Promise"))) {
+    if (outcome.status === "rejected") throw outcome.reason;
+  }
+}
+
+/** The built-in kind of a value from any realm, such as "Promise". */
+function tagOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}

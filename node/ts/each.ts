@@ -1,0 +1,248 @@
+// A list of items that several workers share.
+//
+// The library chooses the items, counts the attempts and knows when the batch is over. Its workers run one item at a
+// time and need not know of each other, so a call with `concurrency` simply has several.
+
+import { type Checked, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
+import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, checkWork, deadlock, type Run } from "./attempt.js";
+import { call, onAbort } from "./call.js";
+import { attempt, LeaselockError, LostError, register } from "./errors.js";
+import { escape as escapeItem } from "./escape.js";
+import { fromJson } from "./info.js";
+import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
+import { optionsJson } from "./options.js";
+
+/** What identifies one piece of work in a list: a string that is not empty, or an integer. */
+export type Item = string | number | bigint;
+
+/** The options of `Store.each`. */
+export interface EachOptions extends AttemptOptions {
+  /**
+   * Give an item up after this many attempts of all workers together, crashes included. Later calls leave it alone too.
+   * Without a limit, an item whose work has thrown is not tried again until a later call.
+   */
+  maxAttempts?: number | undefined;
+}
+
+/** The options of one call of `Each.run`. */
+export interface BatchOptions {
+  /** How many items this call works on at a time. The default is 1. Each of them costs a copy of the list. */
+  concurrency?: number | undefined;
+  /**
+   * After an abort no further item begins, and `run.signal` tells those in progress to stop. The call waits for them, and
+   * then rejects with the signal's reason.
+   */
+  signal?: AbortSignal | undefined;
+}
+
+/** What has become of the items of a list. */
+export interface BatchReport<T extends Item = Item> {
+  /** The number of different items. */
+  total: number;
+  /** The items that are done, whichever worker or earlier call has run them. */
+  done: number;
+  /** How many of those this call has run. */
+  ranHere: number;
+  /** The items that were given up, in the order of the list. */
+  failures: ItemFailure<T>[];
+}
+
+/** An item that was given up. */
+export interface ItemFailure<T extends Item = Item> {
+  /** The item, as it was in the list. */
+  item: T;
+  /** Its key, for `Store.once` and `leaselock forget`. */
+  key: string;
+  /** How many attempts have gone wrong, also in earlier calls. */
+  attempts: number;
+  /** How the last attempt has ended: the name of its error, or "expired" after a crash. */
+  reason: string;
+  /** What its work has thrown last in this call, if it has run here. */
+  error?: unknown;
+}
+
+/** Some items of an `Each` were given up, and all others are done. Its `cause` is the first error of their work. */
+export class ItemsFailedError extends LeaselockError {
+  override readonly code = "ItemsFailed";
+  /** What `Each.run` would have returned, with the `failures`. */
+  readonly report: BatchReport = { total: 0, done: 0, ranHere: 0, failures: [] };
+}
+register("ItemsFailed", ItemsFailedError);
+
+/** How many failures the message of an `ItemsFailedError` names. Its report has all. */
+const NAMED_FAILURES = 10;
+
+/** A list of items that any number of workers share, so that each item succeeds once. `Store.each` makes it. */
+export class Each {
+  /** What the keys of the items begin with. A slash and the escaped item follow. */
+  readonly prefix: string;
+  readonly #store: NativeStore;
+  readonly #native: NativeEach;
+
+  /** @internal */
+  constructor(store: NativeStore, prefix: string, options: Checked<typeof ATTEMPT_OPTIONS>) {
+    this.prefix = prefix;
+    this.#store = store;
+    this.#native = attempt(() => new native.Each(store, prefix, optionsJson(options)));
+  }
+
+  /**
+   * Calls `work` for the items that nobody else has begun, in no promised order. Then it waits for the other workers, and
+   * takes over from those that have died. It resolves when every item is done: here, elsewhere or in an earlier call.
+   *
+   * ```ts
+   * await store.each("import/2026-12-29").run(files, (file, { signal }) => load(file, { signal }), { concurrency: 4 });
+   * ```
+   *
+   * Every worker passes the same items, and those with the same text count once. Each runs by the rules of `Once.run`, so
+   * a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work throws, the other
+   * items go on.
+   *
+   * @throws {ItemsFailedError} Some items were given up, and all others are done.
+   * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
+   * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
+   * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then.
+   */
+  async run<T extends Item>(
+    items: Iterable<T> & object,
+    work: (item: T, run: Run) => unknown,
+    options?: BatchOptions,
+  ): Promise<BatchReport<T>> {
+    checkWork(work, "the work of run()");
+    const { concurrency = 1, signal } = checkOptions(
+      options,
+      { concurrency: checkCount, signal: checkSignal },
+      "run()",
+    );
+    const byText = checkItems(items);
+    const texts = [...byText.keys()];
+
+    // Even an empty list gets a worker, which checks the prefix.
+    const length = Math.max(1, Math.min(concurrency, texts.length));
+    const batches = Array.from({ length }, () => attempt(() => this.#native.start(texts)));
+    this.#refuseNesting(texts);
+
+    const team = new Team(this.#store, (text, run) => work(byText.get(text) as T, run), signal);
+    const { failures, ...counts } = await team.run(batches);
+    const report = {
+      ...counts,
+      failures: failures.map((failure) => ({ ...failure, item: byText.get(failure.item) as T })),
+    };
+    if (failures.length > 0) throw this.#itemsFailed(report);
+    return report;
+  }
+
+  #refuseNesting(texts: readonly string[]): void {
+    for (const key of Attempt.enclosingKeys(this.#store)) {
+      const isItem = key.startsWith(this.prefix) && texts.some((text) => key === `${this.prefix}/${escapeItem(text)}`);
+      if (isItem) throw deadlock(key);
+    }
+  }
+
+  #itemsFailed(report: BatchReport): ItemsFailedError {
+    const { failures, total } = report;
+    const lines = [`${failures.length} of ${total} items of ${JSON.stringify(this.prefix)} have failed:`];
+    for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
+      lines.push(`  ${JSON.stringify(String(item))}: ${reason} (attempts: ${attempts})`);
+    }
+    if (failures.length > NAMED_FAILURES) lines.push(`  and ${failures.length - NAMED_FAILURES} more, in its report`);
+
+    const thrown = failures.find((failure) => "error" in failure);
+    return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });
+  }
+}
+
+/** Returns the items by the text that identifies them in every process. Of equal items, the first one counts. */
+function checkItems<T>(items: Iterable<T>): Map<string, T> {
+  // The characters of a string would be its items.
+  const isList = typeof items === "object" && items !== null && Symbol.iterator in items;
+  if (!isList) invalid("the items of run()", "an array or another iterable", items);
+
+  const byText = new Map<string, T>();
+  let index = 0;
+  for (const item of items) {
+    const what = `the item at index ${index++}`;
+    const isItem = typeof item === "string" || typeof item === "bigint" || Number.isSafeInteger(item);
+    if (!isItem) invalid(what, "a string or an integer, such as an id that the work looks up", item, "InvalidName");
+    if (item === "") throw new LeaselockError(`${what} is empty: leave empty lines out of the list`, "InvalidName");
+
+    const text = checkName(String(item), what);
+    if (!byText.has(text)) byText.set(text, item);
+  }
+  return byText;
+}
+
+/** The workers of one call of `Each.run`. */
+class Team {
+  readonly #store: NativeStore;
+  readonly #work: (item: string, run: Run) => unknown;
+  readonly #signal: AbortSignal | undefined;
+  /** Aborted by the caller, or by an error of the store. That ends the claims, but only the caller stops the work. */
+  readonly #claiming = new AbortController();
+  /** What the work of each item has thrown last. */
+  readonly #errors = new Map<string, unknown>();
+
+  constructor(store: NativeStore, work: (item: string, run: Run) => unknown, signal: AbortSignal | undefined) {
+    this.#store = store;
+    this.#work = work;
+    this.#signal = signal;
+  }
+
+  /** Settles only when no work is running any more. */
+  async run(batches: readonly NativeBatch[]): Promise<BatchReport<string>> {
+    const signal = this.#signal;
+    if (signal?.aborted) throw signal.reason;
+    const stopListening = onAbort(signal, () => this.#claiming.abort(signal?.reason));
+
+    const reports: BatchReport<string>[] = [];
+    const errors: unknown[] = [];
+    const runWorker = async (batch: NativeBatch) => {
+      try {
+        reports.push(await this.#runItems(batch));
+      } catch (error) {
+        errors.push(error);
+        this.#claiming.abort(error);
+      }
+    };
+    await Promise.all(batches.map(runWorker));
+    stopListening();
+
+    // An unconfirmed success matters more than an abort that came before it.
+    if (errors.length > 0) throw errors.find((error) => error !== signal?.reason) ?? errors[0];
+    const report = reports.reduce(combine);
+    for (const failure of report.failures) {
+      if (this.#errors.has(failure.item)) failure.error = this.#errors.get(failure.item);
+    }
+    return report;
+  }
+
+  async #runItems(batch: NativeBatch): Promise<BatchReport<string>> {
+    for (;;) {
+      const claim = await call(() => batch.claim(), { signal: this.#claiming.signal });
+      if (typeof claim === "string") return fromJson(claim);
+
+      const current = new Attempt(claim.attempt, this.#store, this.#signal);
+      try {
+        await current.perform((run) => this.#work(claim.item, run));
+      } catch (error) {
+        this.#errors.set(claim.item, error);
+        continue;
+      }
+
+      try {
+        await current.record("null");
+      } catch (error) {
+        // After a loss, the batch finds out what has become of the item. If the store fails to record successes, going
+        // on would pile up work that is repeated.
+        if (!(error instanceof LostError)) throw error;
+      }
+    }
+  }
+}
+
+/** An item that one worker has given up may have succeeded in another since. */
+function combine(one: BatchReport<string>, other: BatchReport<string>): BatchReport<string> {
+  const failedEarlier = new Set(one.failures.map(({ key }) => key));
+  const failures = other.failures.filter(({ key }) => failedEarlier.has(key));
+  return { total: one.total, done: one.total - failures.length, ranHere: one.ranHere + other.ranHere, failures };
+}

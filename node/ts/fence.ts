@@ -1,0 +1,173 @@
+// The program's own objects, and writes to them that a former holder cannot undo.
+
+import { isUint8Array } from "node:util/types";
+import { checkName, checkOptions, checkRecord, checkText, invalid } from "./arguments.js";
+import { call } from "./call.js";
+import { attempt, LeaselockError } from "./errors.js";
+import type { Lease } from "./lease.js";
+import { type NativeClaimed, type NativeFence, type NativeObjects, type NativeStore, native } from "./native.js";
+
+/** The content of an object. A string is written as UTF-8. */
+export type Data = string | Uint8Array;
+
+/** The options of `guard.fence`. */
+export interface FenceOptions {
+  /** Where to write, such as `otherStore.objects()`. The default is the lock's own store, so a quorum needs this. */
+  objects?: Objects | undefined;
+  /** For `lockAll`: the lock whose token the fence uses. */
+  name?: string | undefined;
+  /** HTTP headers for the objects that the fence creates, such as "Content-Type". Existing objects keep theirs. */
+  headers?: Record<string, string> | undefined;
+  /** Metadata for the objects that the fence creates. */
+  metadata?: Record<string, string> | undefined;
+}
+
+/** Your own objects in a store. `Store.objects` makes it. Paths are relative to the store's URL, like names of locks. */
+export class Objects {
+  readonly #native: NativeObjects;
+
+  /** @internal */
+  constructor(store: NativeStore) {
+    this.#native = attempt(() => new native.Objects(store));
+  }
+
+  /** @internal */
+  static nativeOf(objects: unknown, what: string): NativeObjects {
+    const isObjects = typeof objects === "object" && objects !== null && #native in objects;
+    return isObjects ? objects.#native : invalid(what, "what store.objects() returns", objects);
+  }
+
+  /** Reads an object, without what a fence has appended to it. It is null if there is none. */
+  async read(path: string): Promise<Buffer | null> {
+    checkName(path, "the path of read()");
+    return await call(() => this.#native.read(path));
+  }
+
+  /**
+   * Creates an object, without a lock.
+   *
+   * @throws {LeaselockError} With the code "AlreadyExists" if there is one.
+   * @throws {UnconfirmedError} The object may or may not have been written.
+   */
+  async putNew(path: string, data: Data): Promise<void> {
+    await call(() => this.#native.putNew(checkName(path, "the path of putNew()"), checkData(data, "putNew()")));
+  }
+}
+
+/**
+ * Writes objects in a way that is safe against former holders of the lock. `guard.fence()` makes it.
+ *
+ * A process can freeze, lose its lock without noticing, and write when it wakes up. A fence therefore marks each object
+ * with the guard's token, and the store refuses to replace an object that has a larger one. That protects an object only
+ * if every holder writes it through a fence. Any write can reject with an `UnconfirmedError`, if its outcome is unknown.
+ *
+ * On S3, `putFenced` and `claim` append 64 blanks to the content, which JSON and CSV readers ignore. Write files that end
+ * in a footer, such as Parquet, with `putNew`.
+ */
+export class Fence {
+  /** The fencing token with which it marks objects. */
+  readonly token: number;
+  readonly #native: NativeFence;
+
+  /** @internal */
+  constructor(lease: Lease, options: unknown) {
+    const accepted = { objects: Objects.nativeOf, name: checkName, headers: checkTexts, metadata: checkTexts };
+    const { objects = ownObjects(lease), ...others } = checkOptions(options, accepted, "fence()");
+    this.#native = attempt(() => new native.Fence(lease.native, objects, JSON.stringify(others)));
+    this.token = this.#native.token();
+  }
+
+  /**
+   * Creates an object, such as a data file under a new name.
+   *
+   * @throws {LeaselockError} With the code "AlreadyExists" if there is one.
+   */
+  async putNew(path: string, data: Data): Promise<void> {
+    await call(() => this.#native.putNew(checkName(path, "the path of putNew()"), checkData(data, "putNew()")));
+  }
+
+  /**
+   * Writes an object, and replaces whatever you or an earlier holder have written there. If the new content depends on
+   * the old, use `claim` instead.
+   *
+   * @throws {FencedError} A later holder has written or claimed the object, which is unchanged.
+   */
+  async putFenced(path: string, data: Data): Promise<void> {
+    await call(() =>
+      this.#native.putFenced(checkName(path, "the path of putFenced()"), checkData(data, "putFenced()")),
+    );
+  }
+
+  /**
+   * Reads an object and marks it with the token, so that no earlier holder can change it between your read and your write.
+   *
+   * ```ts
+   * const counter = await fence().claim("counter.json");
+   * await counter.put(String(Number(counter.data ?? 0) + 1));
+   * ```
+   *
+   * @throws {FencedError} A later holder has written or claimed the object.
+   * @throws {LostError} The guard's lease has ended.
+   */
+  async claim(path: string): Promise<Claimed> {
+    checkName(path, "the path of claim()");
+    const { writer, data } = await call(() => this.#native.claim(path));
+    return new Claimed(writer, path, this.token, data ?? null);
+  }
+}
+
+/** An object that earlier holders of the lock can no longer write. `Fence.claim` makes it. */
+export class Claimed {
+  /** The path of the object. */
+  readonly path: string;
+  /** The fencing token on the object. */
+  readonly token: number;
+  readonly #native: NativeClaimed;
+  #data: Buffer | null;
+  #lastWrite: Promise<unknown> = Promise.resolve();
+
+  /** @internal */
+  constructor(writer: NativeClaimed, path: string, token: number, data: Buffer | null) {
+    this.path = path;
+    this.token = token;
+    this.#native = writer;
+    this.#data = data;
+  }
+
+  /** The content at the claim, or of the last `put` that has succeeded. It is null if the object was never written. */
+  get data(): Buffer | null {
+    return this.#data;
+  }
+
+  /**
+   * Replaces the content. Calls that overlap take effect in their order.
+   *
+   * @throws {FencedError} A later holder has claimed the object, which is unchanged.
+   * @throws {LeaselockError} With the code "Conflict" if a writer without a fence has changed or deleted it.
+   */
+  async put(data: Data): Promise<void> {
+    // A copy, because the caller may change its buffer while we wait for our turn.
+    const content = Buffer.from(checkData(data, "put()"));
+    const write = this.#lastWrite.then(() => call(() => this.#native.put(content)));
+    this.#lastWrite = write.catch(() => {});
+    await write;
+    this.#data = content;
+  }
+}
+
+function ownObjects({ stores: [store, ...others] }: Lease): NativeObjects {
+  if (store && others.length === 0) return attempt(() => new native.Objects(store));
+  throw new LeaselockError("a quorum has several stores: pass store.objects() as the option objects", "InvalidOptions");
+}
+
+function checkData(data: unknown, method: string): Uint8Array {
+  if (isUint8Array(data)) return data;
+  if (typeof data !== "string") invalid(`the data of ${method}`, "a string or a Uint8Array", data);
+  return Buffer.from(data);
+}
+
+function checkTexts(value: unknown, what: string): Record<string, string> {
+  const record = checkRecord(value, what);
+  for (const [name, text] of Object.entries(record)) checkText(text, `${JSON.stringify(name)} in ${what}`);
+  return record as Record<string, string>;
+}

@@ -1,0 +1,90 @@
+// The results and fingerprints of `once`, as JSON text.
+//
+// `JSON.stringify` would not do, because it silently changes what JSON lacks: a Map becomes {}, and NaN becomes null.
+// Later callers would then get a wrong result, and different requests would have one fingerprint.
+
+import { isDate } from "node:util/types";
+
+/**
+ * `T` if it is plain data: strings, numbers, booleans, null, and arrays and objects of those. So the compiler refuses work
+ * that returns a `Date` or a `Response`, before it has run.
+ */
+export type Plain<T> = unknown extends T
+  ? T
+  : // biome-ignore lint/suspicious/noConfusingVoidType: work may return nothing.
+    T extends string | number | boolean | null | void
+    ? T
+    : T extends ((...args: never[]) => unknown) | bigint | symbol
+      ? never
+      : { [Key in keyof T]: Plain<T[Key]> };
+
+/** @internal A value that JSON lacks. The message names its place and its kind, but not its content. */
+export class NotJson extends Error {}
+
+/** Deeper than the library accepts. It also ends the walk through an object that contains itself. */
+const MAX_DEPTH = 200;
+
+/** @internal Accepts only what comes back equal, except that `undefined` counts as absent or as null. */
+export function resultJson(result: unknown): string {
+  return write(result, "result", []);
+}
+
+/** @internal Also accepts what need not come back: a bigint, an object with `toJSON`, and the fields of a class. */
+export function fingerprintJson(request: unknown): string {
+  return write(request, "fingerprint", []);
+}
+
+function write(given: unknown, purpose: "result" | "fingerprint", path: (string | number)[]): string {
+  const refuse = (fault: string): never => {
+    const steps = path.map((step) => (typeof step === "number" ? `[${step}]` : `.${step}`));
+    throw new NotJson(`${purpose}${steps.join("")} ${fault}`);
+  };
+  if (path.length > MAX_DEPTH) throw new NotJson(`the ${purpose} contains itself, or is nested too deeply`);
+
+  const isFingerprint = purpose === "fingerprint";
+  const value = isFingerprint && typeof Object(given).toJSON === "function" ? Object(given).toJSON() : given;
+  if (value === null && isDate(given)) return refuse("is an invalid date");
+  if (value === null || value === undefined) return "null";
+  if (typeof value === "boolean") return String(value);
+  if (typeof value === "number") return Number.isFinite(value) ? String(value) : refuse(`is ${value}`);
+  if (typeof value === "bigint" && isFingerprint) return String(value);
+  if (typeof value === "string") {
+    return isFingerprint || value.isWellFormed() ? JSON.stringify(value) : refuse("has a lone surrogate");
+  }
+  if (typeof value !== "object") return refuse(`is a ${typeof value}`);
+
+  if (Array.isArray(value)) {
+    return `[${Array.from(value, (item, index) => write(item, purpose, [...path, index])).join(",")}]`;
+  }
+  if (!isPlainObject(value) && !(isFingerprint && hasVisibleFields(value))) {
+    return refuse(`is an instance of ${value.constructor?.name || "a class"}`);
+  }
+
+  const members: string[] = [];
+  // The library sorts too, but not a fingerprint that has no canonical form.
+  for (const name of Object.keys(value).sort()) {
+    const member = value[name];
+    if (member !== undefined) members.push(`${JSON.stringify(name)}:${write(member, purpose, [...path, name])}`);
+  }
+  return `{${members.join(",")}}`;
+}
+
+/** @internal Each realm has its own `Object.prototype`, such as each test file in Jest. So we do not compare with ours. */
+export function isPlainObject(value: unknown): value is Record<string, unknown> {
+  if (Object.prototype.toString.call(value) !== "[object Object]") return false;
+  const prototype = Object.getPrototypeOf(value);
+  return prototype === null || (Object.getPrototypeOf(prototype) === null && Object.keys(prototype).length === 0);
+}
+
+/** All instances of a built-in class, or of one with only private fields, would look alike. */
+function hasVisibleFields(instance: object): boolean {
+  return Object.prototype.toString.call(instance) === "[object Object]" && Object.keys(instance).length > 0;
+}
+
+/** A string or a number of JSON. Strings are matched only so that digits within them are skipped. */
+const TOKEN = /"(?:[^"\\]|\\.)*"|[-\d][-+.\deE]*/g;
+
+/** @internal Finds an integer that `JSON.parse` would round, such as an id of 64 bits that Python or Rust has stored. */
+export function findInexactInteger(json: string): string | undefined {
+  return json.match(TOKEN)?.find((token) => /^-?\d{16,}$/.test(token) && String(Number(token)) !== token);
+}

@@ -1,0 +1,214 @@
+// Work that runs once for each key, or once in each period of a schedule.
+
+import { isAsyncFunction, isUint8Array } from "node:util/types";
+import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
+import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, checkWork, deadlock, type Run } from "./attempt.js";
+import { call } from "./call.js";
+import { attempt, LeaselockError, ResultMissingError } from "./errors.js";
+import { fromJson, type LockInfo } from "./info.js";
+import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } from "./json.js";
+import { type NativeOnce, type NativeStore, native } from "./native.js";
+import { CALL_OPTIONS, type CallOptions, optionsJson } from "./options.js";
+
+/** The options of `Store.once`. */
+export interface OnceOptions extends AttemptOptions {
+  /** How long the calls that name no timeout wait for another caller's attempt. By default they wait forever. */
+  timeoutMs?: number | undefined;
+  /**
+   * A value that describes the request, such as the order that is to be paid. If the key has succeeded with another one,
+   * the call rejects with a `FingerprintMismatchError`. Only a digest is stored.
+   *
+   * It is bytes, or data that may contain bigints and objects with `toJSON`, such as dates. Values that are equal as JSON
+   * match, whatever the order of their properties, and also between languages.
+   */
+  fingerprint?: unknown;
+}
+
+/** The options of `Store.oncePer`. Attempts count within a period, and a success lasts for its period. */
+export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
+  /** The schedule's time zone, such as "Europe/Berlin". The default is UTC and not the host's, because hosts must agree. */
+  zone?: string | undefined;
+}
+
+/**
+ * Two further options of `once`, for results that are not plain data.
+ *
+ * ```ts
+ * store.once(key, { encode: (date: Date) => date.toISOString(), decode: (text) => new Date(text) });
+ * ```
+ */
+export interface Codec<T, Stored> {
+  /** Turns the result into plain data, and must not be async. If it throws, the work still counts as done. */
+  encode: (result: T) => Stored & Plain<Stored>;
+  /** Turns that data back into a result, for the callers that have not run the work. */
+  decode: (stored: Stored) => T;
+}
+
+/** Work that runs once under a key. `Store.once` and `Store.oncePer` make it. */
+export interface Once {
+  /** The key of the work. */
+  readonly key: string;
+
+  /**
+   * Runs `work` and records its result, unless the key has succeeded before: then it returns the recorded result. While
+   * another caller is running the work, it waits. If the work throws, `run` rejects with that error, and the next
+   * caller runs it again.
+   *
+   * ```ts
+   * const receipt = await store.once(`payments/${order.id}`, { fingerprint: order }).run(({ key, signal, check }) => {
+   *   check();
+   *   return charge(order, { idempotencyKey: key, signal });
+   * });
+   * ```
+   *
+   * **A crash can repeat the work**, if it comes before the success is recorded. So pass the key on to a service that
+   * recognises a repeated request. Commit inside the work, because a later rollback leaves the key done.
+   *
+   * After a loss or an abort, `run.signal` tells the work to stop, and the call waits until it has. **Work that returns
+   * counts as done even then**, so work that gives up must throw, as `check()` does.
+   *
+   * The result must be plain data of at most 64 KiB as JSON, unless you pass `encode` and `decode`. A property that is
+   * `undefined` is left out, and any other `undefined` is stored as null. If one of the errors below comes after the work
+   * has returned, the error has that value as its `result`.
+   *
+   * @throws {BusyError} The timeout has passed, and the work has not run in this call.
+   * @throws {FingerprintMismatchError} The key has succeeded with another `fingerprint`.
+   * @throws {GaveUpError} The work has gone wrong `maxAttempts` times.
+   * @throws {ResultMissingError} The work is done and will not run again, but its result is not available.
+   * @throws {LostError} The lease was lost. Either the work has stopped, or another attempt has taken its place.
+   * @throws {UnconfirmedError} The work is done, but the store has not confirmed that within `recordTimeoutMs`. Call the
+   * key again on the same `Store`, which records the result without running the work.
+   * @throws {LeaselockError} With the code "Deadlock" if the call comes from the running work of the same key.
+   */
+  run<T>(
+    work: ((run: Run) => T | PromiseLike<T>) & ((run: Run) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
+    options?: CallOptions,
+  ): Promise<T extends void ? null : T>;
+
+  /** Reads from the store whether the work is running or done, and the history of its attempts. */
+  inspect(): Promise<LockInfo>;
+}
+
+/** A `Once` with `encode` and `decode`, whose work returns a `T`. */
+export interface CodedOnce<T> extends Omit<Once, "run"> {
+  /** As `Once.run`. */
+  run(work: (run: Run) => T | PromiseLike<T>, options?: CallOptions): Promise<T>;
+}
+
+const { retentionMs, ...ATTEMPT_OPTIONS_IN_PERIOD } = ATTEMPT_OPTIONS;
+
+const SHARED_OPTIONS = {
+  ...ATTEMPT_OPTIONS_IN_PERIOD,
+  timeoutMs: checkTimeout,
+  fingerprint: checkFingerprint,
+  encode: checkEncode,
+  decode: checkFunction,
+};
+
+/** @internal */
+export const ONCE_OPTIONS = { ...SHARED_OPTIONS, retentionMs };
+
+/** @internal */
+export const ONCE_PER_OPTIONS = { ...SHARED_OPTIONS, zone: checkText };
+
+/** Returns bytes, or JSON text. */
+function checkFingerprint(value: unknown, what: string): Uint8Array | string {
+  if (isUint8Array(value)) return value;
+  try {
+    return fingerprintJson(value);
+  } catch (error) {
+    if (!(error instanceof NotJson)) throw error;
+    throw new LeaselockError(`${what} must be data that JSON can hold, but ${error.message}`, "InvalidOptions");
+  }
+}
+
+/** Otherwise the program would learn of its mistake only after the work, whose result is lost by then. */
+function checkEncode(value: unknown, what: string): (result: unknown) => unknown {
+  if (isAsyncFunction(value)) {
+    throw new LeaselockError(`${what} must not be async: await what it needs inside the work`, "InvalidOptions");
+  }
+  return checkFunction(value, what);
+}
+
+/** @internal The one class behind `Once` and `CodedOnce`, which differ only in their types. */
+export class AnyOnce implements CodedOnce<unknown> {
+  readonly key: string;
+  readonly #store: NativeStore;
+  readonly #native: NativeOnce;
+  readonly #timeoutMs: number | undefined;
+  readonly #encode: ((result: unknown) => unknown) | undefined;
+  readonly #decode: ((stored: unknown) => unknown) | undefined;
+
+  constructor(
+    store: NativeStore,
+    key: string,
+    options: Checked<typeof ONCE_OPTIONS & typeof ONCE_PER_OPTIONS> & { schedule?: string },
+  ) {
+    const { timeoutMs, fingerprint, encode, decode, ...others } = options;
+    if (!encode !== !decode) {
+      throw new LeaselockError("pass both encode and decode, so that all callers get one result", "InvalidOptions");
+    }
+    this.key = key;
+    this.#store = store;
+    this.#timeoutMs = timeoutMs;
+    this.#encode = encode;
+    this.#decode = decode;
+
+    this.#native = attempt(() => new native.Once(store, key, optionsJson(others)));
+    if (typeof fingerprint === "string") attempt(() => this.#native.fingerprintJson(fingerprint));
+    else if (fingerprint) attempt(() => this.#native.fingerprintBytes(fingerprint));
+  }
+
+  async run(work: (run: Run) => unknown, options?: CallOptions): Promise<unknown> {
+    checkWork(work, "the work of run()");
+    const { signal, timeoutMs = this.#timeoutMs } = checkOptions(options, CALL_OPTIONS, "run()");
+    if (Attempt.enclosingKeys(this.#store).includes(this.key)) throw deadlock(this.key);
+
+    const started = await call(() => this.#native.start(nativeTimeout(timeoutMs)), { signal });
+    if (typeof started === "string") return this.#fromRecord(started);
+
+    const current = new Attempt(started, this.#store, signal);
+    const result = await current.perform(work);
+    try {
+      await this.#record(current, result);
+    } catch (error) {
+      // This may be the only copy of a receipt. It is not enumerable, so that loggers leave it out.
+      throw Object.defineProperty(error, "result", { value: result, writable: true, configurable: true });
+    }
+    return result === undefined && !this.#encode ? null : result;
+  }
+
+  async inspect(): Promise<LockInfo> {
+    return fromJson(await call(() => this.#native.inspect()));
+  }
+
+  async #record(current: Attempt, result: unknown): Promise<void> {
+    let json: string;
+    try {
+      json = resultJson(this.#encode ? this.#encode(result) : result);
+    } catch (cause) {
+      // Everybody can read the reason, so it gets no message of the program, which may contain secrets.
+      const fault = cause instanceof NotJson ? cause.message : "its conversion has thrown an exception";
+      const reason = `${fault} (hint: return plain data, or convert it with the options encode and decode)`;
+      return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
+        throw error instanceof ResultMissingError && !(cause instanceof NotJson)
+          ? Object.assign(error, { cause })
+          : error;
+      });
+    }
+    await current.record(json);
+  }
+
+  #fromRecord(json: string): unknown {
+    // A wrong id is worse than none.
+    const inexact = findInexactInteger(json);
+    if (inexact) {
+      throw new ResultMissingError(
+        `the work of ${JSON.stringify(this.key)} is done and will not run again, but its result has the integer ` +
+          `${inexact}, which JavaScript would round (hint: let the work store such integers as text)`,
+      );
+    }
+    const stored = JSON.parse(json);
+    return this.#decode ? this.#decode(stored) : stored;
+  }
+}
