@@ -24,11 +24,11 @@ if [[ $mode != --javascript ]] || ! command -v npm >/dev/null; then
     install_current_node
 fi
 
-wanted=$(cksum <package-lock.json)
-if ! is_installed node_modules "$wanted"; then
+checksum=$(cksum <package-lock.json)
+if ! is_installed node_modules "$checksum"; then
     echo "installing the tools of node/package.json"
     npm ci --ignore-scripts --no-audit --no-fund --no-update-notifier --loglevel=error
-    mark_installed node_modules "$wanted"
+    mark_installed node_modules "$checksum"
 fi
 npm run --silent build
 [[ $mode != --javascript ]] || exit 0
