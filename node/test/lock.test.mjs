@@ -83,7 +83,7 @@ test("the default owner names the script", async (t) => {
 
 test("work that throws leaves only the name of its error in the history", async () => {
   class CardDeclined extends Error {}
-  const hostile = new Proxy({}, { get: assert.fail });
+  const hostile = new Proxy({}, { get: () => assert.fail("was asked") });
   const lock = open("memory:///").lock("a");
 
   for (const [thrown, reason] of [

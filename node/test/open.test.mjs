@@ -51,10 +51,10 @@ test("the option env replaces process.env", async (t) => {
   if (!url) return;
   const env = { AWS_ACCESS_KEY_ID: keys.accessKeyId, AWS_SECRET_ACCESS_KEY: keys.secretAccessKey };
 
-  await open(url, { env })
+  await open(url, { env, check: false })
     .lock("a")
     .run(() => {});
-  const wrong = open(url, { env: { ...env, AWS_SECRET_ACCESS_KEY: "wrong" } });
+  const wrong = open(url, { check: false, env: { ...env, AWS_SECRET_ACCESS_KEY: "wrong" } });
   await assert.rejects(wrong.lock("a").acquire(), withCode("PermissionDenied"));
 });
 
@@ -66,7 +66,7 @@ test("stores with one function for credentials share its answer", async (t) => {
     calls++;
     return { ...keys, expiration: new Date(Date.now() + 3_600_000), $source: {} };
   };
-  const stores = [open(url, { credentials }), open(url, { credentials })];
+  const stores = [1, 2].map(() => open(url, { credentials, check: false }));
 
   for (const store of stores) await store.lock("a").run(() => {});
 

@@ -171,12 +171,12 @@ export class Lease {
     try {
       return await work();
     } catch (error) {
-      throw await this.#releaseAfter(error);
+      return await this.#releaseAndThrow(error);
     }
   }
 
-  /** Releases the lease of work that has thrown `error`, and returns what its caller should get. */
-  async #releaseAfter(error: unknown): Promise<unknown> {
+  /** Releases the lease of work that has thrown `error`, and throws what its caller should get. */
+  async #releaseAndThrow(error: unknown): Promise<never> {
     const stop = this.#refresh();
     const { name, cause } = identify(error);
     // Most functions answer an aborted signal with an error of their own, and not with its reason.
@@ -186,7 +186,7 @@ export class Lease {
     attempt(() => (wasStopped ? this.native.markInterrupted(name) : this.native.markFailed(name)));
     // The work's error says more than one of the release, whose lease then expires.
     await this.release().catch(() => {});
-    return wasStopped && stop.reason instanceof LostError ? stop.reason : error;
+    throw wasStopped && stop.reason instanceof LostError ? stop.reason : error;
   }
 
   onOrderlyExit(): void {
