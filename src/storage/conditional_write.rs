@@ -39,7 +39,7 @@ impl ConditionalWrite<'_> {
         let mut sent = transport.now();
 
         // `None` for an object that the store has not throttled, which is the usual case.
-        let earliest = pacer.earliest_write(self.key);
+        let earliest = pacer.earliest_write(self.key, sent);
         if let Some(earliest) = earliest {
             // Pacing only saves requests. It gets a quarter of the remaining time at most, or a
             // renewal could wait here until its lease has expired.

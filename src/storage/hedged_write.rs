@@ -81,7 +81,7 @@ impl RecordStore {
 
     fn hedge_for(&self, write: &ConditionalWrite<'_>) -> Option<Hedge> {
         // Such a write may be slow because we have held it back, and a copy would be throttled.
-        if self.transport.pacer().earliest_write(write.key).is_some() {
+        if self.transport.pacer().earliest_write(write.key, self.transport.now()).is_some() {
             return None;
         }
         if key::kind_of(write.key) == Kind::Session {

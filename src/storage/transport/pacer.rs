@@ -8,7 +8,7 @@
 //! We do not know the limit, so we learn it. A *gap* is the time from one accepted write to the
 //! next attempt, and the *interval* is the gap that we keep on purpose. After a throttled write,
 //! the interval becomes slightly longer than the gap that was too short. Without another one, it
-//! shrinks in growing steps, and is gone after 12 writes and 3.6 s.
+//! shrinks in growing steps, and is gone after 12 writes and 3.6 s, or after 30 s without them.
 //!
 //! A 503 may also mean an outage, which no interval cures. So that an outage cannot slow a lock
 //! down afterwards, the interval grows at most once for each *accepted* write, and never beyond a
@@ -37,6 +37,9 @@ const DECAY_STEPS: u32 = 12;
 /// The shortest time between two of those steps. A shorter one gets rid of a needless interval
 /// sooner, but also runs into a real limit more often.
 const DECAY_STEP_TIME: Duration = Duration::from_millis(300);
+/// A pace ends this long after the last throttled write, however few writes have followed. A writer
+/// that is really at a limit is throttled again sooner: after [`DECAY_STEPS`] times [`MAX_INTERVAL`].
+const LIFETIME: Duration = Duration::from_secs(30);
 /// The largest number of objects that we pace. It only bounds the memory.
 const MAX_OBJECTS: usize = 1024;
 
@@ -49,8 +52,15 @@ pub(in crate::storage) struct Pacer {
 impl Pacer {
     /// When to send the next write of `key` at the earliest, which may be in the past. `None` if
     /// the object is not paced.
-    pub(in crate::storage) fn earliest_write(&self, key: &Path) -> Option<BootTime> {
-        self.paces.lock().get(key).map(Pace::earliest_write)
+    pub(in crate::storage) fn earliest_write(&self, key: &Path, now: BootTime) -> Option<BootTime> {
+        let mut paces = self.paces.lock();
+        let pace = paces.get(key)?;
+        // Otherwise an outage of hours ago would delay the next burst of writes.
+        if now.since(pace.throttled_at) >= LIFETIME {
+            paces.remove(key);
+            return None;
+        }
+        Some(pace.earliest_write())
     }
 
     /// Takes in that the store has throttled the write that was `sent` then, and begins to pace.
@@ -98,6 +108,8 @@ struct Pace {
     recent_gaps: VecDeque<Duration>,
     /// The interval never grows beyond this: the smallest average of those gaps so far, plus 3 %.
     ceiling: Duration,
+    /// When the last throttled write was sent.
+    throttled_at: BootTime,
     /// The longest gap below the ceiling at which the store has throttled the current write.
     throttled_gap: Option<Duration>,
     /// How many steps the interval has shrunk since it was set.
@@ -115,6 +127,7 @@ impl Pace {
             interval: Duration::ZERO,
             recent_gaps: VecDeque::new(),
             ceiling: MAX_INTERVAL,
+            throttled_at: BootTime::default(),
             throttled_gap: None,
             decay_steps: 0,
             adjusted_at: BootTime::default(),
@@ -141,6 +154,8 @@ impl Pace {
     /// Only remembers the gap. The interval changes when a write is accepted, so that the many
     /// failed attempts during an outage count as one.
     fn on_throttled(&mut self, sent: BootTime) {
+        self.throttled_at = sent;
+
         // The pace is new, or another process has written last. Then there is no gap to measure.
         let Some(last_accepted) = self.last_accepted else { return };
 
@@ -243,7 +258,7 @@ mod tests {
         pacer.on_throttled(&key, at(50 + 64));
         pacer.on_accepted(&key, at(200));
 
-        assert_eq!(pacer.earliest_write(&key), Some(at(200 + 68)));
+        assert_eq!(pacer.earliest_write(&key, at(200)), Some(at(200 + 68)));
     }
 
     #[test]
@@ -255,7 +270,7 @@ mod tests {
 
         pacer.on_foreign_write(&key);
 
-        assert_eq!(pacer.earliest_write(&key), Some(at(0)));
+        assert_eq!(pacer.earliest_write(&key, at(200)), Some(at(0)));
     }
 
     #[test]
@@ -267,11 +282,22 @@ mod tests {
             pacer.on_throttled(&key, at(tenth * 100));
         }
         pacer.on_accepted(&key, at(1600));
-        assert_eq!(pacer.earliest_write(&key), Some(at(1700)));
+        assert_eq!(pacer.earliest_write(&key, at(1600)), Some(at(1700)));
 
         for tenth in 17..60 {
             pacer.on_accepted(&key, at(tenth * 100));
         }
-        assert_eq!(pacer.earliest_write(&key), None);
+        assert_eq!(pacer.earliest_write(&key, at(6000)), None);
+    }
+
+    #[test]
+    fn interval_is_forgotten_in_time_even_without_writes() {
+        let key = Path::from("x.lock");
+        let pacer = pacing(&key);
+        pacer.on_throttled(&key, at(100));
+        pacer.on_accepted(&key, at(200));
+
+        assert!(pacer.earliest_write(&key, at(30_099)).is_some());
+        assert_eq!(pacer.earliest_write(&key, at(30_100)), None);
     }
 }
