@@ -5,6 +5,7 @@
 //! nobody would ever get the lock. So every waiter times those before it, side by side, and whoever can
 //! prove an expiry acts on it. Nothing here acquires the lock.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use super::turn::grace;
@@ -26,17 +27,29 @@ impl Decider<'_> {
         head: &Ticket,
         cx: &mut Context<'_>,
     ) -> Option<Next> {
-        let snapshot = self.view.snapshot;
-        // A free lock has no room for a ticket that wants more permits than its present limit.
-        let in_its_way = snapshot.record().filter(|record| {
-            let has_room = head.has_priority() || record.has_room(head.mode, head.permits);
-            !record.holders.is_empty() && !has_room
-        });
+        let in_its_way = self.view.snapshot.record().filter(|record| self.keeps_out(record, head));
 
         if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, cx)) {
             return Some(next);
         }
         self.watch_sessions(ticket, in_its_way, cx)
+    }
+
+    /// Whether holders in `record` that may be alive leave no room for the first ticket, `head`.
+    ///
+    /// An entry whose session has ended stays until the first waiter removes it. If we took that for
+    /// the reason why the queue stands still, we would not suspect the first waiter of being dead too.
+    fn keeps_out(&self, record: &Record, head: &Ticket) -> bool {
+        let has_ended =
+            |entry: &HolderEntry| entry.session.is_some_and(|id| self.sessions.has_ended(id));
+        let mut alive = Cow::Borrowed(record);
+        if record.holders.iter().any(has_ended) {
+            alive.to_mut().holders.retain(|entry| !has_ended(entry));
+        }
+
+        // A free lock has no room for a ticket that wants more permits than its present limit.
+        let has_room = head.has_priority() || alive.has_room(head.mode, head.permits);
+        !alive.holders.is_empty() && !has_room
     }
 
     /// Removes the holders whose own leases have expired, if the first waiter has not done so.
