@@ -115,6 +115,12 @@ impl Cleanups {
         !self.is_empty() && creation_may_arrive && !snapshot.has_initial_token()
     }
 
+    /// Whether a cleanup is about to take its sign out of `record`, and knows of no other waiter.
+    pub(super) fn clears_sign(&self, record: &Record) -> bool {
+        let clears = |it: &Cleanup| it.is_marked_in(record) && it.traces().next_waiter.is_none();
+        self.cleanups.iter().any(clears)
+    }
+
     /// Adds the removals to `batch`. Returns whether a cleanup needs a read instead.
     pub(super) fn add_to_batch(
         &self,

@@ -354,7 +354,8 @@ impl RecordMachine {
     /// Returns whether a release is held back for a listing of the queue, and then sets the timer.
     ///
     /// With a listing, the release also admits the next waiter. Otherwise the lock would be free
-    /// until that waiter polls, and a newcomer could take it first.
+    /// until that waiter polls, and a newcomer could take it first. The first waiter lists for the
+    /// same reason when it gives up: without a sign, newcomers would pass those who came after it.
     fn poll_release_awaits_listing(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(record) = self.snapshot.record() else { return false };
         // Waiters do not mark the record at once if its holder has come from the queue itself.
@@ -367,7 +368,9 @@ impl RecordMachine {
             && self.queue.is_usable(cx.now.boot)
             && self.lease_retry.failures() == 0
             && self.lease_retry.conflicts() <= 1;
-        if !may_list || !self.leases.due_for_release().any(expects_waiters) {
+        let needs_listing =
+            self.leases.due_for_release().any(expects_waiters) || self.cleanups.clears_sign(record);
+        if !may_list || !needs_listing {
             self.queue.end_release_wait();
             return false;
         }

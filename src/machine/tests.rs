@@ -688,17 +688,30 @@ fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
     let FirstWaiter { mut talk, op, ticket, .. } = waiter;
 
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    assert!(talk.expect_closing(&ticket));
+    talk.expect_listing_and_return(&[]);
     talk.expect_write_and_refuse(&admission);
 
     let record = talk.expect_write_and_apply();
     assert!(record.holders.is_empty());
     assert_eq!(record.history.last().unwrap().ended, EndReason::Abandoned);
-    assert!(talk.expect_closing(&ticket));
     assert!(talk.machine.has_unflushed_writes());
 
     talk.respond(Response::TicketClosed(ticket.id, true));
     talk.expect_no_action();
     assert!(!talk.machine.has_unflushed_writes());
+}
+
+#[test]
+fn first_waiter_that_gives_up_passes_its_sign_to_one_that_has_come_since_its_listing() {
+    let FirstWaiter { mut talk, op, ticket, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+    let next = later_ticket(1, Mode::Exclusive);
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_closing(&ticket);
+    talk.expect_listing_and_return(&[ticket, next.clone()]);
+
+    assert_eq!(talk.expect_write_and_apply().wanted_since, Some(next.since));
 }
 
 #[test]
