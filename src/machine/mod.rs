@@ -678,11 +678,11 @@ impl RecordMachine {
                 self.queue.on_listed(tickets, &self.snapshot, cx.now.boot);
             }
             Response::Tickets(Err(error)) => {
-                self.queue.on_listing_failed(&error, cx);
+                let listing = self.queue.on_listing_failed(&error, cx);
                 // The queue retries by itself, until the listing is overdue. If the whole store is down,
                 // the acquisitions find that out by their own requests.
                 if !is_transient(&error) {
-                    self.on_queue_failed(&error, cx);
+                    self.on_queue_failed(&error, listing, cx);
                 }
             }
         }
@@ -695,17 +695,19 @@ impl RecordMachine {
             // all went by such listings, we would all believe that we are first.
             Ok(()) => self.queue.discard_listing(),
             Err(error) => {
-                self.acquirers.on_ticket_failed(id);
+                let owner = self.acquirers.on_ticket_failed(id);
                 self.queue.on_failure(&error, cx.now.boot);
-                self.on_queue_failed(&error, cx);
+                self.on_queue_failed(&error, owner, cx);
             }
         }
     }
 
     /// Backs off after a listing or the creation of a ticket has failed, if anybody waited for it.
-    fn on_queue_failed(&mut self, error: &Error, cx: &Context<'_>) {
+    /// It was sent for the acquisitions up to `last_op`, and later ones get a request of their own.
+    fn on_queue_failed(&mut self, error: &Error, last_op: Option<OpId>, cx: &Context<'_>) {
         if self.acquirers.awaits_queue() {
-            self.on_acquirers_request_failed(&queue_failed(&self.name, error), SentFor::Queue, cx);
+            let sent_for = SentFor::QueueUpTo(last_op.unwrap_or_default());
+            self.on_acquirers_request_failed(&queue_failed(&self.name, error), sent_for, cx);
         }
     }
 

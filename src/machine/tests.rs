@@ -866,6 +866,25 @@ fn fair_waiter_fails_if_it_may_not_list_the_queue() {
 }
 
 #[test]
+fn caller_does_not_fail_by_a_listing_that_was_sent_before_it_asked() {
+    let mut talk = Conversation::new();
+    let earlier = talk.begin(fair_request(Mode::Exclusive));
+    talk.expect_read_and_return(&held_by_a_writer());
+    let ticket = talk.expect_ticket_and_create();
+    talk.expect_listing();
+    talk.machine.cancel(earlier, &Context::new(talk.now, &mut talk.env));
+    talk.expect_closing(&ticket);
+    let later = talk.begin(AcquireRequest { id: id(2), ..fair_request(Mode::Exclusive) });
+    talk.expect_read_and_return(&held_by_a_writer());
+    talk.expect_ticket_and_create();
+    talk.expect_no_action();
+
+    talk.respond(Response::Tickets(Err(Error::new(ErrorKind::PermissionDenied, "denied"))));
+
+    assert!(talk.reply_to(later).is_none());
+}
+
+#[test]
 fn plain_waiter_polls_if_it_may_not_list_the_queue() {
     let mut wanted = held_by_another();
     wanted.wanted_since = Some(START.wall.minus(SECOND));

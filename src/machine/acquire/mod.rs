@@ -76,8 +76,8 @@ pub(super) enum SentFor<'a> {
     One(OpId),
     /// Those with a mutation in this write.
     Write(&'a PendingWrite),
-    /// Those that wait for a listing or for a ticket, and cannot do without.
-    Queue,
+    /// A listing or a ticket. It serves those up to this id that wait for it and cannot do without.
+    QueueUpTo(OpId),
 }
 
 /// What acquisitions change besides their own state when they decide.
@@ -576,12 +576,12 @@ impl Acquirers {
         }
     }
 
-    /// The ticket `id` could not be created, so its acquisition has none. It may have ended
-    /// already.
-    pub(super) fn on_ticket_failed(&mut self, id: HolderId) {
-        for acquire in self.pending.iter_mut().filter(|acquire| acquire.ticket_id() == Some(id)) {
-            acquire.on_ticket_failed();
-        }
+    /// The ticket `id` could not be created, so its acquisition has none. Returns that acquisition,
+    /// unless it has ended already.
+    pub(super) fn on_ticket_failed(&mut self, id: HolderId) -> Option<OpId> {
+        let acquire = self.pending.iter_mut().find(|acquire| acquire.ticket_id() == Some(id))?;
+        acquire.on_ticket_failed();
+        Some(acquire.op())
     }
 }
 
@@ -592,7 +592,10 @@ impl SentFor<'_> {
             Self::AllUpTo(last_op) => acquire.op() <= last_op,
             Self::One(op) => acquire.op() == op,
             Self::Write(write) => write.mutation_for(acquire.id()).is_some(),
-            Self::Queue => acquire.waiter().awaits_queue() && acquire.request().access.queue,
+            Self::QueueUpTo(last_op) => {
+                let needs_queue = acquire.waiter().awaits_queue() && acquire.request().access.queue;
+                needs_queue && acquire.op() <= last_op
+            }
         }
     }
 }

@@ -314,9 +314,14 @@ impl Queue {
         })
     }
 
-    /// Takes the failure of a listing. A release that has waited for it goes on without.
-    pub(in crate::machine) fn on_listing_failed(&mut self, error: &Error, cx: &Context<'_>) {
-        self.in_flight = None;
+    /// Takes the failure of a listing. A release that has waited for it goes on without. Returns where
+    /// the listing stood among the operations.
+    pub(in crate::machine) fn on_listing_failed(
+        &mut self,
+        error: &Error,
+        cx: &Context<'_>,
+    ) -> Option<OpId> {
+        let request = self.in_flight.take();
         if let Some(wait) = &mut self.release_wait {
             wait.deadline = cx.now.boot;
         }
@@ -325,6 +330,7 @@ impl Queue {
         self.retry_at = Some(cx.after(range.pause(self.retries, cx.env.rng())));
         self.retries = self.retries.saturating_add(1);
         self.on_failure(error, cx.now.boot);
+        request.map(|request| request.op)
     }
 
     /// Counts a listing, or the creation of a ticket, that has failed.

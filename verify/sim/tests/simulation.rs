@@ -18,7 +18,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// which has not noticed a forced break (64,043,408), a group's ticket that could be neither deleted nor closed
 /// (65,003,917), and the timeout of a write that was applied (65,010,317). 1,127: the session of one among several
 /// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue. 66,009,610: as
-/// 1,609, on a store that tells no time at all.
+/// 1,609, on a store that tells no time at all. 68,002,653: writes were paced hours after an outage. 68,003,567:
+/// a first waiter that gave up hid those behind it. 68,018,782: a caller failed by an earlier one's listing.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -37,6 +38,9 @@ const REGRESSIONS: &[u64] = &[
     65_010_317,
     66_009_254,
     66_009_610,
+    68_002_653,
+    68_003_567,
+    68_018_782,
     63_011_619,
     63_003_991,
     63_013_944,
