@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::lease::options::LeaseConfig;
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::context::Context;
-use crate::machine::in_flight::InFlight;
+use crate::machine::in_flight::{InFlight, PendingWrite};
 use crate::machine::io::AcquireRequest;
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
@@ -88,6 +88,17 @@ impl Cleanups {
 
     pub(super) fn extend(&mut self, cleanups: impl IntoIterator<Item = Cleanup>) {
         self.cleanups.extend(cleanups);
+    }
+
+    /// Notes that the cleanups in `write` have withdrawn their signs. If the record still has the same
+    /// time, it now stands for another waiter. We would otherwise remove it again and again, and each
+    /// of those writes would put it back from the listing.
+    pub(super) fn on_write_applied(&mut self, write: &PendingWrite) {
+        for cleanup in &mut self.cleanups {
+            if write.mutation_for(cleanup.id) == Some(Mutation::Cleanup) {
+                cleanup.forget_sign();
+            }
+        }
     }
 
     /// Forgets the cleanups that are done, and sets the timer for the others.
@@ -173,12 +184,11 @@ impl Cleanup {
         Self { id, config, session, since: now, origin: Origin::Lease, explanation }
     }
 
-    /// The same cleanup, but it leaves the record's sign of a waiter alone.
-    pub(super) fn keeping_sign(mut self) -> Self {
+    /// Leaves the record's sign of a waiter alone from now on.
+    pub(super) fn forget_sign(&mut self) {
         if let Origin::Acquisition { traces, .. } = &mut self.origin {
             traces.mark = None;
         }
-        self
     }
 
     /// Whether there is nothing more to do.

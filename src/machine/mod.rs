@@ -859,8 +859,8 @@ impl RecordMachine {
         self.queue.on_snapshot(&self.snapshot, cx.now.boot);
     }
 
-    /// Takes the outcome of a write of renewals, releases and cleanups. Cleanups are not told,
-    /// because they see in the next snapshot whether their ids have gone.
+    /// Takes the outcome of a write of renewals, releases and cleanups. Cleanups need not hear of
+    /// a failure, because they see in the next snapshot whether their ids have gone.
     fn on_leases_write_finished(
         &mut self,
         write: &PendingWrite,
@@ -871,6 +871,7 @@ impl RecordMachine {
             WriteOutcome::Applied(_) => {
                 self.lease_retry.reset();
                 self.leases.on_write_applied(write, &mut self.outbox);
+                self.cleanups.on_write_applied(write);
                 return;
             }
 

@@ -715,6 +715,19 @@ fn first_waiter_that_gives_up_passes_its_sign_to_one_that_has_come_since_its_lis
 }
 
 #[test]
+fn first_waiter_that_gives_up_writes_only_once_if_the_next_has_the_same_time() {
+    let FirstWaiter { mut talk, op, ticket, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+    let next = Ticket::new(ticket.since, id(100), TTL, Mode::Exclusive, 1, &Owner::default());
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_closing(&ticket);
+    talk.expect_listing_and_return(&[next]);
+
+    assert_eq!(talk.expect_write_and_apply().wanted_since, Some(ticket.since));
+    talk.expect_no_action();
+}
+
+#[test]
 fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
     for (is_deleted, expected) in
         [(true, ReleaseOutcome::Released), (false, ReleaseOutcome::Unconfirmed)]

@@ -283,7 +283,7 @@ impl Acquirers {
     ) -> Option<Cleanup> {
         let acquire = self.pending.remove(index);
         let failures = acquire.failures();
-        let Withdrawn { op, mut request, cleanup } = acquire.withdraw(queue, cx.now.boot);
+        let Withdrawn { op, mut request, mut cleanup } = acquire.withdraw(queue, cx.now.boot);
 
         request.id = request.id.next_incarnation(cx.env.rng().bits());
         self.insert(op, request, outbox, cx);
@@ -291,7 +291,10 @@ impl Acquirers {
         self.pending[index].continue_streak(failures);
 
         // It still waits since the same time, so its sign in the record stays true.
-        cleanup.map(Cleanup::keeping_sign)
+        if let Some(cleanup) = &mut cleanup {
+            cleanup.forget_sign();
+        }
+        cleanup
     }
 
     /// Forgets what the acquisitions have shared, once none is left. The next one may come hours

@@ -20,6 +20,7 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue. 66,009,610: as
 /// 1,609, on a store that tells no time at all. 68,002,653: writes were paced hours after an outage. 68,003,567:
 /// a first waiter that gave up hid those behind it. 68,018,782: a caller failed by an earlier one's listing.
+/// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -41,6 +42,7 @@ const REGRESSIONS: &[u64] = &[
     68_002_653,
     68_003_567,
     68_018_782,
+    68_027_243,
     63_011_619,
     63_003_991,
     63_013_944,
