@@ -20,7 +20,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue. 66,009,610: as
 /// 1,609, on a store that tells no time at all. 68,002,653: writes were paced hours after an outage. 68,003,567:
 /// a first waiter that gave up hid those behind it. 68,018,782: a caller failed by an earlier one's listing.
-/// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop.
+/// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop. 68,028,245: the
+/// checker overlooked a process that waits for another's check of the store.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -43,6 +44,7 @@ const REGRESSIONS: &[u64] = &[
     68_003_567,
     68_018_782,
     68_027_243,
+    68_028_245,
     63_011_619,
     63_003_991,
     63_013_944,

@@ -109,7 +109,8 @@ impl World {
         let plan = Arc::clone(&self.plan);
         let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
-        if operation.is_check() {
+        // One process runs the check, and the others wait for it by reading its claim.
+        if operation.is_check() || operation.key().ends_with(".leaselock/checking") {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
         }
