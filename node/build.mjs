@@ -37,9 +37,7 @@ for (const entry of entries) {
     `dist/${entry}.js`,
     `"use strict";\nconst { ${names} } = require("./bundle.js").${entry};\nmodule.exports = { ${names} };\n`,
   );
-  writeFileSync(
-    `dist/${entry}.mjs`,
-    `import { ${entry} } from "./bundle.js";\nexport const { ${names} } = ${entry};\n`,
-  );
+  // Node.js scans each CommonJS file that is imported for its exports. For the bundle, that would take 15 ms.
+  writeFileSync(`dist/${entry}.mjs`, `export { ${names} } from "./${entry}.js";\n`);
   writeFileSync(`dist/${entry}.d.mts`, `export * from "./${entry}.js";\n`);
 }
