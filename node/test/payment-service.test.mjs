@@ -1,0 +1,269 @@
+// examples/payment-service.mjs in four processes on MinIO, beside a provider that honours idempotency keys.
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer, request as httpRequest } from "node:http";
+import { createInterface } from "node:readline";
+import { json } from "node:stream/consumers";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { open } from "leaselock";
+
+const SERVICE = fileURLToPath(new URL("../examples/payment-service.mjs", import.meta.url));
+const STORE_URL = process.env.LEASELOCK_TEST_MINIO?.replace("?", `/payments-${randomUUID()}?`);
+const NO_MINIO = "LEASELOCK_TEST_MINIO is not set: see localstack/README.md";
+/** The timeout only ends a test that hangs. In CI, a missing emulator is a failure. */
+const OPTIONS = { timeout: 240_000, skip: !STORE_URL && !process.env.CI && NO_MINIO };
+/** A lease that survives a stall, and that a test can still wait out. See tests/support/src/timing.rs. */
+const SHORT_TTL_MS = 10_000;
+
+/** Loaded before the service. At SIGUSR2 it blocks the event loop, until a byte arrives on standard input. */
+const BLOCKER = `
+  import { readSync, writeSync } from "node:fs";
+  process.on("SIGUSR2", () => {
+    writeSync(1, "blocked\\n");
+    readSync(0, Buffer.alloc(1));
+  });
+`;
+
+class Provider {
+  /** The path of each request, by user. */
+  requests = {};
+  /** The ids of the charges, by user, so that a second charge shows even if it came with another key. */
+  charges = {};
+  #chargesByKey = new Map();
+  #interceptions = new Map();
+  #server = createServer((request, response) => this.#answer(request, response));
+
+  async start(t) {
+    t.after(() => this.#server.close().closeAllConnections());
+    await once(this.#server.listen(0, "127.0.0.1"), "listening");
+    return `http://127.0.0.1:${this.#server.address().port}`;
+  }
+
+  /**
+   * Carries out the user's next request for this path, but keeps its answer back. Resolves when that has happened,
+   * with a function that sends the answer.
+   */
+  intercept(user, path) {
+    return new Promise((resolve) => this.#interceptions.set(`${user} ${path}`, resolve));
+  }
+
+  async #answer(request, response) {
+    const { pathname, searchParams } = new URL(request.url, "http://provider");
+    const isCharge = pathname === "/charges";
+    const user = isCharge ? (await json(request)).customer : searchParams.get("user");
+    this.requests[user] ??= [];
+    this.requests[user].push(pathname);
+    const id = isCharge ? this.#charge(user, request.headers["idempotency-key"]) : user;
+
+    // If we closed an idle connection later, a process that wakes up could fail on it.
+    const send = (status = 200) => response.writeHead(status, { Connection: "close" }).end(JSON.stringify({ id }));
+    const intercept = this.#interceptions.get(`${user} ${pathname}`);
+    this.#interceptions.delete(`${user} ${pathname}`);
+    if (intercept) intercept(send);
+    else send();
+  }
+
+  #charge(user, key) {
+    if (!this.#chargesByKey.has(key)) {
+      const id = randomUUID();
+      this.#chargesByKey.set(key, id);
+      this.charges[user] ??= [];
+      this.charges[user].push(id);
+    }
+    return this.#chargesByKey.get(key);
+  }
+}
+
+/** One process of the service. */
+class Service {
+  #lines;
+  #port;
+
+  async start(t, env) {
+    const blocker = `data:text/javascript,${encodeURIComponent(BLOCKER)}`;
+    this.process = spawn(process.execPath, ["--import", blocker, SERVICE], {
+      env: { ...process.env, ...env, PORT: "0" },
+      stdio: ["pipe", "pipe", "inherit"],
+    });
+    t.after(() => this.process.kill("SIGKILL"));
+    this.#lines = createInterface({ input: this.process.stdout })[Symbol.asyncIterator]();
+    this.#port = JSON.parse(await this.#expectLine("listening on")).port;
+    return this;
+  }
+
+  /** Sends one request. Unlike `fetch`, it has a connection of its own, which cannot have gone stale. */
+  async post(user, { cents = 999, headers = { "Idempotency-Key": "order-7" } } = {}) {
+    const request = httpRequest(`http://127.0.0.1:${this.#port}/payments`, {
+      method: "POST",
+      headers: { ...headers, "Content-Type": "application/json" },
+      agent: false,
+    });
+    const [response] = await once(request.end(JSON.stringify({ user, cents })), "response");
+    return { status: response.statusCode, retry: "retry-after" in response.headers, body: await json(response) };
+  }
+
+  /** Tries again for as long as the service asks for that, and returns the receipt. */
+  async pay(user) {
+    let answer = await this.post(user);
+    while (answer.retry) answer = await this.post(user);
+    assert.equal(answer.status, 200, answer.body.message);
+    return answer.body;
+  }
+
+  async block() {
+    this.process.kill("SIGUSR2");
+    await this.#expectLine("blocked");
+  }
+
+  unblock() {
+    this.process.stdin.write("\n");
+  }
+
+  /** Returns the rest of the next line that the service prints. */
+  async #expectLine(beginning) {
+    const { value: line = "nothing" } = await this.#lines.next();
+    assert.ok(line.startsWith(beginning), `the service printed ${line}`);
+    return line.slice(beginning.length);
+  }
+}
+
+async function startShop(t, env = {}) {
+  assert.ok(STORE_URL, NO_MINIO);
+  const store = open(STORE_URL);
+  // Otherwise each process would check the new prefix itself.
+  await store.lock("first").run(() => {});
+
+  const provider = new Provider();
+  const settings = { ...env, LEASELOCK_STORE: STORE_URL, PROVIDER_URL: await provider.start(t) };
+  const services = await Promise.all(Array.from({ length: 4 }, () => new Service().start(t, settings)));
+  return { store, provider, services };
+}
+
+/** Asserts that the user has been charged once, and that all receipts are the same and name that charge. */
+function assertPaidOnce(provider, user, receipts) {
+  assert.deepEqual(provider.charges[user], [receipts[0].charge], user);
+  for (const receipt of receipts) assert.deepEqual(receipt, receipts[0], user);
+}
+
+test("four healthy processes", OPTIONS, async (t) => {
+  const { provider, services } = await startShop(t);
+
+  await t.test("duplicates never reach the provider, and get the same receipt", async () => {
+    const users = Array.from({ length: 3 }, (_, number) => `user ${number}@example.com/ü`);
+
+    const payTwiceEverywhere = async (user) => {
+      const receipts = await Promise.all([...services, ...services].map((service) => service.pay(user)));
+      receipts.push(await services[0].pay(user));
+      assertPaidOnce(provider, user, receipts);
+      assert.deepEqual(provider.requests[user], ["/customers", "/charges"]);
+    };
+    await Promise.all(users.map(payTwiceEverywhere));
+  });
+
+  await t.test("the answer says whether to try again", async () => {
+    const [service] = services;
+
+    for (const [path, fromProvider, expected] of [
+      ["/customers", 402, { status: 402, retry: false }],
+      ["/charges", 409, { status: 503, retry: true }],
+    ]) {
+      const intercepted = provider.intercept("ana", path);
+      const answer = service.post("ana");
+      (await intercepted)(fromProvider);
+      const { status, retry } = await answer;
+      assert.deepEqual({ status, retry }, expected);
+    }
+    const receipt = await service.pay("ana");
+
+    assert.equal((await service.post("ana", { cents: 5 })).status, 422);
+    assert.equal((await service.post("ana", { headers: {} })).status, 400);
+    assert.equal((await service.post("ana", { headers: { "Idempotency-Key": "undefined" } })).status, 400);
+    assertPaidOnce(provider, "ana", [receipt]);
+  });
+
+  await t.test("a deployment lets the payment in flight finish", async () => {
+    const [old, successor] = services;
+    const exit = once(old.process, "exit");
+
+    const intercepted = provider.intercept("ben", "/charges");
+    const first = old.pay("ben");
+    const send = await intercepted;
+    old.process.kill("SIGTERM");
+    send();
+
+    assertPaidOnce(provider, "ben", [await first, await successor.pay("ben")]);
+    assert.deepEqual(provider.requests.ben, ["/customers", "/charges"]);
+    assert.deepEqual(await exit, [0, null]);
+  });
+});
+
+test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, async (t) => {
+  const { store, provider, services } = await startShop(t, { LEASE_TTL_MS: String(SHORT_TTL_MS) });
+  const [blocked, frozen, killed, healthy] = services;
+
+  /**
+   * Begins two payments in one process, and lets the fault strike while they wait for the provider: one has not been
+   * charged yet, and the other has. The provider answers after that. Returns the promises of the service's answers.
+   */
+  async function strike(service, name, fault) {
+    const users = [`${name}-before`, `${name}-after`];
+    const intercepted = [provider.intercept(users[0], "/customers"), provider.intercept(users[1], "/charges")];
+    const answers = users.map((user) => service.post(user).catch((error) => ({ status: error.code })));
+    const keptBack = await Promise.all(intercepted);
+    await fault();
+    for (const send of keptBack) send();
+    return answers;
+  }
+
+  // The block comes first. When the leases of the other two have run out, it has therefore lasted longer than a TTL.
+  const fromBlocked = await strike(blocked, "blocked", () => blocked.block());
+  const fromFrozen = await strike(frozen, "frozen", () => frozen.process.kill("SIGSTOP"));
+  const fromKilled = await strike(killed, "killed", () => killed.process.kill("SIGKILL"));
+
+  // The clients have heard nothing, so they repeat their requests, each twice at once.
+  const repeat = (user) => Promise.all([healthy.pay(user), healthy.pay(user)]);
+  const receipts = {};
+  const takenOver = ["frozen-before", "frozen-after", "killed-before", "killed-after"];
+  const [duplicateBefore, duplicateAfter] = await Promise.all([
+    healthy.post("blocked-before"),
+    healthy.post("blocked-after"),
+    ...takenOver.map(async (user) => {
+      receipts[user] = await repeat(user);
+    }),
+  ]);
+  assert.deepEqual([duplicateBefore.status, duplicateAfter.status], [409, 409]);
+
+  blocked.unblock();
+  frozen.process.kill("SIGCONT");
+  const statuses = async (answers) => (await Promise.all(answers)).map((answer) => answer.status);
+  assert.deepEqual(await statuses(fromBlocked), [200, 200]);
+  assert.deepEqual(await statuses(fromFrozen), [503, 503]);
+  assert.deepEqual(await statuses(fromKilled), ["ECONNRESET", "ECONNRESET"]);
+  receipts["blocked-before"] = [(await fromBlocked[0]).body];
+  receipts["blocked-after"] = [(await fromBlocked[1]).body];
+
+  for (const [user, earlier] of Object.entries(receipts)) {
+    const later = await Promise.all([blocked, frozen, healthy].map((service) => service.pay(user)));
+    assertPaidOnce(provider, user, [...earlier, ...later]);
+
+    const { history } = await store.once(`payments/user-${user}/key-order-7`).inspect();
+    const expired = history.filter((attempt) => attempt.ended === "expired").map((attempt) => attempt.owner.pid);
+    const victim = user.startsWith("frozen") ? frozen : killed;
+    assert.deepEqual(expired, takenOver.includes(user) ? [victim.process.pid] : [], user);
+  }
+
+  assert.deepEqual(provider.requests, {
+    // The leases were renewed beside the blocked loop, so nobody else began these.
+    "blocked-before": ["/customers", "/charges"],
+    "blocked-after": ["/customers", "/charges"],
+    // The process that woke up sent no charge.
+    "frozen-before": ["/customers", "/customers", "/charges"],
+    "killed-before": ["/customers", "/customers", "/charges"],
+    // These were charged but not recorded, so only the idempotency key has saved them.
+    "frozen-after": ["/customers", "/charges", "/customers", "/charges"],
+    "killed-after": ["/customers", "/charges", "/customers", "/charges"],
+  });
+});
