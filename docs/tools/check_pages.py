@@ -3,7 +3,8 @@
 
 Each page gets a fresh home folder, in which its blocks run from top to bottom. `leaselock` is on PATH,
 and LEASELOCK_STORE names an empty directory store. The Python that runs this script must be able to
-import leaselock. docs/tools/README.md says what happens to each kind of block.
+import leaselock, and the package in node/ must be built. docs/tools/README.md says what happens to each
+kind of block.
 """
 
 import argparse
@@ -62,6 +63,12 @@ for number, line in enumerate(sys.stdin):
         error = traceback.format_exc()
     print(json.dumps([printed.getvalue(), error]), file=answers, flush=True)
 """
+
+#: Each block of JavaScript or TypeScript is a module of its own, so a page need not open a store in each.
+NODE_GLOBALS = {
+    "globals.d.ts": 'declare const store: import("leaselock").Store;',
+    "globals.mjs": 'import { open } from "leaselock"; globalThis.store = open(process.env.LEASELOCK_STORE);',
+}
 
 
 class Failure(Exception):
@@ -171,6 +178,51 @@ class Terminal:
         return True
 
 
+class NodeProject:
+    """The JavaScript and TypeScript of one page, with the packages that a reader would have installed."""
+
+    def __init__(self, folder, environment):
+        self.sources, self.compiled = folder / "sources", folder / "compiled"
+        self.environment = environment
+        # Node.js also looks in the parents of a folder, so these packages serve the reader's home too.
+        self.packages = folder / "node_modules"
+        self.packages.mkdir()
+        (self.packages / "leaselock").symlink_to(ROOT / "node")
+        (self.packages / "@types").symlink_to(ROOT / "node/node_modules/@types")
+        self.sources.mkdir()
+        for name, code in NODE_GLOBALS.items():
+            (self.sources / name).write_text(code)
+
+    def compile(self, blocks):
+        """Checks the types of the blocks that we run or save. One call for all of them saves time."""
+        for language in ("js", "ts"):
+            names = []
+            for block in blocks:
+                if block.language == language and block.directive in ("", "file"):
+                    name = block.argument or f"line-{block.line}.m{language}"
+                    (self.sources / name).write_text(block.code)
+                    names.append(name)
+            if not names:
+                continue
+            # JavaScript cannot declare its types. Older versions of Node.js need `await using` compiled.
+            options = ["--strict", "true"] if language == "ts" else ["--strict", "false", "--allowJs", "--checkJs"]
+            options += ["--target", "es2022", "--module", "nodenext", "--types", "node", "--skipLibCheck"]
+            options += ["--rootDir", self.sources, "--outDir", self.compiled]
+            self.call([ROOT / "node/node_modules/.bin/tsc", *options, "globals.d.ts", *names], self.sources)
+
+    def run(self, block, home):
+        """Returns what the block has printed."""
+        module = self.compiled / f"line-{block.line}.mjs"
+        return self.call(["node", "--import", self.sources / "globals.mjs", module], home)
+
+    def call(self, command, folder):
+        settings = {"cwd": folder, "env": self.environment, "timeout": STEP_TIMEOUT_SECONDS}
+        ended = subprocess.run(command, check=False, text=True, capture_output=True, **settings)
+        if ended.returncode != 0:
+            raise Failure(f"{Path(command[0]).name} has failed:\n{ended.stdout}{ended.stderr}")
+        return ended.stdout
+
+
 class Reader:
     """Works through one page."""
 
@@ -180,7 +232,8 @@ class Reader:
         environment = prepare_home(self.home, command, folder)
         self.terminal = Terminal(self.home, environment, folder)
         self.python = Interpreter([sys.executable, "-c", PYTHON_RUNNER], self.home, environment)
-        self.printed_by_python = ""
+        self.node = NodeProject(folder, environment)
+        self.printed = ""
 
     def close(self):
         self.terminal.bash.close()
@@ -204,9 +257,9 @@ class Reader:
                 if not block.argument:
                     raise Failure("'not run' needs a reason")
             case "output":
-                printed = transcripts.as_pages_show_it(self.printed_by_python, self.home)
+                printed = transcripts.as_pages_show_it(self.printed, self.home)
                 if not transcripts.matches(block.code, printed):
-                    raise Failure(f"-- the page shows:\n{block.code}-- Python printed:\n{printed}")
+                    raise Failure(f"-- the page shows:\n{block.code}-- it printed:\n{printed}")
             case _:
                 self.run(block)
 
@@ -217,9 +270,11 @@ class Reader:
             case "sh":
                 self.terminal.run_script(block.code)
             case "python":
-                self.printed_by_python, error = json.loads(self.python.ask(json.dumps(block.code)))
+                self.printed, error = json.loads(self.python.ask(json.dumps(block.code)))
                 if error:
                     raise Failure(error)
+            case "js" | "ts":
+                self.printed = self.node.run(block, self.home)
             case "rust":
                 if f'"../{self.page.relative_to(ROOT)}"' not in (ROOT / "src/lib.rs").read_text():
                     raise Failure("src/lib.rs does not include this page, so its Rust code is no doctest")
@@ -265,12 +320,15 @@ def check_page(page, command):
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder,
         contextlib.closing(Reader(page, command, Path(folder))) as reader,
     ):
-        for block in blocks:
-            try:
+        place = name
+        try:
+            reader.node.compile(blocks)
+            for block in blocks:
+                place = f"{name}:{block.line}"
                 reader.check(block)
-            except (Failure, ValueError, OSError) as failure:
-                print(f"FAILED {name}:{block.line}: {failure}", flush=True)
-                return False
+        except (Failure, ValueError, OSError, subprocess.TimeoutExpired) as failure:
+            print(f"FAILED {place}: {failure}", flush=True)
+            return False
     not_run = sum(block.directive == "not run" for block in blocks)
     remark = f", of which {not_run} are NOT RUN" if not_run else ""
     print(f"{name}: {len(blocks)} blocks{remark}, {time.monotonic() - began:.0f} s", flush=True)

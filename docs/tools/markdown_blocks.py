@@ -24,7 +24,8 @@ class Block:
 
 def pages_for_users():
     """Returns the pages whose code is tested, and which the site must contain."""
-    return [ROOT / "README.md", ROOT / "python/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    readmes = [ROOT / folder / "README.md" for folder in (".", "python", "node")]
+    return readmes + sorted((ROOT / "docs").rglob("*.md"))
 
 
 def blocks_of(page):
