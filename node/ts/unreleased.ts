@@ -6,6 +6,8 @@
 // At the end of the thread, the addon releases them as "interrupted" (src/thread.rs). That is wrong only if the program
 // has run to its end without an error, which just the events of `process` can tell.
 
+import { setTimeout } from "node:timers";
+
 export interface Unreleased {
   /** Called if the event loop has run empty, and the exit code is 0. */
   onOrderlyExit(): void;
@@ -20,10 +22,11 @@ let isLoopEmpty = false;
 
 function onBeforeExit(): void {
   isLoopEmpty = true;
-  // This runs only if another listener gives the loop more to do.
-  setImmediate(() => {
+  // This runs only if another listener gives the loop more to do. Bun would wake up for a `setImmediate` even after
+  // `unref`, emit `beforeExit` again, and never end.
+  setTimeout(() => {
     isLoopEmpty = false;
-  }).unref?.();
+  }).unref();
 }
 
 function onExit(code: number): void {
