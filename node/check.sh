@@ -2,7 +2,7 @@
 # Builds and tests the package. LEASELOCK_ADDON is the native part (default: a new build), and LEASELOCK_COMMAND the
 # command. `python3` must find the Python package. Uses the stores in the variables of localstack/env.sh.
 #
-#   node/check.sh               lints the package, and tests it on the oldest and on the current Node.js
+#   node/check.sh               lints the package, and tests it on the oldest and the current Node.js; needs MinIO
 #   node/check.sh --build       only builds it, so that `require("./node")` works
 #   node/check.sh --javascript  only builds dist/, which needs no Rust
 set -euo pipefail
@@ -54,3 +54,5 @@ for install in install_oldest_node install_current_node; do
         node --test --test-concurrency=6 --test-reporter=dot test/*.test.mjs
     )
 done
+
+test/hazards/run.sh node runners

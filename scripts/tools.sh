@@ -203,6 +203,7 @@ has_package() { # package
         slurmctld | slurmd) program=/usr/sbin/$1 ;;
         systemd) program=systemd-analyze ;;
         util-linux) program=setpriv ;;
+        xz-utils) program=xz ;;
     esac
     command -v "$program" >/dev/null
 }

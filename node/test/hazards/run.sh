@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Tests the package beside the programs that users have around it. node/check.sh must have built it.
+# Needs LEASELOCK_TEST_MINIO from localstack/env.sh, and the command `leaselock` in LEASELOCK_COMMAND.
+#
+#   node/test/hazards/run.sh PART…     the parts are node, runners, bun, deno, bundlers and lambda
+#
+# Without a part, it only installs what `node` and `runners` need. LEASELOCK_PATTERN selects tests by their names.
+set -euo pipefail
+cd "$(dirname "$0")"
+# shellcheck source-path=SCRIPTDIR source=../../../scripts/tools.sh
+. ../../../scripts/tools.sh
+
+# Runs a file of tests in a new project below target/FOLDER, where it also finds the packages of that folder.
+# The package is laid out as npm installs it, with its addon in a second package.
+test_in_project() ( # folder file
+    project=$(mktemp -d "$repository/target/$1/project.XXXXXX")
+    trap 'rm -rf "$project"' EXIT
+    platform=$project/node_modules/leaselock-linux-$(node --print process.arch)-gnu
+    mkdir -p "$project/node_modules/leaselock" "$platform"
+    echo '{}' >"$project/package.json"
+    cp -r ../../package.json ../../dist "$project/node_modules/leaselock"
+    cp ../../leaselock.node "$platform"
+    echo '{ "main": "leaselock.node" }' >"$platform/package.json"
+
+    install_current_node
+    unset NODE_PATH
+    LEASELOCK_PROJECT=$project node --test-reporter=spec --test-name-pattern="${LEASELOCK_PATTERN:-.}" "$2"
+)
+
+export LEASELOCK_COMMAND=${LEASELOCK_COMMAND:-$repository/target/debug/leaselock}
+(install_oldest_node)
+from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.92 jest@30.5.2 vitest@5.1.2
+
+for part; do
+    case $part in
+        node)
+            LEASELOCK_RUNTIMES="node-20 node-26" test_in_project node-neighbours runtimes.test.mjs
+            ;;
+        runners)
+            test_in_project node-neighbours runners.test.mjs
+            ;;
+        bun | deno)
+            from_npm other-runtimes bun@1.5.0 deno@2.9.6
+            LEASELOCK_RUNTIMES=$part test_in_project node-neighbours runtimes.test.mjs
+            ;;
+        bundlers)
+            from_npm next next@16.5.3 react@19.3.1 react-dom@19.3.1
+            test_in_project next bundlers.test.mjs
+            ;;
+        lambda)
+            # The client compiles curl and an addon. It would download the headers of Node.js, which conda-forge's has,
+            # with those of libuv beside them.
+            from_conda cmake cmake==4.4.4
+            npm_config_nodedir=$repository/target/node CPLUS_INCLUDE_PATH=$repository/target/node/include CFLAGS=-O0 \
+                from_npm lambda-client aws-lambda-ric@4.0.2
+            test_in_project lambda-client lambda.test.mjs
+            ;;
+        *)
+            echo "unknown part: $part" >&2
+            exit 64
+            ;;
+    esac
+done
