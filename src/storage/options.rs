@@ -23,6 +23,7 @@ const MAX_SLOTS: usize = 4096;
 pub(crate) struct OpenOptions {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
+    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) variables: Variables,
     /// Texts in the PEM format, whose certificates are trusted beside those of the system.
     pub(crate) root_certificates: Vec<Vec<u8>>,

@@ -109,6 +109,37 @@ async fn several_locks_all_say_how_their_work_has_ended() {
 }
 
 #[tokio::test]
+async fn unused_locks_do_not_hide_the_failure_before_them() {
+    let store = memory().await;
+    let both = store.lock_all(["a", "b"]);
+    let failed = both.acquire().await.expect("acquires");
+    failed.mark_failed("exit 3");
+    failed.release().await.expect("releases");
+
+    both.acquire().await.expect("acquires").release_unused().await.expect("releases");
+
+    for name in ["a", "b"] {
+        assert_eq!(next_is_told(&store, name).await, "failed: exit 3");
+    }
+}
+
+#[tokio::test]
+async fn unused_run_is_no_attempt_and_does_not_hide_the_failure_before_it() {
+    let once = memory().await.once("x");
+    let start = async || match once.start().await.expect("starts") {
+        Start::Run(run) => run,
+        Start::Done(_) => panic!("has never succeeded"),
+    };
+    start().await.fail("exit 3").await.expect("releases");
+
+    drop(start().await.release_unused());
+
+    let next = start().await;
+    assert_eq!(next.attempt(), 2);
+    assert_eq!(told(next.guard().previous()), "failed: exit 3");
+}
+
+#[tokio::test]
 async fn panic_is_a_failure() {
     fn fail() {
         panic!("on purpose");

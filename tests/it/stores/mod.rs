@@ -6,6 +6,7 @@ mod check_crowds;
 mod conformance;
 mod deletions;
 mod diagnosis;
+mod environment;
 mod names;
 mod policies;
 mod profiles;

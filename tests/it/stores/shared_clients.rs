@@ -1,8 +1,7 @@
 //! Equal stores of one process share their client, and different ones do not. We see that by the
 //! connections that they make.
 //!
-//! `python/tests/test_sharing.py` counts the fetches of credentials. Only there can a test control
-//! its environment, and so keep the credentials of this host out. It also has the case of a fork.
+//! `python/tests/test_sharing.py` counts the fetches of credentials, and has the case of a fork.
 
 use std::future::{Ready, ready};
 use std::net::SocketAddr;
