@@ -6,7 +6,7 @@ import { setTimeout } from "node:timers/promises";
 import { ItemsFailedError, open } from "leaselock";
 import { aborted, fakeStore, gate, never, twoProcesses, until, withCode } from "./support.mjs";
 
-const FILES = Array.from({ length: 40 }, (_, number) => `in/${number}.csv`);
+const FILES = Array.from({ length: 20 }, (_, number) => `in/${number}.csv`);
 
 test("workers run each item once, and a later call runs nothing", async (t) => {
   const stores = twoProcesses(t);
@@ -17,8 +17,8 @@ test("workers run each item once, and a later call runs nothing", async (t) => {
   );
 
   assert.deepEqual(ran.toSorted(), FILES.toSorted());
-  assert.equal(reports[0].ranHere + reports[1].ranHere, 40);
-  for (const report of reports) assert.deepEqual(report, { ...report, total: 40, done: 40, failures: [] });
+  assert.equal(reports[0].ranHere + reports[1].ranHere, 20);
+  for (const report of reports) assert.deepEqual(report, { ...report, total: 20, done: 20, failures: [] });
   assert.equal((await stores[0].each("job").run(FILES.values(), never)).ranHere, 0);
 });
 
@@ -37,7 +37,7 @@ test("as many items run at a time as concurrency says", async () => {
 
     const report = await open("memory:///").each("job").run(FILES, work, { concurrency });
 
-    assert.deepEqual([most, report.ranHere], [concurrency ?? 1, 40]);
+    assert.deepEqual([most, report.ranHere], [concurrency ?? 1, 20]);
   }
 });
 

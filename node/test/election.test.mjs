@@ -122,10 +122,10 @@ test("observe yields each change, until an abort or a shutdown", async (t) => {
   controller.abort();
   await assert.rejects(pending, { name: "AbortError" });
 
-  const untilShutdown = async () => {
-    for await (const _ of other.election("cron").observe()) await other.shutdown();
-  };
-  await assert.rejects(untilShutdown(), withCode("ShutDown"));
+  const untilShutdown = other.election("cron").observe();
+  await untilShutdown.next();
+  await other.shutdown();
+  assert.equal((await untilShutdown.next()).done, true);
 });
 
 test("a leader that only waits keeps its process alive, and lets it end afterwards", async () => {

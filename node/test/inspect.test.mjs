@@ -7,15 +7,15 @@ import { directory, withCode } from "./support.mjs";
 const DATA = { paid_at: "2026-01-01T00:00:00Z", from: "me" };
 
 test("a lock shows its holders and its history, with names in camel case and times as dates", async () => {
-  const lock = open("memory:///").semaphore("a", 3, { permits: 2, ttlMs: 60_000, owner: "me", payload: DATA });
+  const lock = open("memory:///").writeLock("a", { ttlMs: 60_000, owner: "me", payload: DATA });
   assert.equal((await lock.inspect()).state, "absent");
 
   const { token, held } = await lock.run(async ({ token }) => ({ token, held: await lock.inspect() }));
   const { state, history } = await lock.inspect();
 
-  assert.deepEqual(held, { ...held, name: "a", kind: "semaphore", state: "held", limit: 3, token, payload: DATA });
+  assert.deepEqual(held, { ...held, name: "a", kind: "rwlock", state: "held", token, payload: DATA });
   const [holder] = held.holders;
-  assert.deepEqual([holder.permits, holder.ttlMs, holder.owner.pid], [2, 60_000, process.pid]);
+  assert.deepEqual([holder.mode, holder.ttlMs, holder.owner.pid], ["exclusive", 60_000, process.pid]);
   assert.deepEqual([state, history.length, history[0].ended], ["free", 1, "released"]);
   for (const time of [holder.acquiredAt, holder.expiresAt, held.lastModified, history[0].from, history[0].to]) {
     assert.ok(time instanceof Date && time.getTime() > 0);

@@ -88,7 +88,7 @@ for _ in range(${rounds.length}):
 const callers = {
   async node(url, key, cents) {
     const fingerprint = { to: "Zoë 😀", cents, rate: 0.1, id: 2n ** 63n + 1n, big: 1e21, 10: [null], 9: {} };
-    const work = () => ({ by: "node", text: "Zoë 😀\n", numbers: [5, 0.1, 1e21, -9007199254740991], none: null });
+    const work = () => ({ by: "node", text: "Zoë 😀\n", numbers: [5, 0.1, 1e-7, -9007199254740991], none: null });
     try {
       return await open(url).once(key, { fingerprint }).run(work);
     } catch (error) {
@@ -100,7 +100,7 @@ const callers = {
   async python(url, key, cents) {
     const program = `
 request = {"9": {}, "10": [None], "id": 2**63 + 1, "big": 10**21, "cents": float(sys.argv[2]), "to": "Zoë 😀", "rate": 0.1}
-result = {"numbers": [5.0, 0.1, 1e21, 1 - 2**53], "none": None, "text": "Zoë 😀\\n", "by": "python"}
+result = {"numbers": [5.0, 0.1, 1e-7, 1 - 2**53], "none": None, "text": "Zoë 😀\\n", "by": "python"}
 try:
     print(json.dumps(store.once(sys.argv[1], fingerprint=request).run(lambda: result)))
 except leaselock.FingerprintMismatch:
@@ -112,7 +112,8 @@ except leaselock.FingerprintMismatch:
   async command(url, key, cents) {
     const members = `"rate": 1e-1, "big": 1E21, "id": 9223372036854775809, "cents": ${cents}.00, "9": {}, "10": [null]`;
     const request = `{ ${members}, "to": "Zo\\u00eb \\ud83d\\ude00" }`;
-    const result = '{"by":"command","none":null,"numbers":[5,1e-1,1e21,-9007199254740991],"text":"Zo\\u00eb 😀\\n"}';
+    const result =
+      '{"by":"command","none":null,"numbers":[5,1e-1,0.0000001,-9007199254740991],"text":"Zo\\u00eb 😀\\n"}';
     const hold = spawn(COMMAND, ["hold", "--once", "--fingerprint", request, key], settings(url));
     const closed = event(hold, "close");
 
@@ -130,9 +131,9 @@ except leaselock.FingerprintMismatch:
 };
 
 for (const [writer, write] of Object.entries(callers)) {
-  test(`all three get the result of ${writer}, and know its fingerprint`, { skip }, async () => {
-    const url = newBucketPrefix();
-    const expected = { by: writer, text: "Zoë 😀\n", numbers: [5, 0.1, 1e21, -9007199254740991], none: null };
+  test(`all three get the result of ${writer}, and know its fingerprint`, { skip }, async (t) => {
+    const url = directory(t);
+    const expected = { by: writer, text: "Zoë 😀\n", numbers: [5, 0.1, 1e-7, -9007199254740991], none: null };
 
     assert.deepEqual(await write(url, "pay/Zoë", 999), expected);
     for (const [reader, read] of Object.entries(callers)) {
@@ -142,8 +143,8 @@ for (const [writer, write] of Object.entries(callers)) {
   });
 }
 
-test("of three callers at once, one runs the work", { skip }, async () => {
-  const url = newBucketPrefix();
+test("of three callers at once, one runs the work", { skip }, async (t) => {
+  const url = directory(t);
 
   const results = await Promise.all(Object.values(callers).map((call) => call(url, "pay/1", 999)));
 

@@ -24,7 +24,7 @@ async function contend(stores) {
 test("many callers run the work once and get its result", (t) => contend(twoProcesses(t)));
 
 test("the same holds in a bucket", async (t) => {
-  const store = emulator(t, "MINIO");
+  const store = emulator(t, "MINIO", { check: false });
   if (store) await contend([store]);
 });
 
@@ -255,6 +255,8 @@ test("a result that would not come back is missing, but its work is done", async
   const store = open("memory:///");
   const circle = {};
   circle.self = circle;
+  const draft = Proxy.revocable({}, {});
+  draft.revoke();
   const cases = [
     [{ paid: [{ at: new Date() }] }, /result\.paid\[0\]\.at is an instance of Date.*encode and decode/],
     [new Map(), /result is an instance of Map/],
@@ -266,6 +268,7 @@ test("a result that would not come back is missing, but its work is done", async
     [{ toJSON: () => 1 }, /toJSON is a function/],
     ["\ud83d", /lone surrogate/],
     [{ "\ud83d": 1 }, /was not stored/],
+    [{ order: draft.proxy }, /has thrown/],
     [circle, /contains itself/],
     [JSON.parse(`${"[".repeat(150)}${"]".repeat(150)}`), /was not stored/],
     ["x".repeat(65_536), /over the 65536 allowed/],

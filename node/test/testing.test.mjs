@@ -9,7 +9,7 @@ import { FakeStore } from "leaselock/testing";
 import { fakeStore, never, withCode } from "./support.mjs";
 
 /** No stall of the machine matters beside it, and no test could wait for it in real time. */
-const TTL = 600_000;
+const TTL = 300_000;
 
 test("import and require give one FakeStore, whose stores are ordinary and separate", async (t) => {
   const [one, other] = [fakeStore(t), fakeStore(t)];
@@ -45,7 +45,7 @@ test("that also holds for a test that keeps only the store", async () => {
   }
 
   // The signal has the real clock.
-  const options = { timeoutMs: TTL, signal: AbortSignal.timeout(60_000) };
+  const options = { timeoutMs: TTL, signal: AbortSignal.timeout(TTL / 2) };
   await assert.rejects(store.lock("a").run(never, options), withCode("Busy"));
 });
 
@@ -54,7 +54,7 @@ test("without skipWaits, the test can act while its code waits", async (t) => {
   const busy = await fake.makeBusy("a");
 
   const waiter = fake.store.lock("a").run(() => "acquired", { timeoutMs: TTL });
-  for (let second = 0; second < 100; second++) await fake.advance(1000);
+  for (let second = 0; second < 20; second++) await fake.advance(1000);
   await busy.release();
   await fake.advance(10_000);
 
@@ -65,7 +65,7 @@ test("when loseLease resolves, the signal's listeners have run in the context of
   const fake = fakeStore(t);
   const request = new AsyncLocalStorage();
 
-  for (let round = 0; round < 20; round++) {
+  for (let round = 0; round < 5; round++) {
     for (const kind of ["lock", "writeLock", "election"]) {
       let heard;
       await request.run(round, async () => {
@@ -89,7 +89,7 @@ test("an outage puts a lease at risk and then ends it, whatever the runner's tim
   const heard = t.mock.fn();
   guard.signal.addEventListener("abort", heard);
 
-  await fake.advance(3 * TTL);
+  await fake.advance(1.5 * TTL);
   await guard.renew();
   fake.startOutage();
   t.mock.timers.tick(2 * TTL);

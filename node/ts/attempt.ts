@@ -5,6 +5,7 @@
 // - Work that has thrown is not recorded, and its key is free at once.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { isGeneratorFunction, isGeneratorObject, isPromise } from "node:util/types";
 import { checkBoolean, checkCount, checkDuration, checkFunction } from "./arguments.js";
 import { LeaselockError } from "./errors.js";
 import { type Guard, guardOf } from "./guard.js";
@@ -132,7 +133,7 @@ export function deadlock(key: string): LeaselockError {
 /** @internal Refuses a generator function too, which returns before any of its code has run. */
 export function checkWork(work: unknown, what: string): void {
   checkFunction(work, what);
-  if (tagOf(work).endsWith("GeneratorFunction")) {
+  if (isGeneratorFunction(work)) {
     throw new LeaselockError(`${what} is a generator function, whose code would never run`, "InvalidOptions");
   }
 }
@@ -142,7 +143,7 @@ export function checkWork(work: unknown, what: string): void {
  * would skip the rest for ever, even if it fails.
  */
 async function finish(result: unknown): Promise<void> {
-  if (tagOf(result).endsWith("Generator")) {
+  if (isGeneratorObject(result)) {
     const message = "the work has returned a generator, so it does not count as done: run that to its end in the work";
     throw new LeaselockError(message, "InvalidOptions");
   }
@@ -150,12 +151,7 @@ async function finish(result: unknown): Promise<void> {
 
   // A getter could throw, and work that is done would then count as failed.
   const parts = Object.values(Object.getOwnPropertyDescriptors<object>(result)).map(({ value }) => value);
-  for (const outcome of await Promise.allSettled(parts.filter((part) => tagOf(part) === "Promise"))) {
+  for (const outcome of await Promise.allSettled(parts.filter(isPromise))) {
     if (outcome.status === "rejected") throw outcome.reason;
   }
-}
-
-/** The built-in kind of a value from any realm, such as "Promise". */
-function tagOf(value: unknown): string {
-  return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

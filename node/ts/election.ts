@@ -91,7 +91,7 @@ export class Election extends Lock {
 
   /**
    * Yields the current leader, and then each change of term or payload. It polls up to 3 s apart, so it can miss a shorter
-   * term. An abort of `signal` ends it with the signal's reason.
+   * term. It ends when the store is shut down, and an abort of `signal` ends it with the signal's reason.
    *
    * ```ts
    * for await (const leader of election.observe({ signal })) console.log(leader?.payload);
