@@ -8,7 +8,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::lock::Mutex;
-use leaselock::object_store::{Attribute, Attributes};
 use leaselock::{ErrorKind, fencing};
 use napi::bindgen_prelude::{Buffer, Uint8ArraySlice};
 use napi_derive::napi;
@@ -73,13 +72,7 @@ impl Fence {
     #[napi(constructor, catch_unwind)]
     pub fn new(guard: &Guard, objects: &Objects, options: String) -> napi::Result<Self> {
         let FenceOptions { name, headers, metadata } = options::parse(&options)?;
-        let mut attributes = Attributes::new();
-        for (name, value) in headers {
-            attributes.insert(fencing::header(&name).map_err(errors::from_library)?, value.into());
-        }
-        for (name, value) in metadata {
-            attributes.insert(Attribute::Metadata(name.into()), value.into());
-        }
+        let attributes = fencing::attributes(headers, metadata).map_err(errors::from_library)?;
 
         // Tokens of different locks cannot be compared, so we never guess which lock is meant.
         let hold = guard.hold()?;

@@ -28,7 +28,7 @@ async function refusesFormerHolder(store) {
 test("a directory refuses the writes of a former holder", (t) => refusesFormerHolder(open(directory(t))));
 
 test("so does a bucket", async (t) => {
-  const store = emulator(t, "MINIO");
+  const store = emulator(t, "MINIO", { check: false });
   if (store) await refusesFormerHolder(store);
 });
 
@@ -96,7 +96,15 @@ test("bad input is refused", async () => {
   const store = open("memory:///");
 
   const guard = await store.lock("a").acquire();
-  for (const options of [{ headers: { ETag: "1" } }, { metadata: { a: 1 } }, { objects: store }, store.objects]) {
+  for (const options of [
+    { headers: { ETag: "1" } },
+    { metadata: { a: 1 } },
+    { metadata: { "a b": "1" } },
+    { metadata: { a: "1\n" } },
+    { headers: { "Content-Type": "a\rb" } },
+    { objects: store },
+    store.objects,
+  ]) {
     assert.throws(() => guard.fence(options), withCode("InvalidOptions"));
   }
   for (const data of [undefined, { a: 1 }, 5, new ArrayBuffer(1)]) {

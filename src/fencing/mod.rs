@@ -27,12 +27,12 @@
 //! # }
 //! ```
 
+mod attributes;
 mod errors;
 mod fence;
-mod headers;
 mod objects;
 mod requests;
 
+pub use crate::fencing::attributes::attributes;
 pub use crate::fencing::fence::{Claimed, Fence};
-pub use crate::fencing::headers::header;
 pub use crate::fencing::objects::{Object, Objects};

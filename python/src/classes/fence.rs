@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leaselock::fencing;
-use leaselock::object_store::{Attribute, Attributes};
+use leaselock::object_store::Attributes;
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -21,19 +21,12 @@ use crate::interpreter::forks::ForkLocal;
 /// Converts the arguments `headers` and `metadata` of `Guard.fence`.
 ///
 /// # Errors
-/// Objects have no such header.
+/// Objects have no such header, or HTTP cannot carry a name or a value.
 pub(super) fn object_attributes(
     headers: BTreeMap<String, String>,
     metadata: BTreeMap<String, String>,
 ) -> PyResult<Attributes> {
-    let mut attributes = Attributes::new();
-    for (name, value) in headers {
-        attributes.insert(fencing::header(&name).map_err(errors::from_library)?, value.into());
-    }
-    for (name, value) in metadata {
-        attributes.insert(Attribute::Metadata(name.into()), value.into());
-    }
-    Ok(attributes)
+    fencing::attributes(headers, metadata).map_err(errors::from_library)
 }
 
 /// Says why `what` cannot be pickled, and what to do instead.
