@@ -405,7 +405,7 @@ pub(crate) enum Command {
     /// Turn any text into a valid part of a lock's name or of a key
     ///
     /// Use it for text that you do not control, such as an email address. Different texts never
-    /// give the same result, and the Rust and Python libraries escape in the same way. Example:
+    /// give the same result, and the libraries escape in the same way. Example:
     ///
     /// leaselock run --once "welcome/$(leaselock escape -- "$email")" -- ./greet
     Escape(EscapeArgs),

@@ -41,7 +41,7 @@ pub(super) async fn print(
     }
     if !waits.deadlocks.is_empty() && !global.quiet {
         format::print_status(
-            "hint: end one of these holders; a Python or Rust program may work on after a `break`",
+            "hint: end one of these holders; a program with a library may work on after a `break`",
         );
     }
     Ok(0)
