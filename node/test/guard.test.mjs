@@ -3,8 +3,8 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
-import { LostError, open } from "leaselock";
-import { aborted, lastHold, twoProcesses, until, withCode } from "./support.mjs";
+import { LostError, open, Quorum } from "leaselock";
+import { aborted, directory, lastHold, twoProcesses, until, withCode } from "./support.mjs";
 
 const HOUR = 3_600_000;
 
@@ -176,20 +176,27 @@ test("the caller's abort tells the work to stop, but does not release the lock",
   assert.deepEqual(await lastHold(there.lock("a")), { ended: "interrupted", reason: "AbortError" });
 });
 
-test("an abort at the moment of the grant leaves the lock free, and does not hide the last failure", async (t) => {
-  const [here, there] = twoProcesses(t);
-  await assert.rejects(there.lock("a").run(assert.fail));
-  await here.lock("warm").run(() => {});
-  const controller = new AbortController();
+for (const [kind, lockOn] of Object.entries({
+  "a lock": ([store]) => store.lock("a"),
+  "a reader": ([store]) => store.readLock("a"),
+  "several locks": ([store]) => store.lockAll(["a", "b"]),
+  "a quorum": (stores) => new Quorum(stores).lock("a"),
+})) {
+  test(`an abort at the grant of ${kind} leaves it free, and does not hide the last failure`, async (t) => {
+    const urls = [directory(t), directory(t), directory(t)];
+    const [here, there] = [1, 2].map(() => lockOn(urls.map((url) => open(url, { check: false }))));
+    await assert.rejects(there.run(() => Promise.reject(new RangeError())));
+    const controller = new AbortController();
 
-  const acquiring = here.lock("a").acquire({ signal: controller.signal });
-  // The library's thread gets the lock meanwhile, but the promise cannot settle.
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500);
-  controller.abort("enough");
+    const acquiring = here.acquire({ signal: controller.signal });
+    // The library's thread gets the lock meanwhile, but the promise cannot settle.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500);
+    controller.abort("enough");
 
-  await assert.rejects(acquiring, (reason) => reason === "enough");
-  assert.equal((await lastHold(there.lock("a"))).ended, "failed");
-});
+    await assert.rejects(acquiring, (reason) => reason === "enough");
+    assert.deepEqual(await lastHold(there), { ended: "failed", reason: "RangeError" });
+  });
+}
 
 test("many calls share one listener of a signal, and remove it", async () => {
   const store = open("memory:///");

@@ -29,7 +29,7 @@ const MAX_TRY_ROUNDS: u32 = 4;
 /// Runs rounds until one is won or `wait` is over.
 pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGuard> {
     let context = Arc::new(context);
-    let acquisition = Acquisition::new(Arc::clone(&context), wait);
+    let mut acquisition = Acquisition::new(Arc::clone(&context), wait);
 
     // The rounds sleep, so they need a task of the library. No shutdown waits for it: it writes
     // nothing itself, and the shutdown of one store must not depend on the others.
@@ -37,20 +37,33 @@ pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGu
     context.coordinator().detached_tasks.spawn_inline(async move {
         let acquired = tokio::select! {
             biased;
-            // The caller has gone. Dropping the acquisition undoes its round.
-            () = reply.closed() => return,
+            // The caller has gone.
+            () = reply.closed() => return acquisition.undo_round(),
             acquired = acquisition.run() => acquired,
         };
-        // A guard that nobody receives releases itself.
-        let _ = reply.send(acquired);
+        let _ = reply.send(acquired.map(|guard| Undelivered(Some(guard))));
     });
-    result.await.unwrap_or_else(|_| Err(ended_early()))
+    result.await.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)
+}
+
+/// A guard on its way to a caller that may go away. Dropping the guard itself would be an ordinary
+/// release, which hides from the next holder how the last real hold has ended.
+struct Undelivered(Option<LockGuard>);
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        if let Some(guard) = self.0.take() {
+            drop(guard.abandon());
+        }
+    }
 }
 
 /// The state that is carried from one round to the next.
 struct Acquisition {
     context: Arc<QuorumContext>,
     wait: Wait,
+    /// The round whose outcome is open.
+    round: Option<Round>,
     /// The delays after rounds that found a holder.
     polling: Backoff,
     /// The delays after lost races, and after rounds without a majority of answers.
@@ -69,16 +82,19 @@ impl Acquisition {
             retrying: Backoff::new(RETRYING, Arc::clone(rng)),
             context,
             wait,
+            round: None,
             last_holder: None,
             outage: StoreOutage::default(),
             lost_races: 0,
         }
     }
 
-    async fn run(mut self) -> Result<LockGuard> {
+    async fn run(&mut self) -> Result<LockGuard> {
         loop {
-            let mut round = Round::begin(Arc::clone(&self.context));
-            match round.run(self.wait).await {
+            let round = self.round.insert(Round::begin(Arc::clone(&self.context)));
+            let outcome = round.run(self.wait).await;
+            let round = self.round.take().expect("was inserted above");
+            match outcome {
                 RoundOutcome::Won => match into_composite_guard(round) {
                     Ok(guard) => return Ok(guard),
                     // The first votes have ended while we waited for the last.
@@ -93,6 +109,13 @@ impl Acquisition {
                     self.sleep_until(self.wait.clamp_to_deadline(retry_at)).await;
                 }
             }
+        }
+    }
+
+    /// Releases the votes of an open round as unused, in the background.
+    fn undo_round(&mut self) {
+        for guard in self.round.iter_mut().flat_map(Round::take_unused_guards) {
+            drop(guard.abandon());
         }
     }
 

@@ -282,7 +282,11 @@ impl CompositeTask {
 
     /// Releases every member. The composite lease has ended before.
     async fn release_members(&mut self, kind: ReleaseKind) -> Result<ReleaseOutcome> {
-        release_all(self.round.take_guards(), self.round.context().majority, kind).await
+        let guards = match kind {
+            ReleaseKind::Abandon => self.round.take_unused_guards(),
+            _ => self.round.take_guards(),
+        };
+        release_all(guards, self.round.context().majority, kind).await
     }
 }
 

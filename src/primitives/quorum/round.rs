@@ -231,6 +231,15 @@ impl Round {
         self.tally.take_guards()
     }
 
+    /// As [`take_guards`](Self::take_guards), with those of the reports that we have not received.
+    /// Their drop would be an ordinary release, although nobody has worked under them.
+    pub(super) fn take_unused_guards(&mut self) -> Vec<LockGuard> {
+        while let Ok((index, report)) = self.inbox.try_recv() {
+            self.tally.insert(index, report);
+        }
+        self.take_guards()
+    }
+
     /// Ends a lost round. Returns the guards to release, and why it was lost.
     pub(super) fn into_failure(mut self) -> (Vec<LockGuard>, RoundFailure) {
         let has_proposed = self.links.iter().any(|link| link.proposal.borrow().is_some());
