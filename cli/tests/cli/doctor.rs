@@ -6,13 +6,14 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::proxy::{Fault, RequestView, http_date};
+use leaselock_test_support::proxy::{Entry, Fault, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
 use serde_json::Value;
 
 use crate::schema::Schema;
 use crate::support::{
-    Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, without_configuration,
+    Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_until,
+    without_configuration,
 };
 
 #[test]
@@ -282,11 +283,19 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
             proxies.push(proxy);
         }
         let mut arguments: Vec<_> = stores.iter().map(String::as_str).collect();
-        arguments.extend(["run", "-w", "1s", "x", "--", "sleep", "1"]);
-        assert_code(&sandbox.output(&arguments), 0);
+        let job = "until [ -e go ]; do sleep 0.1; done";
+        arguments.extend(["run", "-w", "1s", "x", "--", "sh", "-c", job]);
+        let run = Running::start(&mut sandbox.leaselock(&arguments));
+        // A check begins after the store's first answer. The command does not wait for a store that
+        // has given none by the end of the job, because that store may be down.
+        wait_until("the checks begin", || proxies.iter().all(|proxy| proxy.requests("PUT") > 0));
+        fs::write(sandbox.file("go"), "").unwrap();
+
+        let output = run.output();
+        assert_code(&output, 0);
         for proxy in proxies {
-            let log = proxy.log();
-            assert!(log.iter().any(|it| it.method == "PUT" && it.path.ends_with("checked-1")));
+            let is_pass = |it: &Entry| it.method == "PUT" && it.path.ends_with("checked-1");
+            assert!(proxy.log().iter().any(is_pass), "{buckets} buckets: {}", stderr(&output));
         }
     }
 }
