@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Entry;
@@ -10,7 +12,7 @@ use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    Running, Sandbox, assert_code, leaselock, line_of, lives, pid_in, report, stderr, stdout,
+    Running, Sandbox, assert_code, boot, leaselock, line_of, lives, pid_in, report, stderr, stdout,
     wait_for, wait_until, watchdog_of,
 };
 
@@ -268,8 +270,9 @@ fn standby_takes_no_ticket() {
 /// OPERATIONS.md prices a standby by its polls alone.
 #[test]
 #[ignore = "needs an emulator"]
-fn standby_on_ministack_only_reads_the_record() {
-    let url = Backend::Ministack.fresh_url();
+fn standby_only_reads_the_record_and_ever_more_rarely() {
+    // The standby's requests time out after 0.5 s, which ministack can take while other tests check it.
+    let url = Backend::Minio.fresh_url();
     let (proxy, proxied_url) = url.proxied();
     let sandbox = Sandbox::new();
     let start = |url: &str, ttl| {
@@ -282,13 +285,23 @@ fn standby_on_ministack_only_reads_the_record() {
     // With this TTL, a ticket would be renewed about once a second.
     let _standby = start(&proxied_url, "3s");
     let is_sign = |entry: &Entry| entry.method == "PUT" && entry.path.ends_with("/a.lock");
-    wait_until("the sign of a waiter", || proxy.log().iter().any(is_sign));
+    let is_poll = |entry: &Entry| entry.method == "GET" && entry.path.ends_with("/a.lock");
+    // On a busy host, the write of the sign can time out and be repeated.
+    wait_until("the sign of a waiter, and polls after it", || {
+        let log = proxy.log();
+        log.iter().any(is_sign) && log.iter().rev().take(3).all(is_poll)
+    });
+    // The sign is due by the time since the start, but the pauses grow with the time since the first
+    // answer. If that was late, the polls have only just begun.
+    thread::sleep(Duration::from_millis(1500));
+    let began = boot();
     proxy.clear_log();
     wait_until("twenty more requests", || proxy.log().len() >= 20);
 
     let log = proxy.log();
-    let is_poll = |entry: &Entry| entry.method == "GET" && entry.path.ends_with("/a.lock");
     // It looks at the queue once, for the message that says why it waits.
     let others: Vec<_> = log.iter().filter(|entry| !is_poll(entry)).collect();
     assert!(others.len() <= 1 && others.iter().all(|entry| entry.method == "GET"), "{log:?}");
+    // It has polled for 1.5 s or more, and each pause adds at least 3/64 to that.
+    assert!(boot() - began >= Duration::from_millis(1500), "{:?}", boot() - began);
 }
