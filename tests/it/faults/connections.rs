@@ -38,9 +38,11 @@ async fn lease_survives_the_silent_death_of_all_connections(test_store: &TestSto
 }
 
 async fn read_whose_body_was_cut_is_repeated(test_store: &TestStore) {
+    test_store.open().await.lock("x").with(async |_| ()).await.expect("creates the record");
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
-    let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
-    store.lock("x").acquire().await.expect("acquires").release().await.expect("releases");
+    // A request is only repeated within its first second, which on this clock never ends.
+    let store = Store::builder(url).clock(Arc::new(ManualClock::new()));
+    let store = store.check_preconditions(false).open().await.expect("opens");
     let seen = AtomicUsize::new(0);
     proxy.plan(move |_| match seen.fetch_add(1, SeqCst) % 3 {
         2 => Fault::Pass,

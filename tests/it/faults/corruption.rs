@@ -125,13 +125,15 @@ async fn session_of_a_newer_version_is_replaced_only_by_force(test_store: TestSt
 }
 
 async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: TestStore) {
-    let store = test_store.open().await;
-    let holder = store.lock("x").acquire().await.expect("acquires");
+    // Its release would admit nobody if it gave up on the listing of the queue.
+    let holder =
+        test_store.open_without_timers().await.lock("x").acquire().await.expect("acquires");
     test_store.put(&add_abandoned_ticket(&test_store, LONG).await, NEWER).await;
     // The renewal shows the holder that somebody waits, so its release admits the ticket.
     holder.renew().await.expect("renews");
     release(holder).await;
 
+    let store = test_store.open().await;
     let attempt = store.lock("x").fair().acquire_timeout(LONG).await;
     assert_eq!(attempt.expect_err("is unreadable").kind(), ErrorKind::UnreadableRecord);
     assert!(store.lock("x").break_lease(Break::force().now()).await.expect("repairs").repaired);

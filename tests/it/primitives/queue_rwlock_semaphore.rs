@@ -317,8 +317,10 @@ async fn waiters_acquire_in_the_order_of_the_queue(test_store: TestStore) {
 
 async fn release_grants_the_next_waiter_in_the_same_write(test_store: TestStore) {
     let store = test_store.open().await;
-    // The holder does not use the queue. Its release still grants the lock to the waiter.
-    let holder = store.lock("x").acquire().await.expect("acquires");
+    // The holder does not use the queue. Its release still grants the lock to the waiter, unless it
+    // gives up on a late listing.
+    let holder =
+        test_store.open_without_timers().await.lock("x").acquire().await.expect("acquires");
     let waiting = tokio::spawn({
         let lock = test_store.open().await.lock("x").fair();
         async move { lock.acquire().await.expect("acquires") }

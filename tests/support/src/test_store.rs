@@ -10,6 +10,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
 
+use crate::clock::ManualClock;
 use crate::emulators::{Backend, TestUrl};
 use crate::timing::{EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
 
@@ -180,6 +181,16 @@ impl TestStore {
     /// When it cannot be opened.
     pub async fn open(&self) -> Store {
         self.builder().open().await.expect("the test's store opens")
+    }
+
+    /// Like [`open`](Self::open), but the handle's clock stands still. So it waits for every answer,
+    /// however late, but it never polls, renews or backs off.
+    ///
+    /// # Panics
+    /// When it cannot be opened.
+    pub async fn open_without_timers(&self) -> Store {
+        let builder = self.builder().clock(Arc::new(ManualClock::new()));
+        builder.check_preconditions(false).open().await.expect("the test's store opens")
     }
 }
 

@@ -17,6 +17,10 @@
 //!    or renew every [`FAST_RENEWAL`].
 //! 2. Let a [`ManualClock`](crate::clock::ManualClock) pass the time.
 //! 3. Give the one lease that has to expire or be renewed in real time a TTL from this module.
+//!
+//! Two limits of one second do not depend on the TTL. After that time, a release admits no waiter if
+//! it still lacks a listing of the queue, and a request whose connection breaks is not sent again at
+//! once. A test that relies on either needs a clock that stands still.
 
 use std::time::Duration;
 
