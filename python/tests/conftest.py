@@ -23,6 +23,9 @@ PATIENCE = 60
 # A test should pass although a process or an emulator stalls for 3 s. tests/support/src/timing.rs explains these
 # times. Tests that need neither keep the default TTL.
 
+#: Seconds: a timeout that is not over after a stall, and a second more.
+BEYOND_STALL = 5
+
 #: Seconds: the TTL of a lease that survives a stall, and that a test can still wait out.
 SHORT_TTL = 10
 

@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually, unix_only
+from conftest import BEYOND_STALL, FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually, unix_only
 
 
 def is_free(store, name="x"):
@@ -160,11 +160,11 @@ def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
     again = leaselock.open(f"file://{tmp_path}/locks")  # as in a notebook cell that runs twice
     with pytest.warns(RuntimeWarning, match='"x", which it has acquired itself') as warned:
         with pytest.raises(leaselock.Timeout):
-            again.lock("x").acquire(timeout=2.5)
+            again.lock("x").acquire(timeout=BEYOND_STALL)
     assert len(warned) == 1 and warned[0].filename == __file__
     with pytest.warns(RuntimeWarning) as warned:
         with pytest.raises(leaselock.Timeout):
-            with again.lock("x", timeout=1.5):
+            with again.lock("x", timeout=BEYOND_STALL):
                 raise AssertionError
     assert warned[0].filename == __file__
     guard.release()
@@ -172,7 +172,7 @@ def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
 
 def test_blocking_wait_for_another_task_leads_to_async_with(store):
     async def wait():
-        with pytest.raises(leaselock.Timeout), store.lock("x", timeout=2.5):
+        with pytest.raises(leaselock.Timeout), store.lock("x", timeout=BEYOND_STALL):
             raise AssertionError
 
     async def main():
@@ -201,12 +201,12 @@ def test_task_that_waits_for_itself_gets_a_warning(store):
         lock = store.lock("x")
         await lock.acquire_async()
         with pytest.raises(leaselock.Timeout):
-            await store.lock("x").acquire_async(timeout=1.5)
+            await store.lock("x").acquire_async(timeout=BEYOND_STALL)
         await lock.release_async()
         # A task that has ended does not release it either.
         guard = await asyncio.create_task(acquire(lock))
         with pytest.raises(leaselock.Timeout):
-            async with store.lock("x", timeout=1.5):
+            async with store.lock("x", timeout=BEYOND_STALL):
                 raise AssertionError
         await guard.release_async()
 

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::timing::BEYOND_STALL_ARG;
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -168,7 +168,8 @@ fn max_attempts_holds_over_workers_and_calls() {
 #[test]
 fn item_of_a_dead_host_is_taken_over() {
     let sandbox = Sandbox::new();
-    let crashing = ["run", "--once", "--ttl", "2s", "job/a", "--", "sh", "-c", WAIT, "sh", "a"];
+    let crashing =
+        ["run", "--once", "--ttl", SHORT_TTL_ARG, "job/a", "--", "sh", "-c", WAIT, "sh", "a"];
     let dead = Running::start(&mut sandbox.leaselock(&crashing));
     child(&sandbox, "a");
     dead.kill_with_watchdog();

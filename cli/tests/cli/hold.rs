@@ -314,7 +314,7 @@ fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
 #[test]
 fn pause_beyond_the_lease_is_a_loss() {
     let sandbox = Sandbox::new();
-    let mut hold = Hold::held(&sandbox, &["--ttl", "4s"]);
+    let mut hold = Hold::held(&sandbox, &["--ttl", SHORT_TTL_ARG]);
     kill(hold.pid(), Signal::SIGSTOP).unwrap();
     wait_until("the expiry", || sandbox.state("a") == "expired");
     hold.write("confirm\n");
