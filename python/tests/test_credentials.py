@@ -67,8 +67,12 @@ def serve(tls):
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
                 url = self.origin + self.path
                 request = SimpleNamespace(method=self.command, url=url, headers=self.headers, body=body)
-                server.seen.append(request)
-                response = answer(request)
+                if "leaselock-hedge" in self.headers:
+                    # On a busy host, a request may get a copy. After this answer, the library waits for the original.
+                    response = 400, ""
+                else:
+                    server.seen.append(request)
+                    response = answer(request)
                 if response is None:
                     ended.wait(PATIENCE)
                     return

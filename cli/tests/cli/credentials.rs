@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leaselock_test_support::proxy::HEDGE_HEADER;
 use nix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
@@ -16,7 +17,8 @@ use crate::support::{Sandbox, assert_code, boot, finish, stderr, under};
 /// A permanent error is not retried for 30 s. The rest is time for busy hosts.
 const SOON: Duration = Duration::from_secs(25);
 
-/// A server that gives every request the same answer, and keeps the heads of the requests.
+/// A server that gives every request the same answer, and keeps the heads of the requests. It
+/// leaves out the copies of slow requests, which it may only get to when their sender has ended.
 struct Server {
     address: String,
     heads: Arc<Mutex<Vec<String>>>,
@@ -33,9 +35,11 @@ impl Server {
         );
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                if let Some(head) = exchange(client, &answer) {
-                    kept.lock().unwrap().push(head);
-                }
+                exchange(client, &answer, |head| {
+                    if !head.contains(HEDGE_HEADER) {
+                        kept.lock().unwrap().push(head);
+                    }
+                });
             }
         });
         Self { address, heads }
@@ -54,8 +58,8 @@ impl Server {
     }
 }
 
-/// Reads a request and answers it. Returns its head.
-fn exchange(client: TcpStream, answer: &str) -> Option<String> {
+/// Reads a request and answers it. `note` gets its head first, because the answer may end the command.
+fn exchange(client: TcpStream, answer: &str, note: impl FnOnce(String)) -> Option<()> {
     let mut reader = BufReader::new(client);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -70,8 +74,8 @@ fn exchange(client: TcpStream, answer: &str) -> Option<String> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body).ok()?;
-    reader.into_inner().write_all(answer.as_bytes()).ok()?;
-    Some(head)
+    note(head);
+    reader.into_inner().write_all(answer.as_bytes()).ok()
 }
 
 /// An address that accepts connections but never answers.
@@ -279,7 +283,7 @@ fn once(id: &str) -> String {
     let length = body.len();
     let answer =
         format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
-    std::thread::spawn(move || exchange(listener.accept().unwrap().0, &answer));
+    std::thread::spawn(move || exchange(listener.accept().unwrap().0, &answer, drop));
     url
 }
 
