@@ -176,6 +176,9 @@ main() { # the arguments of ./test
     export LEASELOCK_TESTS=
     if contains "$suite" "${long_suites[@]}"; then
         LEASELOCK_TESTS=long
+    else
+        # The search for new cases is left to the long suites. Here it would fail an unrelated change.
+        export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     fi
     export RUST_BACKTRACE="${RUST_BACKTRACE:-0}"
     # Many container images set this. We install Python packages without compiling them, so each of the

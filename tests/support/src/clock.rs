@@ -1,6 +1,7 @@
 //! A clock that only tests move.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -33,8 +34,14 @@ impl ManualClock {
     }
 
     /// A store builder for one simulated process. It uses this clock and the test's own runtime.
+    ///
+    /// Its jitter is the same in each run of a test that has a process to itself, as under nextest.
+    /// Otherwise a bound on times or requests could fail once in a thousand runs, and never again.
     pub fn process(&self, objects: Arc<dyn ObjectStore>) -> StoreBuilder {
+        // Equal seeds would give equal ids, so these stay clear of the small ones that tests choose.
+        static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
         Store::from_object_store(objects)
+            .seed(NEXT_SEED.fetch_add(1, Ordering::Relaxed))
             .check_preconditions(false)
             .runtime(TaskRuntime::Current)
             .clock(Arc::new(self.clone()))

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "this is a `Clock`, and tokio is its source")]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -37,6 +38,7 @@ pub(super) struct World {
     server: Bucket,
     /// The store's clock, which is right.
     clock: HostClock,
+    processes: Arc<AtomicU64>,
 }
 
 /// One start of a job.
@@ -60,7 +62,7 @@ impl World {
         let clock = HostClock { origin: Instant::now(), wall_at_origin };
         let server = Bucket::in_memory();
         server.stamp_by(&clock);
-        Self { server, clock }
+        Self { server, clock, processes: Arc::default() }
     }
 
     pub(super) fn now(&self) -> Timestamp {
@@ -80,6 +82,7 @@ impl World {
             .check_preconditions(false)
             .conditional_delete(Arc::new(connection.clone()))
             .runtime(TaskRuntime::Current)
+            .seed(self.processes.fetch_add(1, SeqCst))
             .clock(Arc::new(HostClock { wall_at_origin, ..self.clock }));
         Process { store: store.open().await.expect("opens"), connection }
     }
