@@ -19,3 +19,10 @@ export async function use(): Promise<string | undefined> {
 await lock.run((guard) => guard.release());
 // @ts-expect-error: durations have their unit in their names.
 await lock.acquire({ timeout: 5 });
+
+export async function forgetAnAwait(): Promise<void> {
+  // @ts-expect-error: a promise cannot be disposed, so the lock would stay held.
+  await using _promise = lock.acquire();
+  // @ts-expect-error: a release is asynchronous.
+  using _guard = await lock.acquire();
+}

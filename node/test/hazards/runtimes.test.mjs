@@ -67,6 +67,8 @@ hazard(
       requests.push(request.url);
       response.end();
     });
+    // The scene's connection has to outlast the freeze.
+    provider.keepAliveTimeout = 0;
     const scene = start(
       async ({ store, name, input, tell, blockUntil, outcome }) => {
         const { once } = await import("node:events");
