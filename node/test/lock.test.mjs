@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readdirSync } from "node:fs";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { BusyError, LostError, open, Quorum } from "leaselock";
@@ -154,18 +153,17 @@ test("a quorum needs only a majority", async (t) => {
 
 test("an aborted waiter leaves the queue", async (t) => {
   const url = directory(t);
-  const files = () => readdirSync(new URL(url), { recursive: true, withFileTypes: true }).filter((it) => it.isFile());
   const guard = await open(url).lock("a").acquire();
   const store = open(url);
   const controller = new AbortController();
-  const hasTicket = () => files().some((file) => /queue/.test(file.parentPath ?? file.path));
+  const hasTicket = async () => (await store.lock("a").inspect()).waiters.length > 0;
 
   const waiting = store.lock("a", { fair: true }).run(assert.fail, { signal: controller.signal });
   await until(hasTicket);
   controller.abort("enough");
 
   await assert.rejects(waiting, (reason) => reason === "enough");
-  await until(() => !hasTicket());
+  await until(async () => !(await hasTicket()));
   await guard.release();
 });
 
