@@ -808,7 +808,9 @@ impl RecordMachine {
             // The update stays first in its queue, and is decided again on the record that has won.
             WriteOutcome::Conflict(read) => {
                 self.update_snapshot(start, cx, |old| old.after_read(*read));
-                if is_update {
+                // Nobody can pause for a priority ticket before it exists. Its creation may have to
+                // wait for the check of the store, and the update must not use up its attempts on that.
+                if is_update && !self.priority.is_opening(&self.tickets) {
                     self.updates.on_conflict(&self.name, &self.snapshot, &mut self.outbox);
                 }
                 if let Some(writer) = writer {

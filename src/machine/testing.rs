@@ -133,7 +133,13 @@ impl Environment for TestEnv {
         self.sessions.get(&session).copied()
     }
 
-    fn apply_update(&mut self, _: OpId, _: &Snapshot, _: ClockReading) -> Result<Option<Record>> {
-        Ok(None)
+    /// Every update writes the record back as it is.
+    fn apply_update(
+        &mut self,
+        _: OpId,
+        snapshot: &Snapshot,
+        _: ClockReading,
+    ) -> Result<Option<Record>> {
+        Ok(snapshot.record().cloned())
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::LossReason;
 use crate::machine::testing::{
-    OWN_SESSION, START, TTL, TestEnv, absent, found, id, later, request, token, unavailable,
-    version,
+    OWN_SESSION, START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token,
+    unavailable, version,
 };
 use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
-    Response, Wait, Write,
+    Response, Update, Wait, Write,
 };
 use crate::protocol::expiry::{session, takeover_delay};
 use crate::protocol::testing::{admitted, listed, without_first_holder};
@@ -860,6 +860,19 @@ fn waiter_takes_a_new_ticket_if_listings_have_come_to_start_behind_its_own() {
     assert!(
         actions.iter().any(|it| matches!(it, Action::CloseTicket { ticket, .. } if *ticket == old))
     );
+}
+
+#[test]
+fn update_uses_up_no_attempts_while_its_priority_ticket_is_being_created() {
+    let mut talk = Conversation::new();
+    let op = talk.machine.update(Update { may_take_priority: true, ..UPDATE });
+    talk.expect_read_and_return(&held_by_another());
+
+    for _ in 0..100 {
+        talk.expect_write_and_refuse(&held_by_another());
+    }
+
+    assert!(talk.reply_to(op).is_none());
 }
 
 #[test]

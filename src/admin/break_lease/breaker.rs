@@ -137,7 +137,13 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
 
         let mut progress = Progress::default();
         let mut failures = 0;
-        for _ in 0..MAX_ROUNDS {
+        for round in 0..MAX_ROUNDS {
+            // Our priority ticket needs the whole check of the store, which can outlast all rounds. If
+            // the check fails, we go on racing without a ticket.
+            if round == MAX_CONFLICTS && self.store.is_being_checked() {
+                let _ = Box::pin(self.store.ensure_verified()).await;
+            }
+
             let snapshot = match self.handle.load().await {
                 Ok(snapshot) => snapshot,
                 Err(error) => {

@@ -68,6 +68,11 @@ impl Priority {
         self.ticket_id() == Some(id)
     }
 
+    /// Whether we have asked for a priority ticket, and its creation has no response yet.
+    pub(in crate::machine) fn is_opening(&self, tickets: &OwnTickets) -> bool {
+        self.ticket_id().is_some_and(|id| tickets.is_opening(id))
+    }
+
     /// Whether packing the machine may forget all of this.
     pub(in crate::machine) fn is_idle(&self) -> bool {
         self.ticket_id().is_none() && self.withheld.is_empty()

@@ -21,7 +21,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// 1,609, on a store that tells no time at all. 68,002,653: writes were paced hours after an outage. 68,003,567:
 /// a first waiter that gave up hid those behind it. 68,018,782: a caller failed by an earlier one's listing.
 /// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop. 68,028,245: the
-/// checker overlooked a process that waits for another's check of the store.
+/// checker overlooked a process that waits for another's check of the store. 68,073,284: a break gave
+/// up while its priority ticket waited for that check.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -45,6 +46,7 @@ const REGRESSIONS: &[u64] = &[
     68_018_782,
     68_027_243,
     68_028_245,
+    68_073_284,
     63_011_619,
     63_003_991,
     63_013_944,
