@@ -3,24 +3,19 @@
 #
 #   leaselock-VERSION-TARGET.tar.gz   the command, its manual pages and completions
 #   leaselock_VERSION_ARCH.deb        the same for Debian and Ubuntu; needs dpkg-deb
-#   leaselock-VERSION-….whl           the Python package; on Windows (in Git Bash) the only one
+#   leaselock-VERSION-….whl           the Python package
+#   leaselock-….tgz                   the two npm packages; packaging/npm/build.sh builds these alone
 #   SHA256SUMS
 #
-# Then packaging/try.sh installs each package into an empty directory, and acquires a lock. TARGET is that of the
-# command. The default is static musl if it is installed (rustup target add, and musl-gcc), and otherwise the target
-# of this machine. This machine must be able to run programs of TARGET.
-#
-# The system's linker binds a program to the glibc of this machine, so that older distributions cannot load it.
-# Zig's linker can bind it to an older one. On Linux we therefore link with Zig, and packaging/check_glibc.py checks
-# the result.
+# On Windows (in Git Bash) it leaves out the command. It then installs each package into an empty directory, and
+# acquires a lock. TARGET is that of the command. The default is static musl if it is installed (rustup target add, and
+# musl-gcc), and otherwise the target of this machine. This machine must be able to run programs of TARGET.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
 
 size_limit=15000000
-# That of manylinux2014, and the oldest that Rust supports.
-oldest_glibc=2.17
-host=$(rustc -vV | sed -n 's/^host: //p')
+host=$(host_target)
 target=${1:-}
 if [[ -z $target ]]; then
     musl="$(uname -m)-unknown-linux-musl"
@@ -36,11 +31,7 @@ binary=target/$target/release/leaselock
 build_command() {
     # On ARM, the C code of ring would look for a cross compiler.
     [[ $target != *-musl ]] || export "CC_${target//-/_}=musl-gcc"
-    if [[ $target == *-linux-gnu ]]; then
-        cargo zigbuild --locked --release -p leaselock-cli --target "$target.$oldest_glibc"
-    else
-        cargo build --locked --release -p leaselock-cli --target "$target"
-    fi
+    build_release leaselock-cli "$target"
 
     local size
     size=$(wc -c <"$binary")
@@ -58,7 +49,7 @@ stage_command() {
     local command subcommand
     mkdir -p "$stage"/{man,completions}
     cp "$binary" README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT "$stage"/
-    packaging/licences.py "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
+    packaging/licences.py leaselock-cli "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
 
     # Each command and each subcommand has its own page.
     "$binary" man >"$stage"/man/leaselock.1
@@ -120,6 +111,8 @@ build_wheel
 
 [[ $host != *-linux-gnu ]] || packaging/check_glibc.py "$oldest_glibc" "$packages"/leaselock*
 packaging/try.sh "$packages"
+packaging/npm/build.sh "$packages"
+
 cd "$packages"
 if command -v sha256sum >/dev/null; then sha256sum leaselock*; else shasum -a 256 leaselock*; fi >SHA256SUMS
 ls -l leaselock* SHA256SUMS

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that packages need no newer glibc than VERSION: packaging/check_glibc.py VERSION FILE…
 
-A FILE is a wheel, a .tar.gz, a .deb, or a program. Each symbol that a program imports from glibc
+A FILE is a wheel, an npm package, a .tar.gz, a .deb, or a program. Each symbol that a program imports from glibc
 names the version that introduced it, and the loader refuses the program if one is too new. We read
 these versions with readelf, and also check what a wheel's name and a .deb's dependencies promise,
 because pip and apt decide by those.
@@ -72,7 +72,7 @@ def unpack(path, folder):
         shutil.unpack_archive(path, folder, "zip")
     elif path.suffix == ".deb":
         output_of("dpkg-deb", "--extract", path, folder)
-    elif path.name.endswith(".tar.gz"):
+    elif path.name.endswith((".tar.gz", ".tgz")):
         output_of("tar", "-xzf", path, "-C", folder)
     else:
         shutil.copy(path, folder)

@@ -1,20 +1,22 @@
 #!/usr/bin/env python3
-"""Prints the licences of all dependencies in the command: packaging/licences.py TARGET"""
+"""Prints the licences of all dependencies in a program or an addon: packaging/licences.py CRATE TARGET"""
 
 import json
 import pathlib
 import subprocess
 import sys
 
-target = sys.argv[1]
+crate, target = sys.argv[1:]
+# The default of Windows lacks letters in the names of some authors.
+sys.stdout.reconfigure(encoding="utf-8")
 
 
 def cargo(*arguments):
-    return subprocess.run(["cargo", *arguments], check=True, capture_output=True, text=True).stdout
+    return subprocess.run(["cargo", *arguments], check=True, capture_output=True, encoding="utf-8").stdout
 
 
-# Without build dependencies and procedural macros: the command contains no copy of them.
-tree = cargo("tree", "-p", "leaselock-cli", "-e", "normal,no-proc-macro", "--prefix", "none", "--target", target)
+# Without build dependencies and procedural macros: the result contains no copy of them.
+tree = cargo("tree", "-p", crate, "-e", "normal,no-proc-macro", "--prefix", "none", "--target", target)
 used = {tuple(line.split()[:2]) for line in tree.splitlines() if line}
 metadata = json.loads(cargo("metadata", "--format-version", "1", "--locked"))
 texts = {}
@@ -33,7 +35,7 @@ for package in metadata["packages"]:
     if not files:
         without_text.append(title)
     for path in files:
-        texts.setdefault(path.read_text(errors="replace").strip(), []).append(title)
+        texts.setdefault(path.read_text(encoding="utf-8", errors="replace").strip(), []).append(title)
 
 if not texts:
     sys.exit("packaging/licences.py: found no dependencies")

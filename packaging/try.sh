@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs each package into an empty directory, and acquires a lock with it: packaging/try.sh FOLDER
+# Installs the command and the wheel into an empty directory, and acquires a lock with each: packaging/try.sh FOLDER
 set -euo pipefail
 
 packages=$(cd "$1" && pwd)

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Acquires a lock with the command and the wheel on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX
+# Acquires a lock with packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX KIND…
 #
-# PACKAGES has the results of packaging/build.sh. OLD_LINUX has conda-forge's sysroot of CentOS 7, a Python that runs
-# on it, and patchelf. We point copies of the programs at the loader and the libraries of that sysroot, which needs
-# neither root nor a container. The kernel is still that of this machine.
+# PACKAGES has the results of packaging/build.sh, and a KIND is `command`, `wheel` or `npm`. OLD_LINUX has conda-forge's
+# sysroot of CentOS 7, a Python and a Node.js that run on it, and patchelf. We point copies of the programs at the loader
+# and the libraries of that sysroot, which needs neither root nor a container. The kernel is still that of this machine.
 set -euo pipefail
 
-check_glibc=$(realpath "$(dirname "$0")/check_glibc.py")
+here=$(realpath "$(dirname "$0")")
+check_glibc=$here/check_glibc.py
 packages=$(realpath "$1")
 old_linux=$(realpath "$2")
 glibc=$old_linux/x86_64-conda-linux-gnu/sysroot/lib64
@@ -31,18 +32,20 @@ on_old_glibc ./ordinary 2>refusal && fail "the old glibc loads an ordinary build
 grep -q 'GLIBC_.* not found' refusal || fail "the old glibc failed for another reason: $(<refusal)"
 echo "refused, as it should be: an ordinary build"
 
-mkdir locks
-# The archive and the Debian package have this same file.
-command=$packages/stage/leaselock
-if [[ $(readelf --program-headers "$command") == *INTERP* ]]; then
-    [[ $(on_old_glibc "$command" run demo -- echo held) == held ]] || fail "the command did not acquire a lock"
-    echo "works on glibc 2.17: the command"
-else
-    echo "needs no glibc: the command, which is static"
-fi
+try_command() {
+    # The archive and the Debian package have this same file.
+    local command=$packages/stage/leaselock
+    if [[ $(readelf --program-headers "$command") == *INTERP* ]]; then
+        [[ $(on_old_glibc "$command" run demo -- echo held) == held ]] || fail "the command did not acquire a lock"
+        echo "works on glibc 2.17: the command"
+    else
+        echo "needs no glibc: the command, which is static"
+    fi
+}
 
-python3 -m zipfile --extract "$packages"/*.whl .
-on_old_glibc "$old_linux/bin/python3" - <<'CHECK'
+try_wheel() {
+    python3 -m zipfile --extract "$packages"/*.whl .
+    on_old_glibc "$old_linux/bin/python3" - <<'CHECK'
 import os
 
 import leaselock
@@ -52,4 +55,20 @@ with leaselock.open(os.environ["LEASELOCK_STORE"]).lock("demo") as guard:
     guard.renew()
     assert guard.is_held
 CHECK
-echo "works on glibc 2.17: the wheel"
+    echo "works on glibc 2.17: the wheel"
+}
+
+try_npm() {
+    local node=$old_linux/bin/node
+    mkdir project
+    PATH=$old_linux/bin:$PATH "$here/npm/try.sh" "$packages" project >/dev/null
+    [[ $(on_old_glibc "$node" --print 'process.report.getReport().header.glibcVersionRuntime') == 2.17 ]] ||
+        fail "Node.js does not run on the old glibc"
+    [[ $(on_old_glibc "$node" project/lock.cjs "file://$work/locks") == "holds demo" ]] ||
+        fail "the npm packages did not acquire a lock"
+    echo "works on glibc 2.17: the npm packages"
+}
+
+(($# > 2)) || fail "name the packages to try: command, wheel or npm"
+mkdir locks
+for kind in "${@:3}"; do "try_$kind"; done

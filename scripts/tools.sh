@@ -105,6 +105,21 @@ install_packaging_tools() {
     from_pypi packaging-tools "${pinned[@]}"
 }
 
+# That of manylinux2014, and the oldest that Rust supports.
+oldest_glibc=2.17
+
+host_target() { rustc -vV | sed -n 's/^host: //p'; }
+
+# Builds a crate into target/TARGET/release, with the tools above. The system's linker would bind it to the glibc of
+# this machine, so that older distributions could not load it. packaging/check_glibc.py checks the result.
+build_release() { # crate target
+    if [[ $2 == *-linux-gnu ]]; then
+        cargo zigbuild --locked --release -p "$1" --target "$2.$oldest_glibc"
+    else
+        cargo build --locked --release -p "$1" --target "$2"
+    fi
+}
+
 install_shellcheck() {
     from_conda shellcheck shellcheck==0.11.0
 }

@@ -30,6 +30,10 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "22"
+          package-manager-cache: false
       - if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install -y musl-tools
       - run: rustup target add "$TARGET"
@@ -42,9 +46,36 @@ jobs:
             target/packages/SHA256SUMS
           if-no-files-found: error
 
+  # Each system above has made an npm package `leaselock` that depends only on its own addon. This one depends on all.
+  npm:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "22"
+          package-manager-cache: false
+      - uses: actions/download-artifact@v7
+        with:
+          path: built
+      - run: |
+          mkdir packages
+          cp built/*/leaselock-[a-z]*.tgz packages
+          node/check.sh --javascript
+          packaging/npm/pack.py main packages
+      - uses: actions/upload-artifact@v6
+        with:
+          name: npm
+          path: packages/leaselock-[0-9]*.tgz
+          if-no-files-found: error
+
   publish:
     if: github.event_name == 'push'
-    needs: build
+    needs: [build, npm]
     runs-on: ubuntu-latest
     permissions:
       contents: write
@@ -62,9 +93,12 @@ jobs:
           awk -v version="$version" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >notes.md
           test -s notes.md || { echo "CHANGELOG.md has no section $version"; exit 1; }
           mkdir release
-          cp built/*/leaselock* release
-          cat built/*/SHA256SUMS >release/SHA256SUMS
-          cd release && sha256sum --check SHA256SUMS
+          for system in built/*-*; do
+            (cd "$system" && sha256sum --check SHA256SUMS)
+            cp "$system"/leaselock* release
+          done
+          cp built/npm/"leaselock-$version.tgz" release
+          cd release && sha256sum leaselock* >SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md release/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,0 +1,53 @@
+#!/usr/bin/env bash
+# Tests the npm packages with an addon that is built already, such as that of a debug build: packaging/npm/check.sh LIBRARY
+set -euo pipefail
+library=$(realpath "$1")
+cd "$(dirname "$0")/../.."
+. scripts/tools.sh
+
+from_npm npm-linters @arethetypeswrong/cli@0.18.5 publint@0.3.25
+linters=$NODE_PATH/.bin
+node/check.sh --javascript
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+fail() { echo "packaging/npm/check.sh: $1" >&2; exit 1; }
+
+# The packages of one machine, as packaging/npm/build.sh makes them.
+packaging/npm/pack.py addon "$work/own" "$(host_target)" "$library"
+packaging/npm/pack.py main "$work/own"
+mkdir "$work/project"
+packaging/npm/try.sh "$work/own" "$work/project"
+
+for package in "$work"/own/*.tgz; do "$linters/publint" --strict "$package"; done
+"$linters/attw" --no-definitely-typed --format ascii "$work"/own/leaselock-[0-9]*.tgz
+
+cd "$work/project"
+for file in leaselock/{README.md,LICENSE-MIT,LICENSE-APACHE} leaselock-*/LICENSE-{MIT,APACHE}; do
+    compgen -G "node_modules/$file" >/dev/null || fail "$file is missing"
+done
+grep -q '^napi ' node_modules/leaselock-*/LICENSES-OF-DEPENDENCIES || fail "the licences are not those of the addon"
+
+# Without --skipLibCheck, so that our declarations are checked too. They must not need more than a user's usual settings.
+cp typed.ts typed.mts
+cp typed.ts typed.cts
+"$repository/node/node_modules/.bin/tsc" --noEmit --strict --target es2022 --module nodenext \
+    --typeRoots "$repository/node/node_modules/@types" --types node typed.mts typed.cts
+echo "works: the types of the npm packages"
+
+# The packages of a release, of which npm has to choose. Any file will do as the addon of another platform.
+cp -r "$work/own" "$work/release"
+"$repository/packaging/npm/pack.py" addon "$work/release" aarch64-apple-darwin "$repository/LICENSE-MIT"
+"$repository/packaging/npm/pack.py" main "$work/release"
+mkdir "$work/chooser"
+cp lock.cjs "$work/chooser"
+cd "$work/chooser"
+echo '{ "private": true }' >package.json
+npm=(npm --offline --cache .npm --no-audit --no-fund --loglevel=warn)
+"${npm[@]}" install --save-optional "$work"/release/leaselock-[a-z]*.tgz >/dev/null
+"${npm[@]}" install "$work"/release/leaselock-[0-9]*.tgz >/dev/null
+"${npm[@]}" ci >/dev/null
+grep -q '"leaselock-darwin-arm64"' node_modules/leaselock/package.json || fail "a platform is no dependency"
+[[ ! -e node_modules/leaselock-darwin-arm64 ]] || fail "npm has installed the addon of another platform"
+[[ $(node lock.cjs memory:) == "holds demo" ]] || fail "npm has not installed the addon of this platform"
+echo "works: npm's choice of the platform"
