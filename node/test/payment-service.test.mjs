@@ -113,6 +113,12 @@ class Service {
     return answer.body;
   }
 
+  /** Tries again only after a 503, because a stall can make a request to the store time out. */
+  async statusOf(user) {
+    const { status } = await this.post(user);
+    return status === 503 ? await this.statusOf(user) : status;
+  }
+
   async block() {
     this.process.kill("SIGUSR2");
     await this.#expectLine("blocked");
@@ -228,13 +234,13 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
   const receipts = {};
   const takenOver = ["frozen-before", "frozen-after", "killed-before", "killed-after"];
   const [duplicateBefore, duplicateAfter] = await Promise.all([
-    healthy.post("blocked-before"),
-    healthy.post("blocked-after"),
+    healthy.statusOf("blocked-before"),
+    healthy.statusOf("blocked-after"),
     ...takenOver.map(async (user) => {
       receipts[user] = await repeat(user);
     }),
   ]);
-  assert.deepEqual([duplicateBefore.status, duplicateAfter.status], [409, 409]);
+  assert.deepEqual([duplicateBefore, duplicateAfter], [409, 409]);
 
   blocked.unblock();
   frozen.process.kill("SIGCONT");
