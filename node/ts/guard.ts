@@ -36,7 +36,8 @@ export interface Guard {
    * aborts. Pass it to `fetch` and the like.
    *
    * Its `aborted` and `throwIfAborted` read the clock, so they are right even after the process was frozen. Signals that
-   * are derived from it are not, nor is Bun's `fetch`. So call `check()` before a step that must not happen twice.
+   * are derived from it are not, nor is `fetch` in Bun and Deno. So call `check()` before a step that must not happen
+   * twice.
    */
   readonly signal: AbortSignal;
   /** Throws the reason of `signal` if the work has to stop. It reads the clock, and sends no request. */

@@ -108,8 +108,8 @@ hazard(
     const seen = await scene.result();
     assert.equal(seen.aborted, true);
     for (const answer of [seen.throwIfAborted, seen.check, seen.release]) assert.match(answer, /^Lost/);
-    // Bun's `fetch` does not read the property `aborted`, so there only `check` prevents the payment.
-    if (runtime !== "bun") {
+    // In Bun and Deno, `fetch` does not read the property `aborted`, so there only `check` prevents the payment.
+    if (runtime.startsWith("node")) {
       assert.match(seen.paying, /^Lost/);
       assert.deepEqual(requests, ["/before", "/after"]);
     }
