@@ -48,8 +48,6 @@ pub(super) enum SystemRoots {
 pub(in crate::storage) struct RootFiles {
     bundle: Option<PathBuf>,
     folders: Vec<PathBuf>,
-    /// Whether variables have named them. The folders then do not repeat the bundle.
-    are_named: bool,
 }
 
 impl RootFiles {
@@ -59,12 +57,11 @@ impl RootFiles {
         let folders = variables.path("SSL_CERT_DIR");
         if bundle.is_some() || folders.is_some() {
             let folders = folders.iter().flat_map(std::env::split_paths).collect();
-            return Self { bundle, folders, are_named: true };
+            return Self { bundle, folders };
         }
         Self {
             bundle: BUNDLES.into_iter().map(PathBuf::from).find(|path| has_content(path)),
             folders: openssl_probe::candidate_cert_dirs().map(PathBuf::from).collect(),
-            are_named: false,
         }
     }
 
@@ -86,7 +83,7 @@ impl RootFiles {
         }
         let files = Self::find(variables);
         let mut roots = read_roots(files.bundle.as_deref(), None);
-        if wanted == SystemRoots::All || files.are_named || roots.is_empty() {
+        if wanted == SystemRoots::All || roots.is_empty() {
             for folder in &files.folders {
                 roots.extend(read_roots(None, Some(folder)));
             }
