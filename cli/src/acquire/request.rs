@@ -153,7 +153,8 @@ fn lock_options(args: &RunArgs) -> LockOptions {
 
 /// The list of `each`, whose items get the options that a key of `--once` would.
 pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
-    let mut each = store.each(prefix).options(lock_options(args)).record_timeout(args.max_pause);
+    let mut each =
+        store.each(prefix).options(lock_options(args)).record_timeout(args.stop.max_pause);
     each = each.trust_key(args.trust_key);
     if let Some(time) = args.retention {
         each = each.retention(time);
@@ -235,7 +236,7 @@ impl AcquireRequest {
                 None => store.once(name),
             };
             let once = once.options(options);
-            let mut once = once.trust_key(args.trust_key).record_timeout(args.max_pause);
+            let mut once = once.trust_key(args.trust_key).record_timeout(args.stop.max_pause);
             if let Some(time) = args.retention {
                 once = once.retention(time);
             }

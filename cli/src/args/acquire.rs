@@ -103,6 +103,29 @@ impl OwnerArgs {
     }
 }
 
+/// How the user's command is paused or stopped when its lease ends.
+#[derive(Args, Debug, Default)]
+pub(crate) struct StopArgs {
+    /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
+    #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
+    pub(crate) on_lost: OnLost,
+
+    /// How much time CMD gets to shut down, between SIGTERM and SIGKILL [env: LEASELOCK_KILL_GRACE]
+    ///
+    /// The default is a sixth of --ttl, but at most 5s. The most that you can set is a third of
+    /// --ttl, so a CMD that needs 20s to shut down needs --ttl 60s. If you set a --max-hold that is
+    /// shorter than --ttl, the default and the maximum are computed from --max-hold instead.
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) kill_grace: Option<Duration>,
+
+    /// How long CMD may stay paused. leaselock pauses CMD if it cannot renew the lease in time, as
+    /// in an outage of the store, and meanwhile keeps trying to renew the lease. With 0s, leaselock
+    /// ends CMD instead of pausing it. For work that runs once, this is also how long leaselock tries
+    /// beyond --ttl to record a success
+    #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
+    pub(crate) max_pause: Duration,
+}
+
 /// The schedule of work that runs once in each period.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ScheduleArgs {
@@ -244,24 +267,8 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     pub(crate) skip_if_busy: bool,
 
-    /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
-    #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
-    pub(crate) on_lost: OnLost,
-
-    /// How much time CMD gets to shut down, between SIGTERM and SIGKILL [env: LEASELOCK_KILL_GRACE]
-    ///
-    /// The default is a sixth of --ttl, but at most 5s. The most that you can set is a third of
-    /// --ttl, so a CMD that needs 20s to shut down needs --ttl 60s. If you set a --max-hold that is
-    /// shorter than --ttl, the default and the maximum are computed from --max-hold instead.
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) kill_grace: Option<Duration>,
-
-    /// How long CMD may stay paused. leaselock pauses CMD if it cannot renew the lease in time, as
-    /// in an outage of the store, and meanwhile keeps trying to renew the lease. With 0s, leaselock
-    /// ends CMD instead of pausing it. With --once, this is also how long leaselock tries beyond
-    /// --ttl to record a success
-    #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
-    pub(crate) max_pause: Duration,
+    #[command(flatten)]
+    pub(crate) stop: StopArgs,
 
     /// At the end, print one JSON object to stderr, with the fields outcome, token, exit_code,
     /// waited_ms and held_ms

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use super::acquire::{OnLost, OwnerArgs};
+use super::acquire::{OwnerArgs, StopArgs};
 use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug)]
@@ -49,17 +49,8 @@ pub(crate) struct EachArgs {
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
-    #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
-    pub(crate) on_lost: OnLost,
-
-    /// How much time CMD gets between SIGTERM and SIGKILL, as for `run` [env: LEASELOCK_KILL_GRACE]
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) kill_grace: Option<Duration>,
-
-    /// How long CMD may stay paused in an outage of the store, as for `run`
-    #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
-    pub(crate) max_pause: Duration,
+    #[command(flatten)]
+    pub(crate) stop: StopArgs,
 
     /// At the end, print one JSON object to stderr, with the fields total, done, ran_here, failures
     /// and exit_code

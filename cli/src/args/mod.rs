@@ -27,7 +27,7 @@ mod values;
 
 pub(crate) use acquire::{
     AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, OwnerArgs, ReleaseArgs,
-    RenewArgs, RunArgs,
+    RenewArgs, RunArgs, StopArgs,
 };
 pub(crate) use each::EachArgs;
 pub(crate) use inspect::{

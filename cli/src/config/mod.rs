@@ -17,7 +17,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::args::store::StoreOption;
-use crate::args::{self, BusyArgs, Cli, Command, GlobalArgs, OnLost};
+use crate::args::{self, BusyArgs, Cli, Command, GlobalArgs, OnLost, StopArgs};
 use crate::config::keys::{KEYS, Origin, STORE, STORE_OPTIONS, Setting};
 use crate::output::exit::{self, CliError};
 
@@ -174,8 +174,7 @@ impl Settings {
             Command::Run(args) => {
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
-                args.kill_grace = self.duration("kill-grace");
-                args.on_lost = self.on_lost();
+                self.apply_stop(&mut args.stop);
                 self.apply_wait(&mut args.busy);
             }
             // A candidate waits until it leads, so a configured wait does not apply.
@@ -189,8 +188,7 @@ impl Settings {
             Command::Each(args) => {
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
-                args.kill_grace = self.duration("kill-grace");
-                args.on_lost = self.on_lost();
+                self.apply_stop(&mut args.stop);
             }
             Command::Hold(args) => {
                 args.owner.owner = owner;
@@ -210,6 +208,11 @@ impl Settings {
             // that short.
             _ => {}
         }
+    }
+
+    fn apply_stop(&self, stop: &mut StopArgs) {
+        stop.kill_grace = self.duration("kill-grace");
+        stop.on_lost = self.on_lost();
     }
 
     /// Sets how long to wait for a busy lock, which is forever if no source has set `wait`.

@@ -23,7 +23,7 @@ use crate::acquire::recording;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
-use crate::args::{GlobalArgs, HoldArgs, RunArgs};
+use crate::args::{GlobalArgs, HoldArgs, RunArgs, StopArgs};
 use crate::clock::{self, Timestamp};
 use crate::commands::hold::line::{Line, WorkResult};
 use crate::commands::hold::pipes::Pipes;
@@ -63,7 +63,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         owner: args.owner,
         locks: args.locks,
         // `hold` pauses nothing. This only lets it try to record a success for as long as `run` does.
-        max_pause: Duration::from_secs(60),
+        stop: StopArgs { max_pause: Duration::from_secs(60), ..StopArgs::default() },
         ..RunArgs::default()
     };
     let locks = request::lock_names(&args);

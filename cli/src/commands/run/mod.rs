@@ -18,7 +18,7 @@ use leaselock::{HolderId, Store};
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
-use crate::args::{ElectArgs, GlobalArgs, RunArgs};
+use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};
@@ -51,8 +51,11 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
         ttl: args.ttl,
         owner: args.owner,
         identity: args.identity,
-        on_lost: args.on_lost,
-        kill_grace: args.kill_grace,
+        stop: StopArgs {
+            on_lost: args.on_lost,
+            kill_grace: args.kill_grace,
+            ..StopArgs::default()
+        },
         json: args.json,
         locks: vec![args.name],
         command: args.command,
@@ -94,10 +97,10 @@ pub(super) fn plan_job<'a>(
 
     // `--max-hold` can end a lease before its TTL, and the grace period has to fit into either.
     let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));
-    let policy =
-        StopPolicy::new(args.on_lost, shortest_lease, args.kill_grace).map_err(|text| {
-            CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
-        })?;
+    let StopArgs { on_lost, kill_grace, max_pause } = args.stop;
+    let policy = StopPolicy::new(on_lost, shortest_lease, kill_grace).map_err(|text| {
+        CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
+    })?;
 
     Ok(Job {
         kind,
@@ -105,7 +108,7 @@ pub(super) fn plan_job<'a>(
         args,
         name: locks.join(", "),
         locks,
-        policy: policy.with_max_pause(args.max_pause),
+        policy: policy.with_max_pause(max_pause),
         status_directory: StatusDirectory::choose(),
         item: None,
     })
