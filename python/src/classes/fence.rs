@@ -15,14 +15,44 @@ use pyo3::types::PyBytes;
 use tokio::sync::Mutex;
 
 use crate::calls::call::Call;
+use crate::classes::objects::Objects;
 use crate::convert::{errors, values};
 use crate::interpreter::forks::ForkLocal;
+use crate::state::shared_store::SharedStore;
+
+/// What the arguments of `Guard.fence` and `Run.fence` ask for.
+pub(super) struct Destination {
+    pub(super) objects: fencing::Objects,
+    pub(super) attributes: Attributes,
+}
+
+impl Destination {
+    /// Without `objects`, the fence writes to `own_store`.
+    ///
+    /// # Errors
+    /// A header or the metadata is invalid, or the store cannot be opened again after a fork.
+    pub(super) fn parse(
+        py: Python<'_>,
+        own_store: &SharedStore,
+        objects: Option<&Objects>,
+        headers: Option<BTreeMap<String, String>>,
+        metadata: Option<BTreeMap<String, String>>,
+    ) -> PyResult<Self> {
+        let attributes =
+            object_attributes(headers.unwrap_or_default(), metadata.unwrap_or_default())?;
+        let store: &SharedStore = match objects {
+            Some(objects) => objects.store(),
+            None => own_store,
+        };
+        Ok(Self { objects: store.get_or_reopen(py)?.objects(), attributes })
+    }
+}
 
 /// Converts the arguments `headers` and `metadata` of `Guard.fence`.
 ///
 /// # Errors
 /// Objects have no such header, or HTTP cannot carry a name or a value.
-pub(super) fn object_attributes(
+fn object_attributes(
     headers: BTreeMap<String, String>,
     metadata: BTreeMap<String, String>,
 ) -> PyResult<Attributes> {

@@ -28,7 +28,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use crate::calls::call::Call;
-use crate::classes::fence::{self, Fence};
+use crate::classes::fence::{Destination, Fence};
 use crate::classes::leased::{Leased, WorkOutcome, report_release};
 use crate::classes::objects::Objects;
 use crate::convert::errors;
@@ -463,13 +463,8 @@ impl Guard {
         metadata: Option<BTreeMap<String, String>>,
     ) -> PyResult<Fence> {
         let guard = self.held_guard()?;
-        let attributes =
-            fence::object_attributes(headers.unwrap_or_default(), metadata.unwrap_or_default())?;
-        let store = match &objects {
-            Some(objects) => objects.store(),
-            None => &self.store,
-        };
-        let objects = store.get_or_reopen(py)?.objects();
+        let Destination { objects, attributes } =
+            Destination::parse(py, &self.store, objects.as_deref(), headers, metadata)?;
 
         // Tokens of different locks cannot be compared, so we never guess which lock is meant.
         let fence = match (guard.as_guard_ref(), name) {

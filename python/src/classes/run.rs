@@ -17,7 +17,7 @@ use pyo3::exceptions::{PyException, PyRuntimeWarning};
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
-use crate::classes::fence::{self, Fence};
+use crate::classes::fence::{Destination, Fence};
 use crate::classes::leased::{Leased, WorkOutcome};
 use crate::classes::objects::Objects;
 use crate::classes::period::Period;
@@ -143,13 +143,8 @@ impl Run {
         metadata: Option<BTreeMap<String, String>>,
     ) -> PyResult<Fence> {
         self.lease.check()?;
-        let attributes =
-            fence::object_attributes(headers.unwrap_or_default(), metadata.unwrap_or_default())?;
-        let store = match &objects {
-            Some(objects) => objects.store(),
-            None => &self.store,
-        };
-        let objects = store.get_or_reopen(py)?.objects();
+        let Destination { objects, attributes } =
+            Destination::parse(py, &self.store, objects.as_deref(), headers, metadata)?;
 
         let fence = self.run.read(|run| run.guard().fence(&objects));
         let fence = fence.ok_or_else(|| self.lease.not_held_error())?;
