@@ -81,7 +81,7 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     if info.state == LockState::Free && info.period.is_some() {
         let question = "The next caller will begin the current period anew.\nForget this period?";
         let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
-        return Ok(info.token.filter(|_| is_confirmed));
+        return Ok(if is_confirmed { info.token } else { None });
     }
     let Some(done) = &info.done else {
         // An unreadable record may well have a success. It needs an operator, so a script must not

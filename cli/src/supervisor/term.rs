@@ -266,8 +266,8 @@ impl Term<'_> {
                 self.summary.report.set_recorded();
                 "its success is recorded all the same"
             }
-            // We know what happened, so this is reported as a loss. After any other error we do
-            // not.
+            // `Lost` means that the success was certainly refused, so the user hears of a lost lease.
+            // Any other error leaves open whether it was recorded, and has an exit code of its own.
             Err(error) if error.kind() == ErrorKind::Lost => "its success is not recorded",
             Err(error) => return Err(error.into()),
         };
