@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
-    self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, ms, rfc3339_or_null,
+    self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, is_zero, ms, rfc3339_or_null,
 };
 pub use crate::record::{EndReason, Kind, Mode, PastHolder};
 use crate::runtime::clock::WallTime;
@@ -394,10 +394,6 @@ impl LockInfo {
             self.state = LockState::Expired;
         }
     }
-}
-
-fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 /// Collects what the protocol needs to check for expiry by the store's clock. `None` if the store

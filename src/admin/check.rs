@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use crate::driver::client::Client;
 use crate::inspect::{EndReason, Kind, LockInfo, LockState, PastHolder};
-use crate::record::{ms, rfc3339_or_null};
+use crate::record::{is_forgotten, ms, rfc3339_or_null};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::time::WallTime;
 
@@ -150,9 +150,8 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
     let mut warning = None;
     for (index, hold) in info.history.iter().enumerate().rev() {
         let later = &info.history[index + 1..];
-        let is_forgotten =
-            later.iter().any(|it| it.ended == EndReason::Forgotten && it.token == hold.token);
-        if !info.kind.is_some_and(|kind| hold.ended.is_success_of(kind)) || is_forgotten {
+        let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
+        if !is_success || is_forgotten(hold.token, later.iter().map(|it| (it.token, &it.ended))) {
             continue;
         }
 

@@ -26,7 +26,7 @@ use crate::lease::state::LeaseState;
 use crate::machine::{AcquireRequest, Role, Update, Wait};
 use crate::protocol::admission::Access;
 use crate::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record, key};
-use crate::runtime::clock::{ClockReading, WallTime, timeout};
+use crate::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
 use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
@@ -196,6 +196,17 @@ impl Client {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> impl Future<Output = Result<T>> + Send {
         self.services.call_cancellable(work)
+    }
+
+    /// Sleeps in a task of the library, because the caller may have no timers. A shutdown ends it with
+    /// an error.
+    pub(crate) async fn sleep_until(&self, time: BootTime) -> Result<()> {
+        let clock = Arc::clone(&self.store.clock);
+        let sleep = async move {
+            clock.sleep_until(time).await;
+            Ok(())
+        };
+        self.call_cancellable(sleep).await
     }
 
     /// Refuses new work once a shutdown has begun, since the shutdown might not release what that

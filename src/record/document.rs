@@ -20,9 +20,11 @@ use serde::Serialize;
 use crate::record::arrival::Arrival;
 use crate::record::error::{RecordError, out_of_range, unexpected};
 use crate::record::fields::{Decoded, Fields};
-use crate::record::history::{EndReason, Explanation, HistoryEntry, SharedHistoryEntry};
+use crate::record::history::{
+    EndReason, Explanation, HistoryEntry, SharedHistoryEntry, is_forgotten,
+};
 use crate::record::holder::HolderEntry;
-use crate::record::json::UnknownFields;
+use crate::record::json::{UnknownFields, is_zero};
 use crate::record::kind::{Kind, Mode};
 use crate::record::limits::{
     FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBERS, MAX_PERMITS, TOKEN_RANGE,
@@ -340,12 +342,10 @@ impl Record {
     /// who ask in the morning about a job that runs every minute.
     fn lasting_holds(&self) -> [Option<usize>; 3] {
         // A success must not outlast the line which says that it was forgotten, or it would count again.
-        let is_forgotten = |success: &SharedHistoryEntry| {
-            let mut holds = self.history.iter();
-            holds.any(|hold| hold.ended == EndReason::Forgotten && hold.token == success.token)
+        let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
+        let is_success = |hold: &SharedHistoryEntry| {
+            hold.ended.is_success_of(self.kind) && !is_forgotten(hold.token, ends())
         };
-        let is_success =
-            |hold: &SharedHistoryEntry| hold.ended.is_success_of(self.kind) && !is_forgotten(hold);
         [
             self.history.iter().rposition(|hold| hold.may_have_been_used()),
             self.history.iter().rposition(|hold| hold.ended.may_be_half_done()),
@@ -638,10 +638,6 @@ impl Record {
             unknown: fields.into_unknown(),
         })
     }
-}
-
-fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 /// Reads the field `format`, and refuses a newer one, whose rules we might break by a rewrite.

@@ -232,6 +232,15 @@ impl Explanation {
     }
 }
 
+/// Whether an operator has erased the success with this token. `holds` has the token and the end of
+/// each hold in the history.
+pub(crate) fn is_forgotten<'a>(
+    success: FencingToken,
+    mut holds: impl Iterator<Item = (FencingToken, &'a EndReason)>,
+) -> bool {
+    holds.any(|(token, ended)| token == success && *ended == EndReason::Forgotten)
+}
+
 /// Shortens free text to what a record may hold, without splitting a character.
 ///
 /// We do not refuse long text, because that error would leave the lock held, or the success of work

@@ -28,3 +28,8 @@ pub(crate) fn ms<S: Serializer>(
     let duration: Option<Duration> = (*duration).into();
     duration.map(|duration| duration.as_millis()).serialize(serializer)
 }
+
+/// For `#[serde(skip_serializing_if)]`.
+pub(crate) fn is_zero(count: &u32) -> bool {
+    *count == 0
+}

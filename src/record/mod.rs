@@ -45,9 +45,9 @@ pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
 pub use crate::record::history::{EndReason, Explanation, PastHolder, SharedHistoryEntry};
-pub(crate) use crate::record::history::{cut_to_fit, hold_times};
+pub(crate) use crate::record::history::{cut_to_fit, hold_times, is_forgotten};
 pub use crate::record::holder::{HolderEntry, SessionAddress};
-pub(crate) use crate::record::json::{ms, rfc3339_or_null};
+pub(crate) use crate::record::json::{is_zero, ms, rfc3339_or_null};
 pub use crate::record::kind::{Kind, Mode};
 pub(crate) use crate::record::limits::{
     MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,

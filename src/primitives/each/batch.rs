@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, TryStreamExt};
+use futures::TryStreamExt;
 
 use crate::driver::client::Client;
 use crate::inspect::{EndReason, LockInfo};
@@ -163,12 +163,7 @@ impl Batch {
         loop {
             self.tell_observer();
             if let Some(until) = self.paused_until {
-                // In a task of the library, so that a shutdown ends the pause.
-                let client = &self.settings.client;
-                let clock = Arc::clone(&client.store.clock);
-                client
-                    .call_cancellable(async move { clock.sleep_until(until).map(Ok).await })
-                    .await?;
+                self.settings.client.sleep_until(until).await?;
                 self.paused_until = None;
             }
 

@@ -15,7 +15,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions};
 use crate::machine::{Snapshot, Update, Wait};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
-use crate::runtime::clock::{BootTime, ClockReading};
+use crate::runtime::clock::ClockReading;
 use crate::storage::is_transient;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -93,7 +93,7 @@ impl AttemptLimits {
                 return Err(Error::busy(info));
             }
             let next_look = now.boot.plus(retry_in.min(LOOK_INTERVAL));
-            sleep_until(target, wait.clamp_to_deadline(next_look)).await?;
+            target.client.sleep_until(wait.clamp_to_deadline(next_look)).await?;
         }
     }
 
@@ -161,19 +161,8 @@ pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
         if !may_retry {
             return Err(error);
         }
-        sleep_until(target, wait.clamp_to_deadline(now.plus(backoff.next()))).await?;
+        target.client.sleep_until(wait.clamp_to_deadline(now.plus(backoff.next()))).await?;
     }
-}
-
-/// Sleeps in a task of the library, because the caller may have no timers. A shutdown ends it with
-/// an error.
-pub(super) async fn sleep_until(target: &LockTarget, time: BootTime) -> Result<()> {
-    let clock = Arc::clone(&target.client.store.clock);
-    let sleep = async move {
-        clock.sleep_until(time).await;
-        Ok(())
-    };
-    target.client.call_cancellable(sleep).await
 }
 
 /// How long ago the last attempt went wrong. `None` if the history does not say.

@@ -15,7 +15,7 @@ use crate::driver::{LockTarget, initial_token};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::{Snapshot, Update, Wait};
-use crate::primitives::once::attempts::{look, retrying, sleep_until};
+use crate::primitives::once::attempts::{look, retrying};
 use crate::protocol::period::{self, Position};
 use crate::record::{Kind, OnceResult, PeriodEntry, Record};
 use crate::runtime::clock::{ClockReading, WallTime};
@@ -90,7 +90,7 @@ impl<'a> PeriodCall<'a> {
         // came, the period would have no run.
         let early_by = call.span().start.since(began_at);
         if !early_by.is_zero() {
-            sleep_until(target, began.boot.plus(early_by)).await?;
+            target.client.sleep_until(began.boot.plus(early_by)).await?;
             call.seen = None;
             if let Wait::Until(deadline) = wait {
                 call.wait = Wait::Until(deadline.plus(early_by));
@@ -167,7 +167,13 @@ impl<'a> PeriodCall<'a> {
         let overtaking = async {
             while !self.has_seen_later_period() {
                 let now = self.target.client.store.clock.now().boot;
-                if sleep_until(self.target, now.plus(OVERTAKING_CHECK_INTERVAL)).await.is_err() {
+                if self
+                    .target
+                    .client
+                    .sleep_until(now.plus(OVERTAKING_CHECK_INTERVAL))
+                    .await
+                    .is_err()
+                {
                     // The store is shutting down, which `work` will report.
                     match std::future::pending::<Infallible>().await {}
                 }
