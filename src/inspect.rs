@@ -29,6 +29,10 @@ use crate::types::holder::HolderId;
 pub use crate::types::holder::Owner;
 use crate::types::token::FencingToken;
 
+/// How far a host's clock may be behind before [`LockInfo::history_since`] doubts its dates. Minutes
+/// hardly matter for the question what has happened last night.
+const HARMLESS_LAG: Duration = Duration::from_secs(5 * 60);
+
 /// The record of a lock, or of work that runs once, at the time of a read.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
@@ -373,11 +377,63 @@ impl LockInfo {
 
     /// The holds in the [history](Self::history) that have ended at `since` or later.
     ///
-    /// All holds after the first such one count, whatever their dates. A host whose clock is behind
-    /// could otherwise hide its failures.
+    /// A hold is dated by a host's clock, and one that is behind would hide its failures. So this also
+    /// returns the holds that are dated earlier, if the record shows that they may have ended since.
     pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
-        let older = self.history.iter().take_while(|hold| hold.to < since).count();
-        &self.history[older..]
+        let since = WallTime::from(since);
+        // The history is in order, so all holds after the first recent one count, whatever their dates.
+        let mut first = self.history.iter().take_while(|hold| self.end_of(hold) < since).count();
+
+        // A hold with an impossible date may have ended just before whatever followed it.
+        let is_written_since = self.last_modified.is_none_or(|time| WallTime::from(time) >= since);
+        if is_written_since {
+            while first > 0 && self.is_dated_too_early(first - 1) {
+                first -= 1;
+            }
+        }
+        &self.history[first..]
+    }
+
+    /// When `hold` has ended. Its date is corrected if the last write shows that its host is behind.
+    fn end_of(&self, hold: &PastHolder) -> WallTime {
+        let dated = WallTime::from(hold.to);
+        let behind = match (self.last_modified, self.last_date_by(&hold.owner.host)) {
+            (Some(by_store), Some(by_host)) => WallTime::from(by_store).since(by_host),
+            _ => Duration::ZERO,
+        };
+        if behind > HARMLESS_LAG { dated.plus(behind) } else { dated }
+    }
+
+    /// Whether the hold at this place in the history is dated before something that preceded it.
+    fn is_dated_too_early(&self, index: usize) -> bool {
+        let hold = &self.history[index];
+        // Tokens start from the store's time at the creation of the record, in microseconds.
+        let created = WallTime::from_micros(hold.token.get().cast_signed());
+        let earlier = self.history[..index].iter().map(|earlier| WallTime::from(earlier.to));
+        earlier.fold(created, WallTime::max).since(self.end_of(hold)) > HARMLESS_LAG
+    }
+
+    /// What the clock of `host` showed at the record's last write. `None` unless that write seems to be
+    /// its own.
+    pub(crate) fn last_date_by(&self, host: &str) -> Option<WallTime> {
+        let (owner, date) = match (self.holders.as_slice(), self.history.last()) {
+            ([holder], _) => (&holder.owner, holder.renewed_at),
+            ([], Some(last)) => {
+                let is_last_write = match last.ended {
+                    EndReason::Released | EndReason::Failed | EndReason::Interrupted => true,
+                    // Otherwise somebody has erased the result since.
+                    EndReason::Finished => self.done.is_some(),
+                    // These are written by others than the holder.
+                    _ => false,
+                };
+                if !is_last_write {
+                    return None;
+                }
+                (&last.owner, last.to)
+            }
+            _ => return None,
+        };
+        if owner.host == host { Some(date.into()) } else { None }
     }
 
     /// Adds what a `listing` of the queue shows beside `record`: the waiters, and whether the holders

@@ -21,7 +21,7 @@ use futures::future::try_join;
 use serde::Serialize;
 
 use crate::driver::client::Client;
-use crate::inspect::{EndReason, Kind, LockInfo, LockState, PastHolder};
+use crate::inspect::{Kind, LockInfo, LockState, PastHolder};
 use crate::record::{is_forgotten, ms, rfc3339_or_null};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::time::WallTime;
@@ -157,7 +157,7 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
 
         let host = &hold.owner.host;
         let dated = WallTime::from(hold.to);
-        let ahead = last_date_by(host, info).map(|date| date.since(written)).unwrap_or_default();
+        let ahead = info.last_date_by(host).map(|date| date.since(written)).unwrap_or_default();
         if ahead > USUAL_SKEW {
             let seconds = ahead.as_secs();
             warning.get_or_insert(format!(
@@ -196,33 +196,10 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
     }
 }
 
-/// What the clock of `host` showed at the record's last write. `None` unless that write seems to be
-/// its own.
-fn last_date_by(host: &str, info: &LockInfo) -> Option<WallTime> {
-    let (owner, date) = match (info.holders.as_slice(), info.history.last()) {
-        ([holder], _) => (&holder.owner, holder.renewed_at),
-        ([], Some(last)) => {
-            let is_last_write = match last.ended {
-                EndReason::Released | EndReason::Failed | EndReason::Interrupted => true,
-                // Otherwise somebody has erased the result since.
-                EndReason::Finished => info.done.is_some(),
-                // These are written by others than the holder.
-                _ => false,
-            };
-            if !is_last_write {
-                return None;
-            }
-            (&last.owner, last.to)
-        }
-        _ => return None,
-    };
-    if owner.host == host { Some(date.into()) } else { None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inspect::Owner;
+    use crate::inspect::{EndReason, Owner};
     use crate::types::holder::HolderId;
     use crate::types::token::FencingToken;
 

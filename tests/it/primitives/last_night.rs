@@ -1,8 +1,10 @@
 //! What an operator asks in the morning: whether a job has succeeded, and what has failed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leaselock::check::Verdict;
+use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::Forget;
 use leaselock::{ErrorKind, Store};
@@ -112,6 +114,39 @@ async fn success_from_a_clock_that_is_a_year_ahead_ages_like_any_other() {
     // A failure makes the record look fresh.
     clock.passing(run(&store, "job", Some("exit 3"))).await;
     assert!(!check(&store, "job").await.is_ok);
+}
+
+#[tokio::test]
+async fn clock_that_is_behind_does_not_hide_a_failure() {
+    let (clock, bucket, store) = world().await;
+    let run_behind = async |name, failure, hours: i64| {
+        let wrong_clock = ManualClock::new();
+        wrong_clock.advance(clock.now().boot.since(wrong_clock.now().boot));
+        wrong_clock.move_wall(-hours * 3600 * 1_000_000);
+        let behind = wrong_clock.process(bucket.as_store()).open().await.expect("opens");
+        wrong_clock.passing(run(&behind, name, failure)).await;
+    };
+    for name in ["last", "mended", "mended elsewhere", "old"] {
+        run(&store, name, Some("yesterday")).await;
+    }
+    clock.advance(24 * HOUR);
+
+    run_behind("last", Some("tonight"), 13).await;
+    run_behind("mended", Some("tonight"), 13).await;
+    run_behind("mended", None, 13).await;
+    run_behind("mended elsewhere", Some("tonight"), 48).await;
+    run_behind("new", Some("tonight"), 13).await;
+    for name in ["mended elsewhere", "new", "old"] {
+        clock.passing(run(&store, name, None)).await;
+    }
+
+    let night = store.listing("").since(12 * HOUR).history().await.expect("lists");
+    let failures_at = |time| {
+        let failed = night.ended.iter().filter(|it| it.hold.reason.as_deref() == Some(time));
+        failed.map(|it| it.name.as_str()).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(failures_at("tonight"), ["last", "mended", "mended elsewhere", "new"].into());
+    assert!(!failures_at("yesterday").contains("old"));
 }
 
 #[tokio::test]
