@@ -2,7 +2,7 @@
 
 from asyncio import Event
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from typing import Any, Generic, Literal, Optional, Protocol, TypedDict, TypeVar, Union, final, overload
 
 from typing_extensions import ParamSpec, Self, Unpack
@@ -511,7 +511,12 @@ class Store:
     def election(self, name: str, **options: Unpack[LockOptions]) -> Election: ...
     def once(self, key: str, **options: Unpack[OnceOptions]) -> Once: ...
     def once_per(
-        self, key: str, schedule: str, *, zone: Optional[str] = None, **options: Unpack[OnceOptions]
+        self,
+        key: str,
+        schedule: Union[str, timedelta],
+        *,
+        zone: Union[str, tzinfo, None] = None,
+        **options: Unpack[OnceOptions],
     ) -> Once: ...
     def each(self, prefix: str, **options: Unpack[EachOptions]) -> Each: ...
     def session(self, **options: Unpack[LeaseOptions]) -> Session: ...

@@ -298,6 +298,21 @@ class Once(NativeOnce):
         return results[0]
 
 
+def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:
+    """The arguments of `Store.once_per`, as the library takes them."""
+    import datetime
+
+    if isinstance(schedule, datetime.timedelta):
+        schedule = f"{schedule.total_seconds()}".removesuffix(".0") + "s"
+    if isinstance(zone, datetime.tzinfo):
+        zone = str(zone)  # The library refuses a zone whose text is no name, such as a fixed offset.
+    if not isinstance(schedule, str):
+        raise TypeError(f'expected a schedule such as "30 1 * * *", "10m" or a timedelta, not {schedule!r}')
+    if not (zone is None or isinstance(zone, str)):
+        raise TypeError(f'expected a zone such as "Europe/Berlin" or a ZoneInfo, not {zone!r}')
+    return schedule, zone
+
+
 for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):
     _method.__annotations__ = {}  # help() would show them as quoted texts.
 

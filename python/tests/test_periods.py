@@ -2,7 +2,9 @@
 
 import asyncio
 import pickle
-from datetime import timedelta
+import sys
+from datetime import timedelta, timezone
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -30,6 +32,27 @@ def test_decorated_work_is_told_its_period_and_runs_once_in_it(url):
     assert period.end - period.start == timedelta(days=3650)
     assert (period.start.hour, period.start.utcoffset()) == (0, timedelta(hours=5, minutes=30))
     assert str(period) == period.start.isoformat()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="ZoneInfo needs the package tzdata there")
+def test_zone_may_be_a_zoneinfo(store):
+    with store.once_per("job", DECADE, zone=ZoneInfo("Asia/Kolkata")).start() as run:
+        assert str(run.period).endswith("T00:00:00+05:30")
+        run.finish(None)
+
+
+def test_schedule_may_be_a_timedelta(store):
+    decade = timedelta(days=3650)
+    with store.once_per("job", decade, zone=timezone.utc).start() as run:
+        assert run.period.end - run.period.start == decade
+        run.finish(None)
+
+    with pytest.raises(leaselock.InvalidOptions, match="whole seconds"):
+        store.once_per("job", timedelta(seconds=1.5)).run(never)
+    with pytest.raises(leaselock.InvalidOptions, match="not a known time zone"):
+        store.once_per("job", decade, zone=timezone(timedelta(hours=2))).run(never)
+    with pytest.raises(TypeError, match="or a timedelta, not 600"):
+        store.once_per("job", 600)
 
 
 def test_later_period_runs_again_and_is_told_of_the_missed_ones():

@@ -298,8 +298,8 @@ impl Store {
     /// raises `Timeout` if none is known.
     ///
     /// - schedule: a cron expression such as "30 1 * * *", a word such as
-    ///   "@daily", or a duration such as "10m".
-    /// - zone: the name of the schedule's time zone, such as "Europe/Berlin".
+    ///   "@daily", or a duration such as "10m" or a `timedelta`.
+    /// - zone: the schedule's time zone, such as "Europe/Berlin" or a `ZoneInfo`.
     ///   The default is UTC and not the host's zone, because hosts must agree.
     /// - `Store.once` explains the other options. Attempts count within a
     ///   period, and there is no `retention`.
@@ -310,12 +310,13 @@ impl Store {
     fn once_per(
         slf: &Bound<'_, Self>,
         key: &str,
-        schedule: &str,
-        zone: Option<&str>,
+        schedule: &Bound<'_, PyAny>,
+        zone: Option<&Bound<'_, PyAny>>,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let class = slf.py().import("leaselock._once")?.getattr("Once")?;
-        Ok(class.call((slf, key, (schedule, zone)), options)?.unbind())
+        let module = slf.py().import("leaselock._once")?;
+        let texts = module.call_method1("schedule_as_texts", (schedule, zone))?;
+        Ok(module.getattr("Once")?.call((slf, key, texts), options)?.unbind())
     }
 
     /// Returns an `Each`, with which any number of workers share a list of
