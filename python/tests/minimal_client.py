@@ -106,6 +106,11 @@ def parse(key, body):
         require_owner(done, "done.")
         if "result" not in done and done.get("result_missing") is None:
             raise Unreadable("done.result")
+    if record["kind"] == "once" and (period := record.get("period")) is not None:
+        require(period, "period.", start=TIME, end=TIME, schedule=text(".*"), missed=whole(0, 2**32 - 1))
+        if (earlier := period.get("last_success")) is not None:
+            require(earlier, "period.last_success.", start=TIME)
+            require(earlier.get("done"), "period.last_success.done.", at=TIME, token=issued)
     return record
 
 
