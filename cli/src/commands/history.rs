@@ -47,6 +47,10 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         table(&info)
     };
     stdout::print(&text)?;
+    // The name may be that of a batch, whose keys are below it.
+    if info.state == LockState::Absent && !args.json && !global.quiet {
+        format::print_status("hint: --since 12h lists the runs of all names that begin like this");
+    }
     Ok(0)
 }
 
