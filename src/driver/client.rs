@@ -1,6 +1,7 @@
 //! What the rest of the library calls: a [`Client`] for an opened store, and a [`LockTarget`] for
 //! one lock in it. This file also puts the parts of the driver together.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -357,17 +358,26 @@ impl LockTarget {
         let config = self.lease_config(options)?;
         telemetry::report_attempt(self.kind);
 
-        let Self { name, kind, access, client, .. } = self;
-        let wanted = Wanted { name, kind: *kind, access: *access, owner: &config.owner, wait };
-        let _notice = client.notices.begin(&client.services, wanted);
-
-        let outcome = match &options.dead_if {
-            None => self.start_with_new_id(config, wait, has_just_read)?.reply().await?,
-            Some(dead_if) => {
-                let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
+        let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
+        let acquisition = async {
+            match &options.dead_if {
+                None => start()?.reply().await,
                 // Boxed, so that this rare and large future does not enlarge every acquisition.
-                Box::pin(dead_if.acquire(start, &config.owner, wait)).await?
+                Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
             }
+        };
+        let notice = async {
+            let Self { name, kind, access, client, .. } = self;
+            let wanted = Wanted { name, kind: *kind, access: *access, owner: &config.owner, wait };
+            let _notice = client.notices.begin(&client.services, wanted);
+            std::future::pending::<Infallible>().await
+        };
+
+        // In this order, an acquisition that is answered at once starts no task for a notice.
+        let outcome = tokio::select! {
+            biased;
+            outcome = acquisition => outcome?,
+            never = notice => match never {},
         };
 
         telemetry::report_if_busy(&outcome);
