@@ -59,6 +59,7 @@ class Each(NativeEach):
         Raises:
         - `ItemsFailed`: some items were given up, and all others are done.
         - `InvalidName`: an item is empty or None. Nothing has run.
+        - `Deadlock`: the call comes from the work of one of its own items.
         - `Unavailable`, `Unconfirmed`: the store has failed for too long.
           Repeat the call to go on.
         """

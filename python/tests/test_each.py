@@ -186,3 +186,17 @@ def test_each_can_be_pickled(shared_url):
     each = pickle.loads(pickle.dumps(leaselock.open(shared_url).each("job", max_attempts=2)))
     with pytest.raises(leaselock.ItemsFailed, match="attempts: 2"):
         each.run(["x"], int)
+
+
+def test_batch_within_the_work_of_its_own_item_is_a_deadlock(store):
+    def work(item):
+        assert store.each("other").run([item], print)["done"] == 1
+        with pytest.raises(leaselock.Deadlock, match="another prefix"):
+            store.each("job").run([item], print)
+
+    async def work_async(item):
+        with pytest.raises(leaselock.Deadlock, match="another prefix"):
+            await store.each("job").run_async([item], work_async)
+
+    assert store.each("job").run(["a"], work)["done"] == 1
+    assert asyncio.run(store.each("job").run_async(["b"], work_async))["done"] == 1

@@ -33,6 +33,7 @@ use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
 
 /// How long a shutdown waits for releases and cleanups. Leases that remain then simply expire.
 /// Without a limit, a store that does not respond could keep the program from exiting.
@@ -142,6 +143,14 @@ impl Client {
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
         let key = key::key_of(kind, &self.store.prefix, name)?;
         self.call(list::read(Arc::clone(&self.store), name.to_owned(), key)).await
+    }
+
+    /// Whether the hold of `name` with this token cannot end before the calling task returns, because
+    /// that task is a part of its work.
+    pub(crate) fn is_held_by_caller(&self, name: &str, token: FencingToken) -> bool {
+        let scopes = self.notices.scopes_of_caller();
+        let mut held = scopes.iter().flat_map(|scope| scope.still_held());
+        held.any(|lock| lock.is_certain && lock.name == name && lock.token == token)
     }
 
     /// The store's time if it costs no request, and otherwise our own.

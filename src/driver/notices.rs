@@ -76,13 +76,19 @@ impl Notices {
         Self { inherited, claimed: Arc::default() }
     }
 
+    /// What the calling task holds, and the commands above this process.
+    pub(super) fn scopes_of_caller(&self) -> Vec<Arc<Holding>> {
+        let mut scopes = Holding::enclosing();
+        scopes.extend(self.inherited.clone());
+        scopes
+    }
+
     /// Notes that the calling task begins to wait. Returns `None` if that needs no notice.
     pub(super) fn begin(&self, services: &Services, wanted: Wanted<'_>) -> Option<NoticeHandle> {
         if wanted.wait == Wait::Try {
             return None;
         }
-        let mut scopes = Holding::enclosing();
-        scopes.extend(self.inherited.clone());
+        let scopes = self.scopes_of_caller();
         let pace = match (scopes.is_empty(), wanted.kind) {
             (false, _) => NESTED,
             (true, Kind::Once) => ALONE,

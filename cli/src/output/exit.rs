@@ -124,6 +124,8 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::GaveUp => (GAVE_UP, None),
+        // `each` runs under a command that holds one of its items.
+        ErrorKind::Deadlock => (USAGE, None),
         // A later period of `--once-per` has come first. The commands handle a busy lock themselves.
         ErrorKind::Busy => (BUSY, None),
         ErrorKind::Lost => (LOST, None),

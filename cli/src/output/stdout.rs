@@ -17,6 +17,21 @@ pub(crate) enum Delivery {
     NoReader,
 }
 
+/// Whether stdout is a pipe that its reader has closed. It writes nothing to find that out.
+#[cfg(unix)]
+pub(crate) fn has_lost_its_reader() -> bool {
+    use std::os::fd::AsFd;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+    // Linux reports such a pipe as an error, and macOS as a hangup.
+    let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
+    let stdout = io::stdout();
+    let mut ends = [PollFd::new(stdout.as_fd(), PollFlags::POLLHUP)];
+    poll(&mut ends, PollTimeout::ZERO).is_ok()
+        && ends[0].revents().is_some_and(|events| events.intersects(closed))
+}
+
 /// Like [`write()`], but adds a newline.
 pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
     write(format!("{line}\n").as_bytes())

@@ -15,7 +15,7 @@ use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::config::open;
 use crate::metrics;
-use crate::output::exit::CliError;
+use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::environment::{ChildEnvironment, outer_done_file};
 use crate::supervisor::outcome::Outcome;
@@ -27,6 +27,9 @@ use crate::watchdog;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::Item;
+
+/// What stands for the item in the command of `each`, as for `find -exec` and GNU parallel.
+pub(crate) const PLACEHOLDER: &str = "{}";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JobKind {
@@ -60,6 +63,19 @@ impl Job<'_> {
             item: Some(item.text.clone()),
             ..*self
         }
+    }
+
+    /// Whether this is an item of `each` whose child has not started for a reason that has nothing
+    /// to do with the item, such as a misspelt program.
+    pub(crate) fn would_fail_for_every_item(&self, error: &CliError) -> bool {
+        if self.item.is_none() || error.code == exit::LOST {
+            return false;
+        }
+        // With a blank, it is more likely a line for a shell, such as 'gzip {}', than a path.
+        let program = self.args.command.first().map(|word| word.to_string_lossy());
+        let does_item_name_program =
+            program.is_some_and(|word| word.contains(PLACEHOLDER) && !word.contains(' '));
+        !(does_item_name_program && matches!(error.code, exit::NOT_FOUND | exit::NOT_EXECUTABLE))
     }
 
     /// The first step of a supervisor: it begins to handle signals, and to count.

@@ -119,10 +119,19 @@ impl Term<'_> {
             }
             Err(error) => {
                 self.summary.report.set_outcome(RunOutcome::NotStarted);
-                // The child never ran, so it is safe to release. An ordinary release would hide from
-                // the next holder that the work is still to be done, and so may a repair be.
-                self.release(guard, WorkEnd::Failed(format!("not started: exit {}", error.code)))
-                    .await;
+                // The child never ran, so it is safe to release.
+                match guard {
+                    // The item keeps all its attempts for the call with the corrected command.
+                    AnyGuard::Run(run) if self.job.would_fail_for_every_item(&error) => {
+                        self.await_release(run.release_unused()).await;
+                    }
+                    // An ordinary release would hide from the next holder that the work is still to
+                    // be done, and so may a repair be.
+                    guard => {
+                        let reason = format!("not started: exit {}", error.code);
+                        self.release(guard, WorkEnd::Failed(reason)).await;
+                    }
+                }
                 Err(error)
             }
         }
@@ -282,10 +291,18 @@ impl Term<'_> {
     /// this only looks whether the lease is lost, since the next child may get the same shards.
     pub(crate) async fn release(&mut self, guard: AnyGuard, end: WorkEnd) -> Option<String> {
         self.summary.report.set_work_end(end.clone());
+        self.await_release(guard.release(end)).await
+    }
+
+    /// The part of [`release`](Self::release) that waits for the store.
+    async fn await_release(
+        &mut self,
+        release: impl Future<Output = leaselock::Result<ReleaseOutcome>>,
+    ) -> Option<String> {
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         tokio::select! {
             biased;
-            released = guard.release(end) => match released {
+            released = release => match released {
                 Ok(ReleaseOutcome::Released) => {}
                 Ok(ReleaseOutcome::Unconfirmed) => self.job.inform(unconfirmed),
                 Err(error) => match error.loss_reason() {

@@ -375,16 +375,55 @@ fn bad_input_is_refused_before_any_work() {
 #[test]
 fn missing_program_ends_the_call_unless_it_is_the_item() {
     let sandbox = Sandbox::new();
-    let command = sandbox.leaselock(&["each", "-j2", "job", "--", "./missing", "{}"]);
-    let output = finish(&mut feed(&sandbox, command, "a\nb\nc\nd\ne\n"));
-    assert_code(&output, 127);
-    assert_eq!(stderr(&output).matches("cannot start ./missing").count(), 1, "{output:?}");
-    assert!(sandbox.stored().iter().filter(|key| key.starts_with("job/")).count() <= 2);
+    fs::write(sandbox.file("text"), "").unwrap();
+    let items = "a\nb\nc\nd\ne\n";
+    for (program, code) in [("./missing", 127), ("./text", 126), ("echo {}", 127)] {
+        let command = sandbox.leaselock(&["each", "-j2", "job", "--", program]);
+        let output = finish(&mut feed(&sandbox, command, items));
+        assert_code(&output, code);
+        if program == "./missing" {
+            assert_eq!(stderr(&output).matches("cannot start ./missing").count(), 1, "{output:?}");
+        }
+        assert!(sandbox.stored().iter().filter(|key| key.starts_with("job/")).count() <= 2);
+    }
+    // None of that has used up an attempt.
+    assert_code(&run_each(&sandbox, &["--max-attempts", "1"], items, NOTE), 0);
 
     let command = sandbox.leaselock(&["each", "--json", "programs", "--", "{}"]);
     let output = finish(&mut feed(&sandbox, command, "./missing\ntrue\n"));
     assert_code(&output, 123);
     assert_eq!(report(&output)["done"], 1);
+}
+
+#[test]
+fn list_within_one_of_its_own_items_is_refused() {
+    // `sudo` removes the variable too.
+    for wrapper in ["", "env -u LEASELOCK_HELD"] {
+        let sandbox = Sandbox::new();
+        let program = env!("CARGO_BIN_EXE_leaselock");
+        let script = format!(
+            r#"echo "$1" | {wrapper} {program} each other -- true || exit
+            echo "$1" | {wrapper} {program} each job -- true"#
+        );
+        let output = run_each(&sandbox, &[], "a\n", &script);
+        assert_code(&output, 123);
+        assert!(stderr(&output).contains("would wait for itself"), "{output:?}");
+        assert_eq!(report(&output)["failures"][0]["reason"], "exit 64");
+        assert_eq!(sandbox.state("other/a"), "done");
+    }
+}
+
+#[test]
+fn reader_that_has_gone_stops_the_list() {
+    let sandbox = Sandbox::new();
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    // Each child prints until the reader has gone.
+    let line = format!("seq 5 | {{ {program} each job -- yes; echo $? > code; }} | head -n 1");
+    assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
+
+    assert_eq!(line_of(&sandbox.file("code")), "141");
+    assert_eq!(endings(&sandbox, "1"), ["failed"]);
+    assert_eq!(sandbox.state("job/2"), "absent");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
+use crate::classes::leased::holding_of_caller;
 use crate::classes::run::Run;
 use crate::convert::options::{Keywords, Options};
 use crate::convert::{errors, values};
@@ -91,7 +92,7 @@ impl NativeEach {
 #[pymethods]
 impl NativeBatch {
     /// A call that returns the `Run` of the next item, or at the end the report.
-    fn next(&self) -> PyResult<Call> {
+    fn next(&self, py: Python<'_>) -> PyResult<Call> {
         let batch = self.batch.get().cloned().ok_or_else(|| errors::forked("the batch"))?;
         let work = async move {
             let mut batch = batch.lock().await;
@@ -100,6 +101,9 @@ impl NativeBatch {
                 None => Next::End(batch.report()),
             })
         };
+
+        // This lets the library notice a batch within the work of one of its own items.
+        let work = holding_of_caller(py, &[])?.scope(Box::pin(work));
 
         let options = self.options.clone();
         let store = Arc::clone(&self.store);

@@ -20,7 +20,7 @@ use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::record::Kind;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::storage::is_transient;
-use crate::types::error::{ErrorKind, Result};
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
 /// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
@@ -152,6 +152,7 @@ impl Batch {
     /// # Errors
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
     /// You can call it again afterwards. An unreadable record is only a [`Failure`] of its item.
+    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within the work of one of its items.
     ///
     /// # Cancel safety
     /// Cancel safe: no item gets lost. But a check of all items, which takes a read for each, starts
@@ -255,6 +256,15 @@ impl Batch {
                 Finding::Done
             }
             Err(error) => match (error.kind(), error.lock_info()) {
+                (ErrorKind::Busy, Some(info)) if self.would_wait_for_itself(info) => {
+                    let message = format!(
+                        "{:?} is held by the work that this batch runs under, so it would wait for \
+                         itself",
+                        item.key
+                    );
+                    return Err(Error::new(ErrorKind::Deadlock, message)
+                        .with_hint("give the inner batch another prefix"));
+                }
                 (ErrorKind::Busy, _) => Finding::Busy,
                 (ErrorKind::GaveUp, Some(info)) => {
                     self.failures.insert(index, failure(info.attempts, last_reason(info)));
@@ -275,6 +285,12 @@ impl Batch {
             self.pause(SHORTEST_PAUSE);
         }
         Ok(claim)
+    }
+
+    /// Whether a busy item only becomes free after this worker has ended.
+    fn would_wait_for_itself(&self, info: &LockInfo) -> bool {
+        let client = &self.settings.client;
+        info.holders.iter().any(|holder| client.is_held_by_caller(&info.name, holder.token))
     }
 
     /// Starts the item without waiting, unless it is given up.

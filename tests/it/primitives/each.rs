@@ -597,3 +597,17 @@ async fn progress_includes_the_items_of_others_and_ends_complete() {
     assert!(seen.iter().any(|it| (60..115).contains(&it.done)), "a worker runs only 30 itself");
     assert!(seen.iter().filter(|it| (it.done, it.failed) == (119, 1)).count() >= 4);
 }
+
+#[tokio::test]
+async fn batch_within_the_work_of_its_own_item_is_a_deadlock() {
+    let store = leaselock::open("memory:///").await.expect("opens");
+    let mut outer = store.each("job").start(["a"]).expect("is valid");
+    let claim = outer.next().await.expect("the store works").expect("is free");
+
+    let mut inner = store.each("job").start(["a"]).expect("is valid");
+    let nested = claim.run.guard().run(inner.next()).await.expect("is held");
+    assert_eq!(nested.expect_err("would wait for itself").kind(), ErrorKind::Deadlock);
+
+    claim.run.finish(&()).await.expect("records");
+    assert!(inner.next().await.expect("the store works").is_none());
+}

@@ -6,9 +6,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use crate::output::exit::{self, CliError};
 use crate::output::format;
+use crate::supervisor::job::PLACEHOLDER;
 
-/// What stands for the item in the command, as for `find -exec` and GNU parallel.
-const PLACEHOLDER: &[u8] = b"{}";
 /// Linux refuses to start a program with an argument or a variable of 128 KiB. The difference
 /// leaves room for the text around the placeholder.
 const MAX_ITEM_BYTES: usize = 100_000;
@@ -34,8 +33,8 @@ pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
     template.iter().map(|word| fill_in(item, word)).collect()
 }
 
-pub(super) fn has_placeholder(word: &OsString) -> bool {
-    word.as_bytes().windows(PLACEHOLDER.len()).any(|part| part == PLACEHOLDER)
+fn has_placeholder(word: &OsString) -> bool {
+    word.to_string_lossy().contains(PLACEHOLDER)
 }
 
 /// A word need not be UTF-8, so we cannot use `str::replace`.
@@ -43,7 +42,7 @@ fn fill_in(item: &str, word: &OsString) -> OsString {
     let mut filled = Vec::new();
     let mut rest = word.as_bytes();
     while let [first, after_first @ ..] = rest {
-        if let Some(after_placeholder) = rest.strip_prefix(PLACEHOLDER) {
+        if let Some(after_placeholder) = rest.strip_prefix(PLACEHOLDER.as_bytes()) {
             filled.extend_from_slice(item.as_bytes());
             rest = after_placeholder;
         } else {

@@ -8,18 +8,19 @@ use std::slice;
 
 use leaselock::Store;
 use leaselock::each::{Batch, Claim};
-use nix::libc::SIGINT;
+use leaselock::waits::Holding;
+use nix::libc::{SIGINT, SIGPIPE};
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::acquire::guard::AnyGuard;
-use crate::acquire::{request, wait};
+use crate::acquire::{nested, request, wait};
 use crate::commands::each::items;
 use crate::commands::run;
 use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
+use crate::output::{format, stdout};
 use crate::supervisor::job::Job;
 use crate::supervisor::report::RunOutcome;
 use crate::supervisor::status_file::StatusDirectory;
@@ -149,7 +150,9 @@ async fn work(
     let batch = each.start(items)?;
 
     let mut worker = Worker { job, store, batch, signals, watchdog, parent, ctrl_c: None };
-    let end = worker.run_items().await;
+    // The library reads `LEASELOCK_HELD` too, but would not learn of an outer command through `sudo`.
+    let outer_locks = Holding::new().inherited(nested::outer_locks());
+    let end = outer_locks.scope(Box::pin(worker.run_items())).await;
     *ctrl_c = worker.ctrl_c;
 
     // Without a watchdog, processes of the child may have survived, so the lease has to expire.
@@ -243,8 +246,14 @@ impl Worker<'_> {
                 Err(CliError::new(exit::LOST, "a worker has ended, because its watchdog is dead"))
             }
             Ok(_) => {
-                if let Some((ended, reason)) = summary.report.work_end().trouble() {
-                    job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));
+                let Some((ended, reason)) = summary.report.work_end().trouble() else {
+                    return Ok(());
+                };
+                job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));
+                // Under `| head`, every further item would fail half-way, and use up its attempts.
+                if stdout::has_lost_its_reader() {
+                    let message = "nobody reads the output any more, so no further item starts";
+                    return Err(CliError::new(exit::for_signal(SIGPIPE), message));
                 }
                 Ok(())
             }
@@ -253,23 +262,11 @@ impl Worker<'_> {
                 let line = format!("leaselock run --once --trust-key '{}' -- true", job.name);
                 Err(error.hint(format!("to record the success later, run `{line}`")))
             }
-            Err(error) if self.concerns_only_the_item(&error) => {
+            Err(error) if job.would_fail_for_every_item(&error) => Err(error),
+            Err(error) => {
                 job.inform(&error.message);
                 Ok(())
             }
-            // A misspelt program would otherwise use up the attempts of every item.
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Whether the child of another item may start, although this one's has not.
-    fn concerns_only_the_item(&self, error: &CliError) -> bool {
-        match error.code {
-            exit::LOST => true,
-            exit::NOT_FOUND | exit::NOT_EXECUTABLE => {
-                self.job.args.command.first().is_some_and(items::has_placeholder)
-            }
-            _ => false,
         }
     }
 }
