@@ -182,6 +182,8 @@ class Client:
         if record is None:
             counter = int(self.latest_store_time * 1_000_000)
             record = {"format": 1, "kind": kind, "token": counter, "holders": [], "limit": 1, "history": []}
+        if kind == "once" and record.get("period") is not None:
+            raise Unreadable("period")
         if kind == "once" and record.get("done") is not None:
             return None
         if record["holders"]:
