@@ -1,13 +1,14 @@
 //! `leaselock hold`. The test is the program at the other end of its pipes.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStdin, Stdio};
 use std::thread;
+use std::time::SystemTime;
 
-use leaselock_test_support::timing::SHORT_TTL_ARG;
+use leaselock_test_support::timing::{PATIENT_TTL, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::SndBuf;
@@ -355,12 +356,19 @@ fn dead_if_frees_the_lock_of_a_crashed_program() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "a deadline is a time of the wall clock")]
 fn deadlines_move_with_each_renewal() {
-    let sandbox = Sandbox::new();
-    let mut hold = Hold::start(&sandbox, &["--deadlines", "--ttl", SHORT_TTL_ARG]);
-    let held = hold.expect("held");
-    let renewed = hold.expect("renewed");
-    assert!(held["deadline"].as_str().unwrap() < renewed["deadline"].as_str().unwrap());
+    let deadline = |event: Value| humantime::parse_rfc3339(event["deadline"].as_str().unwrap());
+    for kind in [&[], ONCE] {
+        let sandbox = Sandbox::new();
+        let started = SystemTime::now();
+        let options = [kind, &["--deadlines", "--ttl", SHORT_TTL_ARG]].concat();
+        let mut hold = Hold::start(&sandbox, &options);
+
+        let first = deadline(hold.expect("held")).unwrap();
+        assert!(started + SHORT_TTL / 2 < first && first < SystemTime::now() + SHORT_TTL);
+        assert!(first < deadline(hold.expect("renewed")).unwrap());
+    }
 }
 
 /// What the next caller of `hold --once` learns of a finished key.
@@ -435,6 +443,39 @@ fn failed_work_runs_again() {
     let history = &sandbox.show("a")["history"];
     assert_eq!(history[0]["reason"], "card declined");
     assert!(history.as_array().unwrap().iter().all(|past| past["ended"] == "failed"), "{history}");
+}
+
+#[test]
+fn duplicate_that_gives_up_leaves_the_work_running() {
+    let sandbox = Sandbox::new();
+    let mut first = Hold::held(&sandbox, &["--once", "--owner", "checkout"]);
+
+    let mut timed_out = Hold::start(&sandbox, &["--once", "--quiet", "--wait", "100ms"]);
+    let busy = timed_out.expect("busy");
+    assert_eq!(busy["owner"]["label"], "checkout");
+    assert!(busy["message"].as_str().unwrap().contains("a is held by checkout"), "{busy}");
+
+    let mut cancelled = Hold::start(&sandbox, ONCE);
+    cancelled.write("fail the caller gave up\n");
+    assert_eq!(cancelled.code(), 75);
+
+    let mut patient = Hold::start(&sandbox, ONCE);
+    first.write("finish 7\n");
+    first.expect("finished");
+    assert_eq!(patient.expect("done")["result"], 7);
+}
+
+#[test]
+fn broken_run_is_reported_unasked_and_freed_by_its_failure() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", &format!("{PATIENT_TTL:?}")]);
+    assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0);
+    assert_eq!(hold.expect("lost")["reason"], "broken");
+
+    hold.write("fail the lease was lost\n");
+    hold.expect("released");
+    assert_eq!(hold.code(), 120);
+    assert_eq!(Hold::start(&sandbox, &["--once", "-n"]).expect("held")["previous"], "broken");
 }
 
 #[test]
@@ -515,5 +556,6 @@ fn key_with_another_fingerprint_gives_no_result() {
     Hold::start(&sandbox, &["--once", "--fingerprint", "9.99"]).expect("done");
     let mut other = Hold::start(&sandbox, &["--once", "--fingerprint", "99.9"]);
     assert_eq!(other.code(), 65);
+    assert!(fs::read_to_string(sandbox.file("log")).unwrap().contains("another request"));
     assert!(other.output.take().unwrap().lines().next().is_none());
 }
