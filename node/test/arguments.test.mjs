@@ -130,3 +130,20 @@ test("escape takes text and bytes", () => {
   assert.equal(leaselock.escape(Buffer.from("-Zoë/1").subarray(1)), escaped);
   assert.throws(() => leaselock.escape(""), withCode("InvalidName"));
 });
+
+test("an argument in the wrong place is told where it belongs", async () => {
+  const store = open("memory:///");
+  const lock = store.lock("a");
+  async function* pages() {}
+
+  for (const [mistake, advice] of [
+    [() => store.once("a", assert.fail), /\.run\(work\)/],
+    [() => store.lock("a", { signal: AbortSignal.abort() }), /run\(work, \{ signal \}\)/],
+    [() => lock.run(assert.fail, { ttlMs: 5000 }), /such as lock\(\)/],
+    [() => lock.run(assert.fail, { signal: new AbortController() }), /not an AbortController/],
+    [() => store.each("a").run(pages(), assert.fail), /not an async iterable/],
+    [() => new leaselock.Store("memory:///"), /open\(url\)/],
+  ]) {
+    await assert.rejects(async () => mistake(), withCode("InvalidOptions", advice));
+  }
+});

@@ -17,7 +17,10 @@ function describe(value: unknown): string {
   if (value === null || ["undefined", "number", "boolean"].includes(typeof value)) return String(value);
   if (Array.isArray(value)) return "an array";
   if (typeof value !== "object") return `a ${typeof value}`;
-  return "then" in value ? "a promise" : "an object";
+  if ("then" in value) return "a promise";
+  if (Symbol.asyncIterator in value) return "an async iterable";
+  if ("signal" in value && "abort" in value) return "an AbortController";
+  return "an object";
 }
 
 export function checkText(value: unknown, what: string, code: ErrorCode = "InvalidOptions"): string {
@@ -99,13 +102,15 @@ export function checkOptions<Accepted extends Checks>(
   method: string,
 ): Checked<Accepted> {
   if (options === undefined) return {};
+  if (typeof options === "function") {
+    const message = `${method} takes options, not a function (hint: work is passed as in store.lock(name).run(work))`;
+    throw new LeaselockError(message, "InvalidOptions");
+  }
   const given = checkRecord(options, `the options of ${method}`);
 
   for (const name of Object.keys(given)) {
     if (Object.hasOwn(accepted, name) || given[name] === undefined) continue;
-    const advice = Object.hasOwn(accepted, `${name}Ms`)
-      ? `did you mean ${name}Ms?`
-      : `expected one of ${Object.keys(accepted).join(", ")}`;
+    const advice = adviceOnOption(name, accepted);
     throw new LeaselockError(`${method} has no option ${JSON.stringify(name)}: ${advice}`, "InvalidOptions");
   }
 
@@ -115,4 +120,17 @@ export function checkOptions<Accepted extends Checks>(
     if (value !== undefined) checked[name] = check(value, `the option ${name} of ${method}`);
   }
   return checked as Checked<Accepted>;
+}
+
+/** Some options belong to a lock and others to one call of it, which is easy to mix up. */
+function adviceOnOption(name: string, accepted: Checks): string {
+  if (Object.hasOwn(accepted, `${name}Ms`)) return `did you mean ${name}Ms?`;
+
+  const expected = `expected one of ${Object.keys(accepted).join(", ")}`;
+  const isForLock = Object.hasOwn(accepted, "ttlMs");
+  const isForCall = Object.hasOwn(accepted, "signal");
+  if (isForLock && name === "signal") return "pass it to the call that waits, as in run(work, { signal })";
+  if (isForCall)
+    return `${expected} (hint: options such as ttlMs go to the method of the store, such as lock() or once())`;
+  return expected;
 }

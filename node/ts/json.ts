@@ -16,7 +16,10 @@ export type Plain<T> = unknown extends T
     ? T
     : T extends ((...args: never[]) => unknown) | bigint | symbol
       ? never
-      : { [Key in keyof T]: Plain<T[Key]> };
+      : // Otherwise the compiler would complain about each method of these classes, and not say what to do.
+        T extends Date | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | Uint8Array
+        ? { "is not plain data: convert it, or pass encode and decode": never }
+        : { [Key in keyof T]: Plain<T[Key]> };
 
 /** @internal A value that JSON lacks. The message names its place and its kind, but not its content. */
 export class NotJson extends Error {}

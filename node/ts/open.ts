@@ -43,7 +43,7 @@ const OPEN_OPTIONS = {
 
 /**
  * Opens the store at `url`: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory`,
- * or `memory:///` for tests. This sends no request.
+ * or `memory:///`, which gives a new, empty store each time. This sends no request.
  *
  * It looks for credentials where your cloud's own tools do, such as `~/.aws` and the role of the host. It reads
  * `process.env` now, so set your variables first. Open a store once, and use it for all locks.

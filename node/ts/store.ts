@@ -5,7 +5,7 @@ import { ATTEMPT_OPTIONS } from "./attempt.js";
 import { call } from "./call.js";
 import { Each, type EachOptions } from "./each.js";
 import { Election } from "./election.js";
-import { attempt } from "./errors.js";
+import { attempt, LeaselockError } from "./errors.js";
 import { Objects } from "./fence.js";
 import { fromJson, type QuorumInfo } from "./info.js";
 import { Lock, type LockParts } from "./lock.js";
@@ -44,6 +44,9 @@ export class Store implements AsyncDisposable {
 
   /** @internal */
   constructor(store: NativeStore) {
+    if (typeof store?.url !== "function") {
+      throw new LeaselockError("a Store is made by open(url), not by new Store()", "InvalidOptions");
+    }
     this.url = store.url();
     this.#native = store;
   }
