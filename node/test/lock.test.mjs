@@ -181,3 +181,22 @@ test("a shutdown ends waits, and tells the work that its lock is gone", async (t
   await waiting;
   assert.equal((await lastHold(there.lock("a"))).ended, "interrupted");
 });
+
+test("an abort ends the wait even if another listener stops the event", async () => {
+  const lock = open("memory:///").lock("a");
+  const controller = new AbortController();
+  controller.signal.addEventListener("abort", (event) => event.stopImmediatePropagation());
+  const { signal } = controller;
+  const guard = await lock.acquire({ signal });
+  let hasHeard = false;
+  guard.signal.addEventListener("abort", () => {
+    hasHeard = true;
+  });
+  const waiting = lock.acquire({ signal });
+
+  controller.abort(new RangeError());
+
+  assert.ok(hasHeard);
+  await assert.rejects(waiting, RangeError);
+  await guard.release();
+});

@@ -1,5 +1,6 @@
 // Turns an asynchronous operation of the addon into a promise. src/call.rs explains why this thread polls it.
 
+import { addAbortListener } from "node:events";
 import { attempt } from "./errors.js";
 import type { NativeCall } from "./native.js";
 
@@ -53,16 +54,17 @@ function notifyListeners(this: AbortSignal): void {
 }
 
 /**
- * Calls `listener` when `signal` aborts, and returns a function that ends that.
+ * Calls `listener` when `signal` aborts, unless it has already, and returns a function that ends that.
  *
  * A server may give one signal to all of its calls. They share one real listener, because Node.js warns of more than ten.
  */
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
-  if (!signal) return () => {};
+  if (!signal || signal.aborted) return () => {};
 
   const listeners = listenersOf.get(signal) ?? new Set();
   listenersOf.set(signal, listeners);
-  if (listeners.size === 0) signal.addEventListener("abort", notifyListeners);
+  // Unlike `addEventListener`, this also works if an earlier listener calls `stopImmediatePropagation`.
+  if (listeners.size === 0) addAbortListener(signal, notifyListeners);
   listeners.add(listener);
 
   return () => {

@@ -29,8 +29,16 @@ async function answer(request: NativeCredentialsRequest, provider: () => unknown
   try {
     request.resolve(toJson(await provider()));
   } catch (error) {
+    request.reject(messageOf(error) ?? "the function `credentials` has failed");
+  }
+}
+
+function messageOf(error: unknown): string | undefined {
+  try {
     const { message } = Object(error);
-    request.reject(typeof message === "string" ? message : "the function `credentials` has failed");
+    return typeof message === "string" ? message : undefined;
+  } catch {
+    return undefined;
   }
 }
 
