@@ -5,19 +5,21 @@
 // - Work that has thrown is not recorded, and its key is free at once.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { isGeneratorFunction, isGeneratorObject, isPromise } from "node:util/types";
-import { checkBoolean, checkCount, checkDuration, checkFunction } from "./arguments.js";
+import { checkBoolean, checkCount, checkDuration } from "./arguments.js";
 import { LeaselockError } from "./errors.js";
 import { type Guard, guardOf } from "./guard.js";
 import { fromJson } from "./info.js";
-import { isPlainObject } from "./json.js";
 import { Lease } from "./lease.js";
 import { type NativeAttempt, type NativeStore, native } from "./native.js";
 import { LEASE_OPTIONS, type LeaseOptions } from "./options.js";
+import { finishAttempt } from "./work.js";
 
 /** The guard of one attempt at work that runs once. It holds the lock of the key. */
 export interface Run extends Guard {
-  /** The key, which is the same in every attempt. Pass it to a payment provider as the idempotency key. */
+  /**
+   * The key, which is the same in every attempt. Pass it to a payment provider as the idempotency key. With `oncePer` it
+   * is also the same in every period, so add `period.start`, or the provider may skip the next period's charge.
+   */
   readonly key: string;
   /** The number of this attempt: 1, plus those that have gone wrong since the key's last success. */
   readonly attempt: number;
@@ -104,9 +106,7 @@ export class Attempt {
     return await this.#lease.perform(async () => {
       this.#isWorking = true;
       try {
-        const result = await enclosing.run([...Attempt.#stillEnclosing(), this], async () => await work(this.#run));
-        await finish(result);
-        return result;
+        return await enclosing.run([...Attempt.#stillEnclosing(), this], () => finishAttempt(work(this.#run)));
       } finally {
         this.#isWorking = false;
       }
@@ -128,30 +128,4 @@ export class Attempt {
 export function deadlock(key: string): LeaselockError {
   const message = `the work of ${JSON.stringify(key)} calls that key again, and would wait for itself`;
   return new LeaselockError(`${message} (hint: give the inner work a key of its own)`, "Deadlock");
-}
-
-/** @internal Refuses a generator function too, which returns before any of its code has run. */
-export function checkWork(work: unknown, what: string): void {
-  checkFunction(work, what);
-  if (isGeneratorFunction(work)) {
-    throw new LeaselockError(`${what} is a generator function, whose code would never run`, "InvalidOptions");
-  }
-}
-
-/**
- * Waits for what the work has begun and handed back, as `() => files.map(upload)` does. To record that as a success
- * would skip the rest for ever, even if it fails.
- */
-async function finish(result: unknown): Promise<void> {
-  if (isGeneratorObject(result)) {
-    const message = "the work has returned a generator, so it does not count as done: run that to its end in the work";
-    throw new LeaselockError(message, "InvalidOptions");
-  }
-  if (!Array.isArray(result) && !isPlainObject(result)) return;
-
-  // A getter could throw, and work that is done would then count as failed.
-  const parts = Object.values(Object.getOwnPropertyDescriptors<object>(result)).map(({ value }) => value);
-  for (const outcome of await Promise.allSettled(parts.filter(isPromise))) {
-    if (outcome.status === "rejected") throw outcome.reason;
-  }
 }

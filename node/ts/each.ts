@@ -4,13 +4,14 @@
 // time and need not know of each other, so a call with `concurrency` simply has several.
 
 import { type Checked, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
-import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, checkWork, deadlock, type Run } from "./attempt.js";
+import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, deadlock, type Run } from "./attempt.js";
 import { call, onAbort } from "./call.js";
 import { attempt, LeaselockError, LostError, register } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
 import { fromJson } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
 import { optionsJson } from "./options.js";
+import { checkWork } from "./work.js";
 
 /** What identifies one piece of work in a list: a string that is not empty, or an integer. */
 export type Item = string | number | bigint;

@@ -1,6 +1,6 @@
 // Leader election: the holder of a lock leads.
 
-import { checkFunction, checkOptions, checkSignal } from "./arguments.js";
+import { checkOptions, checkSignal } from "./arguments.js";
 import { call } from "./call.js";
 import { attempt } from "./errors.js";
 import { type Guard, guardOf } from "./guard.js";
@@ -9,6 +9,7 @@ import type { Lease } from "./lease.js";
 import { Lock, type LockParts } from "./lock.js";
 import type { NativeElection } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
+import { checkWork, finishUnderLock } from "./work.js";
 
 /** The leader of an election, as the store shows it. */
 export interface Leader {
@@ -58,7 +59,7 @@ export class Election extends Lock {
    * @throws {LostError} The leadership was lost during a shutdown.
    */
   async lead<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
-    checkFunction(work, "the work of lead()");
+    checkWork(work, "the work of lead()");
     const checked = checkOptions(options, CALL_OPTIONS, "lead()");
 
     for (;;) {
@@ -67,7 +68,7 @@ export class Election extends Lock {
       try {
         const result = await lease.perform(async () => {
           try {
-            return await work(guardOf(lease));
+            return await finishUnderLock(work(guardOf(lease)));
           } finally {
             hasEndedAsLeader = lease.isHeld;
           }

@@ -1,6 +1,6 @@
 // Locks of every kind: plain, for readers and writers, permits of a semaphore, several at once, and on a quorum.
 
-import { checkFunction, checkOptions, checkSignal, nativeTimeout } from "./arguments.js";
+import { checkOptions, checkSignal, nativeTimeout } from "./arguments.js";
 import { call } from "./call.js";
 import { BusyError } from "./errors.js";
 import { type Guard, guardOf, type OwnedGuard, ownedGuardOf } from "./guard.js";
@@ -8,6 +8,7 @@ import { fromJson, type LockInfo } from "./info.js";
 import { Lease } from "./lease.js";
 import type { NativeLock, NativeStore } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
+import { checkWork, finishUnderLock } from "./work.js";
 
 /** @internal */
 export interface LockParts {
@@ -44,15 +45,16 @@ export class Lock {
    * ```
    *
    * After a loss or an abort, `guard.signal` tells the work to stop, and `run` waits until it has. If the work throws,
-   * the next holder's `previous` says "failed" with the error's name, and `run` rejects with that error.
+   * the next holder's `previous` says "failed" with the error's name, and `run` rejects with that error. If the work returns an
+   * array of promises, as `() => files.map(upload)` does, the lock is held until they have settled.
    *
    * @throws {BusyError} The timeout has passed, and the work has not run.
    * @throws {LostError} The lease was lost during the work, which may have overlapped with another holder's.
    */
   async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
-    checkFunction(work, "the work of run()");
+    checkWork(work, "the work of run()");
     const lease = await this.acquireLease(checkOptions(options, CALL_OPTIONS, "run()"));
-    const result = await lease.perform(() => work(guardOf(lease)));
+    const result = await lease.perform(() => finishUnderLock(work(guardOf(lease))));
     await lease.release();
     return result;
   }

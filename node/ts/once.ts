@@ -2,13 +2,14 @@
 
 import { isAsyncFunction, isUint8Array } from "node:util/types";
 import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
-import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, checkWork, deadlock, type Run } from "./attempt.js";
+import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, deadlock, type Run } from "./attempt.js";
 import { call } from "./call.js";
 import { attempt, LeaselockError, ResultMissingError } from "./errors.js";
 import { fromJson, type LockInfo } from "./info.js";
 import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } from "./json.js";
 import { type NativeOnce, type NativeStore, native } from "./native.js";
 import { CALL_OPTIONS, type CallOptions, optionsJson } from "./options.js";
+import { checkWork } from "./work.js";
 
 /** The options of `Store.once`. */
 export interface OnceOptions extends AttemptOptions {
