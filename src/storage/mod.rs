@@ -270,7 +270,7 @@ impl RecordStore {
     }
 
     /// Writes `record` if the object still has the `expected` version, or if it is absent and
-    /// `expected` is `None`. No other function writes records.
+    /// `expected` is `None`. No other function writes a record that is in use.
     ///
     /// The record must have a fresh nonce, because that is how we recognise this write when we
     /// have to read it back.
@@ -464,7 +464,29 @@ impl RecordStore {
         version: &Version,
         policy: RetryPolicy,
     ) -> Result<bool> {
-        Ok(self.write_empty_record(missing, Some(version), policy).await?.is_some())
+        let record = self.empty_record(missing);
+        let body = codec::encode(&self.transport, missing, &record, policy.request).await?;
+        let attributes = uncached("application/json");
+        let write = ConditionalWrite { key: missing, expected: Some(version), body, attributes };
+
+        // Only the store's own refusal counts as a no. `compare_and_swap` would also report a conflict
+        // if the request had been lost, because it assumes that no update can create an object.
+        let is_accepted = |_timeout| async {
+            match write.send(&self.transport, &self.capabilities, policy).await {
+                Ok(_) => Ok(true),
+                Err(error) if error.is_precondition_failure() => Ok(false),
+                Err(error) => Err(error.into_error(missing)),
+            }
+        };
+        let mut retries = Retries::new(&self.transport, policy);
+        if retries.read(is_accepted, is_transient).await? {
+            return Ok(true);
+        }
+
+        // The refusal may be that of a duplicate, whose original has created the object (hazard H1).
+        let read = |timeout| self.read(missing, None, true, timeout);
+        let found = retries.read(read, is_transient).await?;
+        Ok(matches!(Found::in_read(&found, record.nonce), Found::OurWrite(_)))
     }
 
     /// Writes a record without holders, to try the store out. Returns its version if it was applied.

@@ -167,7 +167,7 @@ impl RecordStore {
         }
 
         // Whoever had read the record before its deletion would bring it back with its old counter.
-        if self.write_scratch(&key, Some(&version)).await?.is_some() {
+        if self.does_update_create(&key, &version, self.patient_policy()).await? {
             return Err(fault("an update of a deleted object creates it again"));
         }
         Ok(())

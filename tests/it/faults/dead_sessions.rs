@@ -13,6 +13,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::loss::is_held_after_pause;
+use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -150,6 +151,32 @@ async fn h66_copy_of_its_creation_does_not_continue_a_deleted_session() {
 #[ignore = "needs an emulator"]
 async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it() {
     let test_store = TestStore::on(Backend::Minio);
+    let left = take_over_from_paused_owner(&test_store, test_store.open().await).await;
+    assert_eq!(left, usize::from(test_store.recreates().await));
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn h66_ended_session_stays_if_the_update_that_tests_the_store_is_lost() {
+    let test_store = TestStore::on(Backend::Minio);
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    // The first session that the contender writes is the one that it ends, and any other is its test.
+    let ended = OnceLock::new();
+    proxy.plan(move |request| {
+        let writes_session = request.is_put() && request.path.ends_with(".session");
+        let is_test = writes_session
+            && request.path.contains("/sessions/")
+            && *ended.get_or_init(|| request.path.clone()) != request.path;
+        if is_test { Fault::Status(500) } else { Fault::Pass }
+    });
+    let other = Store::builder(url).check_preconditions(false).open().await.expect("opens");
+
+    assert_eq!(take_over_from_paused_owner(&test_store, other).await, 1);
+}
+
+/// Lets `other` take a lock from a session whose owner then tries to renew it late. Returns how many
+/// records of sessions the takeover has left.
+async fn take_over_from_paused_owner(test_store: &TestStore, other: Store) -> usize {
     // The owner's clock stands still, so it renews nothing and no request of its own times out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
@@ -160,14 +187,13 @@ async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it()
     paused.advance(EXPIRING_TTL * 9 / 20);
     watch.changed().await;
 
-    let other = test_store.open().await;
     let next = other.lock("x").acquire_timeout(MINUTE).await.acquired();
     next.expect("the session has expired").release().await.expect("releases");
     other.shutdown().await;
 
     let folder = test_store.path(".leaselock/sessions");
     let left = sessions_in(&*test_store.object_store(), &folder).await;
-    assert_eq!(left, usize::from(test_store.recreates().await));
     paused.advance(EXPIRING_TTL * 10);
     assert!(!is_held_after_pause(&guard).await, "another holder came");
+    left
 }
