@@ -16,9 +16,11 @@
 #   benches/run.sh --report           the report again, from docs/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
 #   benches/run.sh speed --help       the same for steady traffic and slow requests
+#   benches/run.sh node               the Node.js package beside its peers; benches/node/run.sh has the options
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
 # Needs: Rust (rustup), Python 3 with venv, npm. As root on Debian, it installs the rest.
 set -euo pipefail
+[[ ${1-} != node ]] || exec "$(dirname "$0")/node/run.sh" "${@:2}"
 cd "$(dirname "$0")/.."
 [[ ${1-} != crowds && ${1-} != speed ]] || exec benches/crowds/run.sh "$@"
 

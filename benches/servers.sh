@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# Starts and stops the servers of the comparison, on the loopback interface. benches/run.sh sources this file,
-# and sets $work, the directory of the servers.
+# Starts and stops the servers of the comparison, on the loopback interface. The script that sources this file
+# sets $work, the directory of the servers.
 
 ready_seconds=60
 redlock_servers=5

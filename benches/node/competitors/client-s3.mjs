@@ -1,0 +1,10 @@
+// The simplest lock on a bucket. It has no lease, so a holder that crashes keeps it forever.
+import { DeleteObjectCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
+
+const client = new S3Client({ forcePathStyle: true });
+
+export async function cycle(name) {
+  const object = { Bucket: "locks", Key: `bench/${name}` };
+  await client.send(new PutObjectCommand({ ...object, Body: "held", IfNoneMatch: "*" }));
+  await client.send(new DeleteObjectCommand(object));
+}

@@ -1,0 +1,7 @@
+import { open } from "leaselock";
+
+const store = open("s3://locks/bench");
+
+export function cycle(name) {
+  return store.once(name).run(({ signal }) => ({ paid: !signal.aborted }));
+}
