@@ -688,8 +688,9 @@ fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
     let FirstWaiter { mut talk, op, ticket, .. } = waiter;
 
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
     assert!(talk.expect_closing(&ticket));
-    talk.expect_listing_and_return(&[]);
+    talk.respond(Response::Tickets(Ok(listed(&[]))));
     talk.expect_write_and_refuse(&admission);
 
     let record = talk.expect_write_and_apply();
@@ -708,8 +709,9 @@ fn first_waiter_that_gives_up_passes_its_sign_to_one_that_has_come_since_its_lis
     let next = later_ticket(1, Mode::Exclusive);
 
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
     talk.expect_closing(&ticket);
-    talk.expect_listing_and_return(&[ticket, next.clone()]);
+    talk.respond(Response::Tickets(Ok(listed(&[ticket, next.clone()]))));
 
     assert_eq!(talk.expect_write_and_apply().wanted_since, Some(next.since));
 }
@@ -720,8 +722,9 @@ fn first_waiter_that_gives_up_writes_only_once_if_the_next_has_the_same_time() {
     let next = Ticket::new(ticket.since, id(100), TTL, Mode::Exclusive, 1, &Owner::default());
 
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
     talk.expect_closing(&ticket);
-    talk.expect_listing_and_return(&[next]);
+    talk.respond(Response::Tickets(Ok(listed(&[next]))));
 
     assert_eq!(talk.expect_write_and_apply().wanted_since, Some(ticket.since));
     talk.expect_no_action();
