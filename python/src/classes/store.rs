@@ -299,7 +299,7 @@ impl Store {
     ///
     /// - schedule: a cron expression such as "30 1 * * *", a word such as
     ///   "@daily", or a duration such as "10m" or a `timedelta`.
-    /// - zone: the schedule's time zone, such as "Europe/Berlin" or a `ZoneInfo`.
+    /// - zone: the time zone, such as "Europe/Berlin" or a `ZoneInfo`.
     ///   The default is UTC and not the host's zone, because hosts must agree.
     /// - `Store.once` explains the other options. Attempts count within a
     ///   period, and there is no `retention`.
