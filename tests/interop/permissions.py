@@ -150,6 +150,27 @@ def hold_every_kind(holder, observer):
     assert "app/plain" in holder.run("ls", "--all", "app/")
 
 
+def schedule_and_batch(holder, observer):
+    holder.run("run", "--once-per", "3650d", "app/nightly", "--", "true")
+    holder.run("resize", "app/semaphore", "2")
+
+    # The second call finds the keys by a listing, and surveys them.
+    store = leaselock.open(holder.url)
+    each = store.each("app/batch", retention=3600)
+    assert [each.run(range(17), str)["ran_here"] for _ in range(2)] == [17, 0]
+    assert observer.show("app/batch/=survey")["state"] == "free"
+
+    # A waiter that holds another lock writes a notice.
+    with holder.asking_for("app/inner") as holding, ThreadPoolExecutor() as pool:
+        wait_for(observer, "app/inner", "holders", 1)
+        nested = pool.submit(holder.run, "run", "app/outer", "--", holder.leaselock, "run", "app/inner", "--", "true")
+        while "app/outer" not in observer.run("ls", "--waiters", "app/inner") and not nested.done():
+            time.sleep(0.1)
+        holding.stdin.close()
+        nested.result()
+    store.shutdown()
+
+
 def observe(observer):
     for options in [], ["--all"], ["--once"], ["--names"]:
         assert "app/" in observer.run("ls", *options)
@@ -158,7 +179,7 @@ def observe(observer):
     observer.run("show", "--once", "app/once")
     observer.run("history", "app/fair")
     observer.run("check", "app/fair", "--succeeded-within", "1h")
-    observer.run("ls", "--waiters")
+    assert "app/nightly" in observer.run("history", "--since", "1h")
     assert json.loads(observer.run("latch", "show", "--json", "app/closed"))["arrived"] == 1
 
 
@@ -167,7 +188,8 @@ def operate(operator, holder):
     for name in "app/stuck", "app/broken":
         operator.run("break", "--force", "--now", name)
         holder.run("run", "--wait", f"{PATIENCE}s", name, "--", "true")
-    operator.run("forget", "--force", "app/forgotten")
+    for key in "app/forgotten", "app/nightly":
+        operator.run("forget", "--force", key)
 
 
 def diagnose(cloud, roles):
@@ -259,6 +281,7 @@ def run_on(cloud, programs, folder):
     roles = {name: Role(name, cloud, prefix, programs, environment) for name in ROLES}
 
     hold_every_kind(roles["holder"], roles["observer"])
+    schedule_and_batch(roles["holder"], roles["observer"])
     observe(roles["observer"])
     operate(roles["operator"], roles["holder"])
     diagnose(cloud, roles)
