@@ -1,7 +1,7 @@
 //! What happens to locks when a JavaScript thread ends: a worker, or the program's main thread.
 //!
 //! The library's thread belongs to the whole process, and would go on renewing the leases of a
-//! terminated worker. Finalizers cannot prevent that, because Deno runs none. So a cleanup hook
+//! terminated worker. Finalizers cannot prevent that, because Deno runs none there. So a cleanup hook
 //! drops all that the thread has [`Owned`], and shuts its stores down.
 //!
 //! Node.js runs no hook after `process.exit()`, a fatal signal or an uncaught exception of the main
@@ -9,6 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -26,7 +27,9 @@ thread_local! {
     static HAS_HOOK: Cell<bool> = const { Cell::new(false) };
     /// The slot of each `Owned`, by its address.
     static SLOTS: RefCell<BTreeMap<usize, Weak<dyn Slot>>> = const { RefCell::new(BTreeMap::new()) };
-    static STORES: RefCell<Vec<Weak<leaselock::Store>>> = const { RefCell::new(Vec::new()) };
+    /// Only the hook drops these. Without it, the process is exiting, and no code of ours should run.
+    static STORES: ManuallyDrop<RefCell<Vec<Rc<leaselock::Store>>>> =
+        const { ManuallyDrop::new(RefCell::new(Vec::new())) };
 }
 
 /// A value of a JavaScript object that must not outlive the thread, because it holds or awaits a lock.
@@ -75,11 +78,15 @@ impl<T> Slot for RefCell<Option<T>> {
     }
 }
 
-/// Has `store` shut down at the end of the thread, if it still exists then.
+/// Has `store` shut down at the end of the thread.
+///
+/// We keep it beyond its JavaScript object, until the next store is opened. An orderly exit of Deno
+/// may finalize guards and stores before the hook runs, which must still wait for their releases.
 pub(crate) fn shut_down_at_end(store: &Rc<leaselock::Store>) {
-    STORES.with_borrow_mut(|stores| {
-        stores.retain(|store| store.strong_count() > 0);
-        stores.push(Rc::downgrade(store));
+    STORES.with(|stores| {
+        let mut stores = stores.borrow_mut();
+        stores.retain(|store| Rc::strong_count(store) > 1);
+        stores.push(Rc::clone(store));
     });
 }
 
@@ -100,7 +107,7 @@ fn clean_up() {
     }
 
     // The drops have only begun their releases, and the process may end right after this thread.
-    let stores: Vec<_> = STORES.take().iter().filter_map(Weak::upgrade).collect();
+    let stores = STORES.with(|stores| stores.take());
     if !stores.is_empty() {
         let shutdowns = join_all(stores.iter().map(|store| store.shutdown()));
         leaselock::block_on(at_most(SHUTDOWN_TIMEOUT, shutdowns));
