@@ -112,7 +112,7 @@ fn assert_kept(outcome: &Outcome) {
 #[ignore = "slow without optimisation: ./test simulation-tests"]
 fn everything_that_matters_happens_and_every_promise_is_kept() {
     let mut counts = Counts::default();
-    for seed in 0..300 {
+    for seed in 0..1000 {
         let outcome = run(seed, &Options::default());
         assert_kept(&outcome);
         counts.merge(outcome.counts);
