@@ -42,6 +42,14 @@ async def await_call(call: _leaselock.Call) -> Any:
     return await call.start()
 
 
+async def next_item(items: Any) -> Any:
+    """Await the next item of a native iterator. If this is cancelled, the item stays there."""
+    while True:
+        await items._fetch().start()
+        if taken := items._take():
+            return taken[0]
+
+
 async def await_turn(waiter: _leaselock.Lock | _leaselock.NativeOnce, call: _leaselock.Call) -> Any:
     """Await a call that may wait in the queue of `waiter`. If it is cancelled, leave the queue first.
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -554,6 +555,24 @@ def test_observe_follows_the_leader(store):
         async for leader in seen:
             assert leader is None
             break
+
+    run(main())
+
+
+def test_reader_that_is_cancelled_as_the_change_arrives_does_not_lose_it(store):
+    async def main():
+        election = store.election("x")
+        seen, witness = election.observe(), election.observe()
+        assert await seen.__anext__() is None and next(witness) is None
+        waiting = asyncio.ensure_future(seen.__anext__())
+        await asyncio.sleep(0)
+        # The event loop is blocked from here on, so the change cannot be delivered before the cancellation.
+        with ThreadPoolExecutor(1) as pool:
+            guard = pool.submit(election.acquire).result()
+            assert next(witness)["term"] == guard.token
+            waiting.cancel()
+            assert (await seen.__anext__())["term"] == guard.token
+            pool.submit(guard.release).result()
 
     run(main())
 

@@ -1,7 +1,10 @@
 //! Presents a stream of the library as a Python iterator. Each step is one [`Call`], so the same
 //! object serves `for` and `async for`, and a step can be interrupted like any other wait.
+//!
+//! The call only fetches an item, and the reader takes it afterwards. A cancellation reaches the
+//! call a little late, so an item that the call itself returned could get lost.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -16,8 +19,30 @@ use crate::interpreter::forks::ForkLocal;
 /// An iterator for `for` and for `async for`.
 #[pyclass(frozen, weakref, module = "leaselock")]
 pub(crate) struct Items {
+    source: ForkLocal<Arc<Source>>,
+}
+
+struct Source {
     /// Several threads or tasks can ask for the next item at once. The mutex makes them take turns.
-    replies: ForkLocal<Arc<Mutex<BoxStream<'static, Reply>>>>,
+    replies: Mutex<BoxStream<'static, Reply>>,
+    /// The item that has been fetched, but not taken yet.
+    fetched: std::sync::Mutex<Option<Reply>>,
+}
+
+impl Source {
+    /// Waits until an item can be taken. Returns false after the last one.
+    async fn fetch(self: Arc<Self>) -> bool {
+        let mut replies = self.replies.lock().await;
+        if self.fetched().is_none() {
+            let Some(reply) = replies.next().await else { return false };
+            *self.fetched() = Some(reply);
+        }
+        true
+    }
+
+    fn fetched(&self) -> MutexGuard<'_, Option<Reply>> {
+        self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Items {
@@ -29,17 +54,18 @@ impl Items {
         let replies = items.map(move |item| {
             reply(item, move |py, item| convert(py, item.map_err(errors::from_library)?))
         });
-        Self { replies: ForkLocal::new(Arc::new(Mutex::new(replies.boxed()))) }
+        let source = Source { replies: Mutex::new(replies.boxed()), fetched: Default::default() };
+        Self { source: ForkLocal::new(Arc::new(source)) }
     }
 
-    /// A call that returns the next item. After the last one, it raises what `stop` returns.
-    fn next_item(&self, stop: fn() -> PyErr) -> PyResult<Call> {
-        let replies = self.replies.get().cloned().ok_or_else(|| errors::forked("the iterator"))?;
-        let work = async move { replies.lock().await.next().await };
-        Ok(Call::map_output(work, move |py, reply| match reply {
-            Some(reply) => reply(py),
-            None => Err(stop()),
-        }))
+    fn source(&self) -> PyResult<Arc<Source>> {
+        self.source.get().cloned().ok_or_else(|| errors::forked("the iterator"))
+    }
+
+    /// A call that fetches the next item. After the last one, it raises what `stop` returns.
+    fn fetch(&self, stop: fn() -> PyErr) -> PyResult<Call> {
+        let work = self.source()?.fetch();
+        Ok(Call::map_output(work, move |_, has_item| if has_item { Ok(()) } else { Err(stop()) }))
     }
 }
 
@@ -50,14 +76,31 @@ impl Items {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.next_item(|| PyStopIteration::new_err(()))?.wait(py)
+        loop {
+            self.fetch(|| PyStopIteration::new_err(()))?.wait(py)?;
+            if let Some((item,)) = self._take(py)? {
+                return Ok(item);
+            }
+        }
     }
 
     fn __aiter__(slf: Py<Self>) -> Py<Self> {
         slf
     }
 
-    fn __anext__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.next_item(|| PyStopAsyncIteration::new_err(()))?.into_coroutine(py)
+    fn __anext__(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
+        slf.get().source()?;
+        Ok(slf.py().import("leaselock._asyncio")?.call_method1("next_item", (slf,))?.unbind())
+    }
+
+    /// The call with which a step of `async for` begins.
+    fn _fetch(&self) -> PyResult<Call> {
+        self.fetch(|| PyStopAsyncIteration::new_err(()))
+    }
+
+    /// The fetched item in a tuple, or `None` if another reader has taken it.
+    fn _take(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
+        let reply = self.source()?.fetched().take();
+        reply.map(|reply| Ok((reply(py)?,))).transpose()
     }
 }
