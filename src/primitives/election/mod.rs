@@ -242,17 +242,11 @@ impl Election {
     /// Waits until a dropped campaign or leadership has left the record. If the process exited before
     /// that, its entry could keep the other candidates waiting for a TTL.
     async fn wait_for_withdrawal(&self) {
-        let clock = Arc::clone(self.clock());
-        let deadline = clock.now().boot.plus(WITHDRAWAL_TIMEOUT);
-        let timeout = async move {
-            clock.sleep_until(deadline).await;
-            Ok(())
-        };
+        let deadline = self.clock().now().boot.plus(WITHDRAWAL_TIMEOUT);
         tokio::select! {
             biased;
             () = self.flush() => {}
-            // The caller may have no timers, so the library sleeps for us.
-            _ = async { self.target.client.call_cancellable(timeout).await } => {}
+            _ = self.target.client.sleep_until(deadline) => {}
         }
     }
 
@@ -340,13 +334,7 @@ impl Election {
 
             // An acquisition has usually tried for 30 s by now. The pause is for one that fails at
             // once, which would otherwise make this a busy loop.
-            let clock = Arc::clone(self.clock());
-            let resume = clock.now().boot.plus(backoff.next());
-            let pause = async move {
-                clock.sleep_until(resume).await;
-                Ok(())
-            };
-            client.call_cancellable(pause).await?;
+            client.sleep_until(self.clock().now().boot.plus(backoff.next())).await?;
         }
     }
 }
