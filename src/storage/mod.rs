@@ -489,20 +489,7 @@ impl RecordStore {
         Ok(matches!(Found::in_read(&found, record.nonce), Found::OurWrite(_)))
     }
 
-    /// Writes a record without holders, to try the store out. Returns its version if it was applied.
-    async fn write_empty_record(
-        &self,
-        key: &Path,
-        expected: Option<&Version>,
-        policy: RetryPolicy,
-    ) -> Result<Option<Version>> {
-        match self.compare_and_swap(key, expected, &self.empty_record(key), policy).await {
-            WriteOutcome::Applied(version) => Ok(Some(version)),
-            WriteOutcome::Conflict(_) => Ok(None),
-            WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
-        }
-    }
-
+    /// A record without holders, with which we try the store out.
     fn empty_record(&self, key: &Path) -> Record {
         let mut record = Record::free(key::kind_of(key), 1, FencingToken::ZERO);
         record.nonce = Nonce::from_random(self.rng.bits());

@@ -274,7 +274,12 @@ impl RecordStore {
         key: &Path,
         expected: Option<&Version>,
     ) -> Result<Option<Version>> {
-        self.write_empty_record(key, expected, self.patient_policy()).await
+        let record = self.empty_record(key);
+        match self.compare_and_swap(key, expected, &record, self.patient_policy()).await {
+            WriteOutcome::Applied(version) => Ok(Some(version)),
+            WriteOutcome::Conflict(_) => Ok(None),
+            WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
+        }
     }
 }
 
