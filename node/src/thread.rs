@@ -27,7 +27,8 @@ thread_local! {
     static HAS_HOOK: Cell<bool> = const { Cell::new(false) };
     /// The slot of each `Owned`, by its address.
     static SLOTS: RefCell<BTreeMap<usize, Weak<dyn Slot>>> = const { RefCell::new(BTreeMap::new()) };
-    /// Only the hook drops these. Without it, the process is exiting, and no code of ours should run.
+    /// Only the cleanup hook drops these. After `process.exit()` no hook runs, and the thread's own
+    /// destructors must not run the library's code in a process that is half gone.
     static STORES: ManuallyDrop<RefCell<Vec<Rc<leaselock::Store>>>> =
         const { ManuallyDrop::new(RefCell::new(Vec::new())) };
 }

@@ -33,8 +33,8 @@ const BUNDLES: [&str; 10] = [
     "/etc/ssl/cacert.pem",                               // OmniOS
 ];
 
-/// How many of the system's roots a client gets. To read them takes longer than all the rest of
-/// making a client.
+/// Which of the system's root certificates a client gets. Reading them takes longer than all the rest
+/// of making a client, so it gets no more than it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SystemRoots {
     /// For plain HTTP.

@@ -101,8 +101,8 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         provider: &ProviderVariables,
         variables: &Variables,
     ) -> Result<()> {
-        // They are sorted, so all processes choose the same one of two variables for one setting.
-        // The later name wins.
+        // Two variables can name the same setting, and then the one whose name sorts last wins. In the
+        // order of the environment, two processes with equal variables could choose differently.
         for (variable, value) in variables.iter() {
             // A name that is not UTF-8 cannot be that of a setting.
             let Some(variable) = variable.to_str() else { continue };
