@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and the raw requests of
-# its stores. Updates the comparison in docs/PERFORMANCE.md, and leaves the rest of that page. All servers run
+# its stores. Updates the comparison in docs/internals/performance.md, and leaves the rest of that page. All servers run
 # on the loopback interface, and stop at the end.
 #   benches/run.sh                    all scenarios, about 40 minutes
 #   benches/run.sh --quick            a trial of about 5 minutes, reported in target/benches/trial
 #   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
 #                                     handoff takeover held growth growth_processes latency contention throttled
 #                                     shared in_memory
-#   benches/run.sh --update handoff   one scenario, whose results replace those in docs/PERFORMANCE.md
+#   benches/run.sh --update handoff   one scenario, whose results replace those in docs/internals/performance.md
 #   benches/run.sh --only contention --before 542bc21
 #                                     the same with leaselock of that commit as another competitor
 #   benches/run.sh --competitor redis --competitor leaselock:file
@@ -65,7 +65,7 @@ for scenario in "${scenarios[@]}"; do
 done
 
 mkdir -p target/benches "$docs/benchmarks"
-[[ $docs == docs ]] || cp docs/PERFORMANCE.md "$docs/"
+[[ $docs == docs ]] || cp docs/internals/performance.md "$docs/"
 work=$(mktemp -d "$PWD/target/benches/work.XXXXXX")
 # The user of PostgreSQL needs access.
 chmod 755 "$work"
@@ -137,4 +137,4 @@ PEERS_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
 
 "$peers" measure --to "$docs/benchmarks/results.json" "${options[@]}"
 "$peers" report "$docs/benchmarks/results.json" "$docs"
-echo "benches: $docs/PERFORMANCE.md"
+echo "benches: $docs/internals/performance.md"

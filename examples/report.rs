@@ -1,4 +1,4 @@
-//! The job of `docs/tutorials/rust.md`: `cargo run --example report -- [--slow] [--no-wait]`.
+//! The job of `docs/start/rust.md`: `cargo run --example report -- [--slow] [--no-wait]`.
 
 #![allow(clippy::disallowed_methods, reason = "the job takes real time")]
 

@@ -6,7 +6,7 @@
 #   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
 #
 # --install only installs the tools. LEASELOCK_TESTS=long adds more tests on Azure and Google, more setups of AWS,
-# a second type checker, the slow examples, and the recipes of docs/DATA.md for small tools.
+# a second type checker, the slow examples, and the recipes of docs/tasks/tables.md for small tools.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source-path=SCRIPTDIR source=../scripts/tools.sh

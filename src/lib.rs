@@ -25,7 +25,7 @@
 //! - **A fast hand-off.** A waiter on another machine notices a release at its next poll.
 //! - **Order of arrival,** except with [`Lock::fair`], read-write locks and semaphores.
 //!
-//! `docs/GUARANTEES.md` has the conditions of these promises, and `docs/PROTOCOL.md` the reasons.
+//! `docs/concepts/guarantees.md` has the conditions of these promises, and `docs/internals/protocol.md` the reasons.
 //!
 //! # Example
 //!
@@ -73,7 +73,7 @@
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
 //!   outage.
 //!
-//! `docs/GUIDE.md` has an example of each, and its limits.
+//! `docs/tools/locks.md` has an example of each, and its limits.
 //!
 //! # Results as data
 //!
@@ -99,7 +99,7 @@
 //!
 //! `aws`, `azure` and `gcp` add the cloud stores, and `schedule` adds work that runs once in each
 //! period, with cron expressions and time zones. None is on by default. The library always emits
-//! `tracing` events and `metrics` counters, which `docs/GUARANTEES.md` lists.
+//! `tracing` events and `metrics` counters, which `docs/concepts/guarantees.md` lists.
 //!
 //! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
 //! `aws-base`, `azure-base` and `gcp-base` together with `ring` build faster. Use them in programs,
@@ -182,11 +182,41 @@ pub use types::token::FencingToken;
 
 /// Compiles the examples in the documents, so that they stay correct.
 #[cfg(doctest)]
-mod guides {
+mod pages {
     #[doc = include_str!("../README.md")]
     mod readme {}
-    #[doc = include_str!("../docs/GUARANTEES.md")]
-    mod guarantees {}
-    #[doc = include_str!("../docs/GUIDE.md")]
-    mod guide {}
+    #[doc = include_str!("../docs/tools/locks.md")]
+    mod locks {}
+    #[doc = include_str!("../docs/tools/once.md")]
+    mod once {}
+    #[doc = include_str!("../docs/tools/periods.md")]
+    mod periods {}
+    #[doc = include_str!("../docs/tools/each.md")]
+    mod each {}
+    #[doc = include_str!("../docs/tools/inspect.md")]
+    mod inspect {}
+    #[doc = include_str!("../docs/tools/fences.md")]
+    mod fences {}
+    #[doc = include_str!("../docs/tools/read-write-locks.md")]
+    mod read_write_locks {}
+    #[doc = include_str!("../docs/tools/semaphores.md")]
+    mod semaphores {}
+    #[doc = include_str!("../docs/tools/several-locks.md")]
+    mod several_locks {}
+    #[doc = include_str!("../docs/tools/sessions.md")]
+    mod sessions {}
+    #[doc = include_str!("../docs/tools/shards.md")]
+    mod shards {}
+    #[doc = include_str!("../docs/tools/elections.md")]
+    mod elections {}
+    #[doc = include_str!("../docs/tools/latches.md")]
+    mod latches {}
+    #[doc = include_str!("../docs/tools/quorums.md")]
+    mod quorums {}
+    #[doc = include_str!("../docs/tools/detached-leases.md")]
+    mod detached_leases {}
+    #[doc = include_str!("../docs/tools/dead-holders.md")]
+    mod dead_holders {}
+    #[doc = include_str!("../docs/tools/lease-store.md")]
+    mod lease_store {}
 }

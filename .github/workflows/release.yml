@@ -1,4 +1,4 @@
-# Publishes the packages of a tag. A run by hand only builds them. See docs/RELEASING.md.
+# Publishes the packages of a tag. A run by hand only builds them. See docs/internals/releasing.md.
 name: release
 on:
   push:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `benches/run.sh node`: compares the Node.js package with the AWS SDK, Powertools and redlock, and prints the tables of
-# docs/PERFORMANCE.md. It takes about five minutes after the build, and needs Debian or Ubuntu with openssl.
+# docs/internals/performance.md. It takes about five minutes after the build, and needs Debian or Ubuntu with openssl.
 #
 #   --rounds N          each has five cold starts and one series of further locks for each competitor (default: 5)
 #   --packages FOLDER   measures the two npm packages in this folder, instead of building them

@@ -1,5 +1,5 @@
 //! `peers`: compares leaselock with other lock services, with a naive lock, and with the raw requests of
-//! its stores. `benches/run.sh` starts the servers and this program. `docs/PERFORMANCE.md` has the results.
+//! its stores. `benches/run.sh` starts the servers and this program. `docs/internals/performance.md` has the results.
 
 mod checker;
 mod clock;

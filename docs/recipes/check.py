@@ -639,8 +639,8 @@ def links_from_the_documents():
         if path.name != "check.py":
             expect(f"recipes/{path.name})" in pages, True, f"whether a page links recipes/{path.name}")
     crontab = (RECIPES / "crontab").read_text()
-    page = (docs / "how-to/cron.md").read_text()
-    expect(f"\n{crontab}```" in page, True, "whether docs/how-to/cron.md has all of recipes/crontab")
+    page = (docs / "tasks/cron.md").read_text()
+    expect(f"\n{crontab}```" in page, True, "whether docs/tasks/cron.md has all of recipes/crontab")
 
 
 print(f"recipes: {', '.join(passed)}")

@@ -35,7 +35,7 @@ fn check_record(kind: Kind, limit: usize, input: &[u8]) {
     assert_eq!(again.encode().expect("it was encoded before"), written);
 }
 
-/// Checks the limits of values in `docs/PROTOCOL.md`.
+/// Checks the limits of values in `docs/internals/protocol.md`.
 pub fn assert_plausible(record: &Record) {
     const LARGEST_TOKEN: u64 = 1 << 52;
     assert!(record.token.get() <= LARGEST_TOKEN);

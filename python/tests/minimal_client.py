@@ -1,4 +1,4 @@
-"""A client for plain locks and for work that runs once on S3, which follows "A minimal client" in docs/PROTOCOL.md.
+"""A client for plain locks and for work that runs once on S3, which follows "A minimal client" in docs/internals/protocol.md.
 
 It shows that those rules are enough, so it must use nothing of leaselock, and do nothing that the page does not say.
 The numbers in the comments are those of the rules. A real client would renew in the background, and check its names.

@@ -1,4 +1,4 @@
-"""Runs recipes of docs/DATA.md, and the one for Airflow, in the real tools on an S3 emulator: recipes.py DOCS RECIPE…
+"""Runs recipes of docs/tasks/tables.md, and the one for Airflow, in the real tools on an S3 emulator: recipes.py DOCS RECIPE…
 
 Replaces only the names of their bucket and directory. DOCS is the folder docs. With --packages, it prints the packages
 that these recipes need.
@@ -20,7 +20,7 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 DOCS = Path(sys.argv[1])
-PAGE = (DOCS / "DATA.md").read_text() + (DOCS / "RUNNERS.md").read_text()
+PAGE = (DOCS / "tasks/tables.md").read_text() + (DOCS / "tasks/job-runners.md").read_text()
 BEGINNING = re.search(r"^## Tables\n.*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
 #: The first code block below each heading.
 RECIPES = dict(re.findall(r"^### (\w+)\n(?:(?!^#).)*?```\w+\n(.*?)```", PAGE, re.S | re.M))
@@ -203,7 +203,7 @@ def airflow_commands(lake, file):
 def main(titles):
     emulator = os.environ.get("LEASELOCK_TEST_MINISTACK")
     if not emulator:
-        sys.exit("the recipes of docs/DATA.md need ministack, which is not running: localstack/up.sh")
+        sys.exit("the recipes of docs/tasks/tables.md need ministack, which is not running: localstack/up.sh")
     settings = {key: value for key, [value] in parse_qs(urlsplit(emulator).query).items()}
     endpoint, bucket = settings["aws_endpoint"], f"recipes-{uuid.uuid4().hex}"
     urllib.request.urlopen(urllib.request.Request(f"{endpoint}/{bucket}", method="PUT")).close()

@@ -1,4 +1,4 @@
-"""The rules of "A minimal client" in docs/PROTOCOL.md are enough to share locks with leaselock.
+"""The rules of "A minimal client" in docs/internals/protocol.md are enough to share locks with leaselock.
 
 Where a rule is easy to miss, the test also drops it from the client, and then finds two holders.
 """

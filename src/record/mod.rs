@@ -13,7 +13,7 @@
 //!   names the place. The lock then counts as held, because guessing that it is free could admit a
 //!   second holder (hazard H10).
 //!
-//! `docs/PROTOCOL.md` specifies the format for other implementations.
+//! `docs/internals/protocol.md` specifies the format for other implementations.
 
 mod arrival;
 mod document;

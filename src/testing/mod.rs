@@ -31,7 +31,7 @@
 //! Without paused time, the clock runs at its normal speed. [`FakeStore::advance`] sets it forward,
 //! and [`FakeStore::skip_waits`] keeps timeouts from taking real time.
 //!
-//! `docs/how-to/testing.md` has more examples.
+//! `docs/tasks/testing.md` has more examples.
 
 mod clock;
 mod objects;

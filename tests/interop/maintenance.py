@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipe of docs/how-to/table-maintenance.md in five real table formats.
+"""Runs the recipe of docs/tasks/table-maintenance.md in five real table formats.
 
 Each format has a job that can be paused just before its commit, and another job that runs during the
 pause. One of them is a writer, and the other is maintenance. Every job is a process of its own, so that
@@ -17,10 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "docs/tools"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts/docs"))
 from markdown_blocks import ROOT, blocks_of
 
-PAGE = ROOT / "docs/how-to/table-maintenance.md"
+PAGE = ROOT / "docs/tasks/table-maintenance.md"
 #: Only ends a job that hangs. A job that waits for a frozen holder needs about 35 s.
 TIMEOUT_SECONDS = 300
 

@@ -1,4 +1,4 @@
-// Runs the two programs of docs/how-to/from-redlock.md into the troubles of its table, with a real Redis and MinIO.
+// Runs the two programs of docs/tasks/from-redlock.md into the troubles of its table, with a real Redis and MinIO.
 //
 // `./test redlock` installs the programs, builds the package, and starts MinIO.
 import assert from "node:assert/strict";
@@ -14,7 +14,7 @@ import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 const ROOT = join(import.meta.dirname, "../..");
-const PAGE = readFileSync(join(ROOT, "docs/how-to/from-redlock.md"), "utf8");
+const PAGE = readFileSync(join(ROOT, "docs/tasks/from-redlock.md"), "utf8");
 const [REDLOCK, LEASELOCK] = [...PAGE.matchAll(/```js\n(.*?)```/gs)].map((match) => match[1]);
 /** Longer than the page's locks of 10 s last, also with leaselock's margin for a takeover. */
 const TROUBLE_MS = 16_000;

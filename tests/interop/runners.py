@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipes of docs/RUNNERS.md in the real runners: tests/interop/runners.py LEASELOCK [PATTERN]
+"""Runs the recipes of docs/tasks/job-runners.md in the real runners: tests/interop/runners.py LEASELOCK [PATTERN]
 
 `./test job-runners` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Each runner has a control: a test that changes the recipe, and must see the double run.
@@ -14,7 +14,7 @@ import signal
 
 from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, TwoHosts, expect, lines, main, wait_for
 
-PAGE = (ROOT / "docs/RUNNERS.md").read_text()
+PAGE = (ROOT / "docs/tasks/job-runners.md").read_text()
 #: The first code block below each heading.
 RECIPES = dict(re.findall(r"^### ([\w ]+)\n(?:(?!^#).)*?```\w+\n(.*?)```", PAGE, re.S | re.M))
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the examples of functions.md and batches.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
+"""Runs the examples of functions.md and each.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
 
 `./test runtimes` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Lambda is AWS's runtime client with a stand-in for the service. Every runtime listens on the loopback interface only.
@@ -24,7 +24,7 @@ import psutil
 
 from hosts import ENDPOINT, LEASELOCK, MINIO, ROOT, TwoHosts, expect, lines, main, wait_for
 
-PAGES = "".join((ROOT / "docs/how-to" / name).read_text() for name in ["functions.md", "batches.md"])
+PAGES = "".join((ROOT / "docs" / name).read_text() for name in ["tasks/functions.md", "tools/each.md"])
 #: The code below each heading that has some.
 EXAMPLES = dict(re.findall(r"^#+ ([\w ]+)\n(?:(?!^#).)*?```python\n(.*?)```", PAGES, re.S | re.M))
 

@@ -8,7 +8,7 @@ use super::table::{Table, number};
 use crate::competitor::Competitor;
 use crate::results::{About, Failure, Results};
 
-/// The versions that the report names. Those of the emulators are in `docs/STORES.md`.
+/// The versions that the report names. Those of the emulators are in `docs/operate/stores.md`.
 const VERSIONS: [(&str, &str); 5] = [
     ("etcd", "etcd"),
     ("postgresql", "PostgreSQL"),

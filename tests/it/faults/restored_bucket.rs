@@ -1,4 +1,4 @@
-//! A bucket that was restored from a backup, as `docs/OPERATIONS.md` describes it.
+//! A bucket that was restored from a backup, as `docs/operate/incidents.md` describes it.
 
 use std::time::Duration;
 

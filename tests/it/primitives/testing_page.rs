@@ -1,4 +1,4 @@
-//! The Rust examples of `docs/how-to/testing.md`.
+//! The Rust examples of `docs/tasks/testing.md`.
 
 use std::time::Duration;
 

@@ -392,7 +392,7 @@ async fn diagnosis_says_that_google_needs_the_permission_to_delete() {
 #[test]
 fn every_guide_checks_listings_and_googles_needs_no_condition() {
     for guide in ["aws", "azure", "google-cloud"] {
-        let text = shipped(&format!("../how-to/{guide}.md"));
+        let text = shipped(&format!("../operate/{guide}.md"));
         assert!(text.contains("\nleaselock ls"), "{guide}");
         assert!(!text.contains("--condition-from-file"), "{guide}");
     }

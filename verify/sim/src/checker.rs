@@ -1,5 +1,5 @@
 //! The checker. It sees every write that is applied and everything that users observe, and checks
-//! what `docs/PROTOCOL.md` promises. It relies only on facts: the objects on the store, the status
+//! what `docs/internals/protocol.md` promises. It relies only on facts: the objects on the store, the status
 //! of guards, and the true time.
 //!
 //! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.

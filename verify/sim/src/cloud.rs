@@ -1,4 +1,4 @@
-//! How the real clouds date their answers. docs/reference/clouds.md has the sources.
+//! How the real clouds date their answers. docs/internals/clouds.md has the sources.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //!
 //! The seed determines everything: the same seed gives the same run to the last event. That needs a
 //! build with `--cfg tokio_unstable`, as `cargo sim` makes it, because tokio has random choices of
-//! its own. A checker sees everything and checks what `docs/PROTOCOL.md` promises.
+//! its own. A checker sees everything and checks what `docs/internals/protocol.md` promises.
 //!
 //! **Clock rates.** The promise holds while rates differ by less than 13 %. A run draws a slowest
 //! rate from 0.92 to 0.956. Its fastest rate is 1.13 times that, so at most 1.08. The clocks of the

@@ -1,6 +1,6 @@
 //! The real clouds, whose behaviour the bucket and the proxy imitate.
 //!
-//! `docs/reference/clouds.md` has the source of each fact, and says which ones are only assumed.
+//! `docs/internals/clouds.md` has the source of each fact, and says which ones are only assumed.
 
 use std::time::Duration;
 

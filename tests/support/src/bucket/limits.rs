@@ -1,5 +1,5 @@
 //! When a store answers "slow down". The bucket and the proxy both use this model, which rests
-//! mostly on the clouds' documents and on our assumptions: see `docs/reference/clouds.md`.
+//! mostly on the clouds' documents and on our assumptions: see `docs/internals/clouds.md`.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

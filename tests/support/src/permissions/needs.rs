@@ -1,4 +1,4 @@
-//! Which permissions each request needs on each cloud. `docs/reference/clouds.md` has the sources.
+//! Which permissions each request needs on each cloud. `docs/internals/clouds.md` has the sources.
 
 use crate::bucket::Cloud;
 

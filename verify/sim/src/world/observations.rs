@@ -199,7 +199,7 @@ impl World {
     }
 
     /// A person deletes a record, but not in its first seconds. Tokens start from the store's time,
-    /// and `docs/PROTOCOL.md` promises nothing about such a young record.
+    /// and `docs/internals/protocol.md` promises nothing about such a young record.
     pub(crate) fn delete(&mut self, which: usize) {
         let key = format!("{}.lock", Plan::name(which));
         let Some(made) = self.objects.get(&key).map(|object| object.made) else { return };
