@@ -4,28 +4,25 @@
 //! Blob Storage, Google Cloud Storage, a directory, or any [`object_store::ObjectStore`]. The
 //! library renews leases in the background.
 //!
-//! # Promised
+//! # What is promised, and what is not
 //!
-//! - A lock has at most one holder on the store, even if clocks are wrong.
-//! - Fencing tokens rise across releases, crashes, takeovers and breaks. They also rise after a
-//!   record is deleted, if it had been unused for an hour and the store's clock was not set back.
-//! - A guard reports its loss *before* another process can acquire the lock. Clocks must run at a
-//!   similar rate, but need not agree on the time.
-//! - The store refuses fenced writes of a former holder: see [`fencing`].
-//! - A crashed holder's lock is free again after `1.02 × TTL + 50 ms` and one poll.
+//! 1. **A lock has at most one holder in the store,** whatever the clocks say. Two processes can
+//!    still overlap after a deleted record, a break that frees the lock at once, a shared identity,
+//!    a `fork` or a clone.
+//! 2. **Every holder gets a larger [token](LockGuard::token) than all before it.** After a deletion
+//!    of the record, a token can repeat in rare cases.
+//! 3. **A holder knows of its loss before another process gets the lock,** if clocks count pauses
+//!    and run within 13 % of each other's speed. Two wrong times of day can break this, and late
+//!    renewals delay [`LockGuard::lost`]. A process can still freeze after [`LockGuard::is_held`],
+//!    and write late.
+//! 4. **The lock of a crashed holder becomes available again,** if the store answers. By default, a
+//!    waiter gets it 31 to 36 s after the last renewal, or later if the holder used a session or
+//!    the queue. Fast hand-offs between hosts and an exact order are not promised.
+//! 5. **A [fence](fencing) refuses the writes of earlier holders** once a newer one has claimed the
+//!    object, if all its writers use a fence and nobody deletes it.
 //!
-//! # Not promised
-//!
-//! - **That a holder stops in time.** A process can pause for an hour between
-//!   [`LockGuard::is_held`] and its next line, and then write. No lease prevents that. With
-//!   [`LockGuard::fence`], the object store refuses such writes. For other storage, send
-//!   [`LockGuard::token`] along, and let it refuse a smaller token than the largest it has seen.
-//! - **Exclusion after a deletion.** If the record of a held lock is deleted, a second holder can
-//!   enter.
-//! - **A fast hand-off.** A waiter on another machine notices a release at its next poll.
-//! - **Order of arrival,** except with [`Lock::fair`], read-write locks and semaphores.
-//!
-//! `docs/concepts/guarantees.md` has the conditions of these promises, and `docs/internals/protocol.md` the reasons.
+//! All processes must use one bucket, with atomic and durable conditional writes, through one
+//! endpoint. `docs/concepts/guarantees.md` and `docs/reference/bounds.md` have all conditions.
 //!
 //! # Example
 //!
@@ -73,7 +70,7 @@
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
 //!   outage.
 //!
-//! `docs/tools/locks.md` has an example of each, and its limits.
+//! `docs/tools/` has examples, and `docs/reference/errors.md` the errors.
 //!
 //! # Results as data
 //!
@@ -99,7 +96,7 @@
 //!
 //! `aws`, `azure` and `gcp` add the cloud stores, and `schedule` adds work that runs once in each
 //! period, with cron expressions and time zones. None is on by default. The library always emits
-//! `tracing` events and `metrics` counters, which `docs/concepts/guarantees.md` lists.
+//! `tracing` events and `metrics` counters, which `docs/reference/metrics.md` lists.
 //!
 //! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
 //! `aws-base`, `azure-base` and `gcp-base` together with `ring` build faster. Use them in programs,

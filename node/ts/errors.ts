@@ -2,7 +2,7 @@
 
 import { fromReport, type HolderInfo, type PastHolder } from "./info.js";
 
-/** What has gone wrong. docs/concepts/guarantees.md says how to react to each. */
+/** What has gone wrong. docs/reference/errors.md says how to react to each. */
 export type ErrorCode =
   | "InvalidName"
   | "InvalidOptions"
@@ -87,7 +87,7 @@ register("Busy", BusyError);
 export class LostError extends LeaselockError {
   override readonly code = "Lost";
   /**
-   * Why, in a word that your code can compare. These are the most common, and docs/concepts/guarantees.md lists the others:
+   * Why, in a word that your code can compare. These are the most common, and docs/reference/errors.md lists the others:
    *
    * - "expired": the lease was not renewed in time, for example because the process was frozen.
    * - "unreachable": the store did not answer a renewal in time.

@@ -42,7 +42,7 @@ class Lost(LeaselockError):
     """You no longer hold the lock, because its lease has ended.
 
     The attribute `reason` says why, in a word that your code can compare. These
-    are the most common ones, and docs/concepts/guarantees.md lists the others:
+    are the most common ones, and docs/reference/errors.md lists the others:
 
     - "expired": the lease was not renewed in time, for example because the
       process was frozen.

@@ -1,5 +1,5 @@
 //! Ordinary use of a healthy store that behaves like a real cloud logs no warning, and sends the
-//! requests that "Requests" in `docs/concepts/guarantees.md` names.
+//! requests that `docs/reference/requests.md` names.
 
 #![allow(clippy::disallowed_methods, reason = "the store's clock runs in real time")]
 

@@ -261,8 +261,8 @@ impl Checker {
     /// dead one, if it has been watching since `since`.
     ///
     /// A worker has one read "in each renewal interval", so it relies on those members while they renew. It gets one
-    /// TTL to notice that they have stopped, however many they are. The guarantees would allow more: "twice the TTL
-    /// and a poll, for each dead holder".
+    /// TTL to notice that they have stopped, however many they are. "Takeover after a crash" in
+    /// `docs/reference/bounds.md` would allow more: about two TTLs and a poll, for each dead holder.
     fn hidden_until(&self, survivor: HolderId, dead: HolderId, since: Time) -> Time {
         let is_between = |id: HolderId| match survivor < dead {
             true => survivor < id && id < dead,
