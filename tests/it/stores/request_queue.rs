@@ -10,7 +10,7 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
-/// How many writes may be in flight beside those of holders, as `store-errors.md` describes it.
+/// How many writes may be in flight beside those of holders, as `limits.md` describes it.
 fn max_writes() -> usize {
     #[cfg(unix)]
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
