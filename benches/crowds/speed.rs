@@ -130,7 +130,7 @@ const SCENES: &[Scene] = &[
     },
     Scene {
         name: "standby",
-        description: "cost of a standby of `leaselock elect` in 1,000 hours, as in OPERATIONS.md",
+        description: "cost of a standby of `leaselock elect` in 1,000 hours, as in cost.md",
         traffic: Traffic::Standby,
         has_stalls: false,
         targets: &[AtMost(0.37)],

@@ -1,4 +1,4 @@
-# Alerts on the metrics of the library and the command, for Prometheus. What to do at each: docs/operate/incidents.md.
+# Alerts on the metrics of the library and the command, for Prometheus. What to do at each: docs/operate/monitoring.md.
 #
 # A counter that a process shows for the first time is there at 1, and `increase` sees no increase in
 # that: `… unless … offset` finds those, and has to come first.

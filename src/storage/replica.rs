@@ -20,7 +20,7 @@ use crate::storage::transport::{FetchedObject, Transport};
 
 const CONSEQUENCE: &str = "two holders with the same token, if other hosts use the original. To \
      survive the loss of a region, use a quorum of independent buckets. After a failover, follow \
-     \"The bucket was restored\" in OPERATIONS.md";
+     docs/operate/incidents.md#the-bucket-was-restored";
 
 /// How many objects a diagnosis lists at most. The prefix may also have millions of the user's own.
 const MAX_LISTED: usize = 1000;

@@ -36,8 +36,8 @@ fn every_alert_uses_metrics_that_exist() {
 
 #[test]
 fn every_label_of_an_alert_is_documented() {
-    let guarantees = text("docs/concepts/guarantees.md");
-    let documented = |word: &str| guarantees.contains(&format!("`{word}`"));
+    let reference = text("docs/reference/metrics.md") + &text("docs/reference/errors.md");
+    let documented = |word: &str| reference.contains(&format!("`{word}`"));
     let rules = text("docs/alerts/leaselock.rules.yml");
     let mut values = BTreeSet::new();
     for label in ["reason", "resolved", "kind", "outcome"] {
@@ -50,18 +50,19 @@ fn every_label_of_an_alert_is_documented() {
     }
     assert!(values.len() > 8, "{values:?}");
     for value in values {
-        assert!(documented(value), "{value} is not in docs/concepts/guarantees.md");
+        assert!(documented(value), "{value} is in neither metrics.md nor errors.md");
     }
 }
 
 #[test]
 fn every_alert_is_documented_and_tested() {
     let rules = text("docs/alerts/leaselock.rules.yml");
-    let (guide, tests) = (text("docs/operate/incidents.md"), text("docs/alerts/leaselock.test.yml"));
+    let guide = text("docs/operate/monitoring.md");
+    let tests = text("docs/alerts/leaselock.test.yml");
     let alerts: Vec<_> = rules.lines().filter_map(|line| line.split("- alert: ").nth(1)).collect();
     assert!(alerts.len() > 6, "{alerts:?}");
     for alert in alerts {
-        assert!(guide.contains(&format!("`{alert}`")), "{alert} is not in docs/operate/incidents.md");
+        assert!(guide.contains(&format!("`{alert}`")), "{alert} is not in monitoring.md");
         assert!(tests.contains(&format!("alertname: {alert}\n")), "{alert} has no test");
     }
 }

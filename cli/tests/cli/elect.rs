@@ -267,7 +267,7 @@ fn standby_takes_no_ticket() {
     assert_eq!(sandbox.show("a")["waiters"], serde_json::json!([]));
 }
 
-/// OPERATIONS.md prices a standby by its polls alone.
+/// `docs/operate/cost.md` prices a standby by its polls alone.
 #[test]
 #[ignore = "needs an emulator"]
 fn standby_only_reads_the_record_and_ever_more_rarely() {

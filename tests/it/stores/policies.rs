@@ -400,8 +400,7 @@ fn every_guide_checks_listings_and_googles_needs_no_condition() {
 
 #[test]
 fn every_policy_is_well_formed_and_named_in_the_guide() {
-    let guide = folder().join("../OPERATIONS.md");
-    let guide = std::fs::read_to_string(guide).expect("there is a guide");
+    let guide = shipped("../operate/permissions.md") + &shipped("../operate/cleaning-up.md");
     let mut files = 0;
     for cloud in ["aws", "gcp", "azure"] {
         for entry in std::fs::read_dir(folder().join(cloud)).expect("is a folder") {
