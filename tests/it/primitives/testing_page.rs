@@ -6,9 +6,9 @@ use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, Store};
 
 /// The code under test.
-async fn export(store: &Store, work: impl Future<Output = ()>) -> leaselock::Result<()> {
+async fn export(store: &Store, job: impl Future<Output = ()>) -> leaselock::Result<()> {
     let guard = store.lock("export").acquire_timeout(Duration::from_secs(60)).await?;
-    guard.run(work).await?; // Drops the work if the lease is lost.
+    guard.run(job).await?; // Drops the job if the lease is lost.
     guard.release().await?;
     Ok(())
 }
