@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs recipes of docs/recipes in the real programs, on MinIO: tests/interop/recipes.py LEASELOCK [PATTERN]
+"""Runs the recipes of docs/tasks/programs.md in the real programs: tests/interop/recipes.py LEASELOCK [PATTERN]
 
 `./test real-recipes` installs the programs and psutil, and starts MinIO. PATTERN selects tests by their names.
 The recipes keep their TTLs, so the tests wait side by side.
@@ -8,17 +8,24 @@ The recipes keep their TTLs, so the tests wait side by side.
 import contextlib
 import json
 import os
+import re
 import signal
+import socket
+import socketserver
 import sqlite3
 import sys
+import threading
 import time
 import uuid
 from datetime import datetime
+from urllib.parse import urlsplit
 
 import psutil
 from hosts import ENDPOINT, ROOT, Job, TwoHosts, expect, lines, lives, main, wait_for
 
 RECIPES = ROOT / "docs/recipes"
+PAGE = (ROOT / "docs/tasks/programs.md").read_text()
+DELETE_WORKSPACE, PRUNE = [block.split() for block in re.findall(r"```sh\n(.*?)```", PAGE, re.S)]
 
 
 def contents(folder):
@@ -105,6 +112,35 @@ resource "terraform_data" "slow" {
 """
 
 
+class SlowDeletion(socketserver.ThreadingTCPServer):
+    """Passes requests on to MinIO, but holds the deletion of a state back until `may_pass` is set."""
+
+    daemon_threads = True
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), RelayedConnection)
+        self.has_arrived, self.may_pass = threading.Event(), threading.Event()
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class RelayedConnection(socketserver.BaseRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(ENDPOINT).port)) as store:
+            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
+            while data := self.request.recv(65536):
+                if re.match(rb"DELETE \S*/state[? ]", data):
+                    self.server.has_arrived.set()
+                    self.server.may_pass.wait()
+                store.sendall(data)
+
+    def pass_answers(self, store):
+        with contextlib.suppress(OSError):
+            while data := store.recv(65536):
+                self.request.sendall(data)
+            self.request.shutdown(socket.SHUT_RDWR)
+
+
 class Terraform(Site):
     program, lock, recipe = "terraform", "terraform/default", RECIPES / "terraform-apply"
 
@@ -149,6 +185,28 @@ class Terraform(Site):
         (self.first.folder / "slow").unlink()
         expect(by_hand.code(), 0, "the apply by hand")
         self.verify(job, is_orderly=True)
+
+    def resources_after_an_apply_beside(self, deletion):
+        self.second.run(self.program, "workspace", "new", "staging")
+        relay = SlowDeletion()
+        command = [self.program if word == "terraform" else word for word in deletion]
+        delete = self.first.start(*command, AWS_ENDPOINT_URL_S3=relay.url)
+        delete.runs_until("the deletion of the state", relay.has_arrived.is_set)
+        apply = self.second.start(self.recipe, "-auto-approve")
+        wait_for("the wait or the end of the apply", lambda: "held by" in apply.output() or apply.poll() is not None)
+        relay.may_pass.set()
+        expect([delete.code(), apply.code()], [0, 0], "exit codes")
+        expect(lines(self.folder / "servers"), ["second"], "the hosts that created the server")
+        listing = self.second.start(self.program, "state", "list")
+        listing.code()
+        return listing.output().count("terraform_data.")
+
+    def test_workspace_delete_erases_no_apply(self):
+        expect(self.resources_after_an_apply_beside(DELETE_WORKSPACE), 2, "resources in the state")
+
+    def test_control_workspace_delete_without_leaselock(self):
+        deletion = DELETE_WORKSPACE[DELETE_WORKSPACE.index("--") + 1 :]
+        expect(self.resources_after_an_apply_beside(deletion), 0, "resources in the state")
 
 
 class OpenTofu(Terraform):
@@ -255,7 +313,8 @@ class Restic(Site):
         expect(job.code(), 0, "the backup of the second host")
         expect(len(self.locks()), 0 if is_orderly else 1, "locks of restic")
         self.second.run("restic", "unlock")
-        self.second.run("leaselock", "run", "--wait", "6h", "--ttl", "2m", self.lock, "--", "restic", "prune")
+        assert self.lock in PRUNE, "the page prunes under another lock"
+        self.second.run(*PRUNE)
         self.second.run("restic", "check", "--read-data")
         self.second.run("restic", "restore", "latest", "--target", "restored")
         assert contents(self.second.folder / "restored/data") == contents(self.second.folder / "data"), "wrong files"
