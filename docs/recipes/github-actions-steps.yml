@@ -17,15 +17,17 @@ jobs:
       - uses: actions/checkout@v4
       - name: Acquire the lock
         id: lock
-        run: exec leaselock acquire --require-store --wait 15m --ttl 20m --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
+        run: |
+          exec leaselock acquire --require-store --wait 15m --ttl 20m \
+            --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
       - name: Migrate
         run: exec ./migrate production
-      # 20 more minutes. If the lock was lost, this fails with 120, and the deployment does not run.
+      # If the lock was lost, this fails with 120, and the deployment does not run.
       - name: Renew the lease
         run: leaselock renew --handle lease.json --owner "run $GITHUB_RUN_ID"
       - name: Deploy
         run: exec ./deploy production
-      # Also runs after a failure and in a cancelled run. Fails with 121 if the lock was lost before.
+      # Also runs after a failure or cancellation. Fails with 121 if the lock was lost.
       - name: Release the lock
         if: ${{ always() && steps.lock.outcome == 'success' }}
         env:
@@ -34,6 +36,8 @@ jobs:
         run: |
           case $STATUS in
             success) leaselock release --handle lease.json ;;
-            cancelled) leaselock release --handle lease.json --interrupted "run $GITHUB_RUN_ID was cancelled" ;;
-            *) leaselock release --handle lease.json --failed "run $GITHUB_RUN_ID has failed" ;;
+            cancelled) leaselock release --handle lease.json \
+              --interrupted "run $GITHUB_RUN_ID was cancelled" ;;
+            *) leaselock release --handle lease.json \
+              --failed "run $GITHUB_RUN_ID has failed" ;;
           esac

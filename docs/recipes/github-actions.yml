@@ -18,7 +18,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: Deploy, one at a time
-        # exec: a cancelled run signals only the first process of a step. A shell would leave the work running.
+        # exec: a cancelled run signals only the first process of a step.
         run: |
-          exec leaselock run --require-store --wait 30m --max-hold 1h --owner deploy --note "run $GITHUB_RUN_ID of $GITHUB_REPOSITORY" \
+          exec leaselock run --require-store --wait 30m --max-hold 1h \
+            --owner deploy --note "run $GITHUB_RUN_ID of $GITHUB_REPOSITORY" \
             deploy/production -- ./deploy production
