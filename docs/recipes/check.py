@@ -231,9 +231,14 @@ def cron():
     fails_and_stops(["bash", "-c", sync], "sync-orders", "sync/orders", is_once=True)
 
 
+def exec_start(service):
+    """The command of a service. As for systemd, a backslash continues a line."""
+    return re.search(r"^ExecStart=(.*)$", service.replace("\\\n", " "), re.M).group(1)
+
+
 def command_of_unit(unit):
     """The command of a service, with its programs taken from PATH."""
-    command = re.search(r"^ExecStart=(.*)$", text(unit), re.M).group(1)
+    command = exec_start(text(unit))
     return shlex.split(in_one_period(re.sub(r"/usr(/local)?/bin/", "", command)))
 
 
@@ -255,7 +260,7 @@ def systemd_timer():
     service = service.replace("/usr/local/bin/nightly", str(sandbox.bin / "nightly"))
     (sandbox.folder / "nightly.service").write_text(service)
     (sandbox.folder / "nightly.timer").write_text(text("nightly.timer"))
-    command = re.search(r"^ExecStart=(.*)$", service, re.M).group(1)
+    command = exec_start(service)
     expect("'0 3 * * *' --zone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule")
     expect(sandbox.run(shlex.split(in_one_period(command))), 0, "ExecStart")
     expect(sandbox.run(shlex.split(in_one_period(command))), 0, "ExecStart on a second host")

@@ -36,7 +36,7 @@ import leaselock
 
 #: Seconds. After a crash, the retry of a payment waits about this long.
 TTL = float(os.environ.get("LEASE_TTL", 30))
-#: For this long, a repeated request gets its first receipt. Afterwards it is a new payment.
+#: For this long, a repeated request gets its first receipt, and is no new payment.
 RETENTION = timedelta(days=30)
 
 app = FastAPI()
@@ -65,34 +65,45 @@ class Receipt(BaseModel):
     timeout=10,
 )
 async def charge(key: str, payment: Payment, *, guard: leaselock.Run) -> Receipt:
-    # The key is the same in every attempt. `guard.token` is not, so the provider would charge again for that.
     answer = await provider.post(
-        "/charges", json=payment.model_dump(mode="json"), headers={"Idempotency-Key": guard.key}
+        "/charges",
+        json=payment.model_dump(mode="json"),
+        # The key is the same in every attempt, and `guard.token` is not.
+        headers={"Idempotency-Key": guard.key},
     )
-    # 409 says that an earlier attempt with this key is still under way at the provider, and 429 that it is busy. If we
-    # reported these as refusals, the client would pay again under a new key.
+    # 409 says that an earlier attempt is still under way, and 429 that the provider is
+    # busy. If we reported these as refusals, the client would pay under a new key.
     if answer.is_client_error and answer.status_code not in (408, 409, 429):
-        # An exception records nothing, so the client can try again, for example with another card.
+        # An exception records no success, so the client can try another card.
         raise HTTPException(402, f"the provider refused the payment: {answer.text}")
     return Receipt.model_validate(answer.raise_for_status().json())
 
 
 @app.post("/payments")
-async def pay(payment: Payment, idempotency_key: Annotated[str, Header(min_length=1)]) -> Receipt:
-    async with store.lock(f"users/{leaselock.escape(payment.user)}", ttl=TTL, timeout=10):
+async def pay(
+    payment: Payment, idempotency_key: Annotated[str, Header(min_length=1)]
+) -> Receipt:
+    name = f"users/{leaselock.escape(payment.user)}"
+    async with store.lock(name, ttl=TTL, timeout=10):
         return await charge(idempotency_key, payment)
+
+
+def refuse(status: int, detail: str, *, retry: bool = False) -> JSONResponse:
+    headers = {"Retry-After": "1"} if retry else None
+    return JSONResponse({"detail": detail}, status, headers)
 
 
 @app.exception_handler(leaselock.LeaselockError)
 @app.exception_handler(httpx.HTTPError)
 async def answer_to_error(request: Request, error: Exception) -> JSONResponse:
     if isinstance(error, leaselock.FingerprintMismatch):
-        return JSONResponse({"detail": "this key was already used for another payment"}, 422)
+        return refuse(422, "this key was already used for another payment")
     if isinstance(error, leaselock.ResultMissing):
-        return JSONResponse({"detail": "this payment was made, but its receipt was not stored"}, 410)
+        return refuse(410, "this payment was made, but its receipt was not stored")
     if isinstance(error, leaselock.Timeout):
-        return JSONResponse({"detail": "a payment of this user is still under way"}, 409, {"Retry-After": "1"})
-    if isinstance(error, (leaselock.Lost, leaselock.Unconfirmed, leaselock.Unavailable, httpx.HTTPError)):
-        # The charge may or may not have happened. A retry with the same key is safe, and finds out.
-        return JSONResponse({"detail": "please try again with the same key"}, 503, {"Retry-After": "1"})
-    raise error  # A fault of the set-up, such as missing credentials. It belongs in the log.
+        return refuse(409, "a payment of this user is still under way", retry=True)
+    unknown = (leaselock.Lost, leaselock.Unconfirmed, leaselock.Unavailable)
+    if isinstance(error, (*unknown, httpx.HTTPError)):
+        # The charge may have happened. A retry with the same key finds out.
+        return refuse(503, "please try again with the same key", retry=True)
+    raise error  # A fault of the set-up, such as missing credentials.
