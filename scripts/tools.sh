@@ -64,6 +64,11 @@ install_common_tools() {
         psutil==7.2.2 py-rattler==0.28.0 PyYAML==6.0.5 ruff==0.17.8
 }
 
+# The current releases of Icechunk and Zarr no longer run on Python 3.11. After this, `from_pypi` uses the newer one.
+install_newer_python() {
+    from_conda python-3.12 python==3.12.12
+}
+
 # Node.js with npm.
 install_node() {
     from_conda node nodejs==22.22.3

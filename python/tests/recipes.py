@@ -1,7 +1,9 @@
 """Runs recipes of docs/tasks/tables.md, and the one for Airflow, in the real tools on an S3 emulator: recipes.py DOCS RECIPE…
 
 Replaces only the names of their bucket and directory. DOCS is the folder docs. With --packages, it prints the packages
-that these recipes need.
+that these recipes need. A recipe is named by the first word of its heading.
+
+Three jobs run each recipe at once, in whatever order. The scenes of collisions.py then force the harmful orders.
 """
 
 import contextlib
@@ -19,11 +21,23 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
+from collisions import Relay, Scenes
+
 DOCS = Path(sys.argv[1])
 PAGE = (DOCS / "tasks/tables.md").read_text() + (DOCS / "tasks/job-runners.md").read_text()
-BEGINNING = re.search(r"^## Tables\n.*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
-#: The first code block below each heading.
-RECIPES = dict(re.findall(r"^### (\w+)\n(?:(?!^#).)*?```\w+\n(.*?)```", PAGE, re.S | re.M))
+BEGINNING = re.search(r"^## Recipes\n.*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
+#: The blocks of Python below each heading.
+RECIPES = {
+    title: re.findall(r"```python\n(.*?)```", section, re.S)
+    for title, section in re.findall(r"^###? (\w+)(.*?)(?=^##|\Z)", PAGE, re.S | re.M)
+}
+#: The scenes of a recipe, each with the index of the block that it runs.
+SCENES = {
+    "Delta": [(Scenes.delta_overwrites_of_an_empty_table, 0), (Scenes.delta_creators, 1)],
+    "Lance": [(Scenes.lance_first_appends, 1)],
+    "Zarr": [(Scenes.zarr_consolidated_metadata, 0), (Scenes.zarr_chunks_of_one_shard, 1)],
+    "dlt": [(Scenes.dlt_kept_pipelines, 0)],
+}
 
 WRITERS, ROUNDS = 3, 2
 ALL = [*range(WRITERS * ROUNDS)]
@@ -121,9 +135,10 @@ def written(lake, share, title):
     elif title == "Zarr":
         import zarr
 
-        zarr.create_array(f"{lake}/visits.zarr", shape=0, chunks=len(ALL), dtype="int64", fill_value=-1)
+        group = zarr.create_group(f"{lake}/visits.zarr")
+        group.create_array("days", shape=0, chunks=(len(ALL),), dtype="int64", fill_value=-1)
         yield
-        found, expected = zarr.open_array(f"{lake}/visits.zarr")[:], ALL
+        found, expected = zarr.open_group(f"{lake}/visits.zarr")["days"][:], ALL
         zarr_loses_appends_of_old_handles(share)
     elif title == "Icechunk":
         import icechunk
@@ -166,13 +181,24 @@ def written(lake, share, title):
     assert found == expected, f"{title}: expected {expected}, found {found}"
 
 
-def table(title, code, lake, share, writers):
-    with written(lake, share, title):
-        for job in [writers.submit(work, code, writer) for writer in range(WRITERS)]:
-            job.result()
+def table(title, blocks, lake, share, relay):
+    with contextlib.ExitStack() as stack:
+        spawn = multiprocessing.get_context("spawn")
+        workers = [stack.enter_context(ProcessPoolExecutor(1, spawn)) for _ in range(WRITERS)]
+        # The rows of dlt come from a source, which only its scene has.
+        if title != "dlt":
+            with written(lake, share, title):
+                for job in [worker.submit(work, blocks[0], number) for number, worker in enumerate(workers)]:
+                    job.result()
+
+        scenes = SCENES.get(title, [])
+        assert {0, *(index for _, index in scenes)} == set(range(len(blocks))), f"{title} has an untested block"
+        for scene, index in scenes:
+            scene(Scenes(lake, share, relay, workers), blocks[index])
+            print(f"-- {scene.__name__}")
 
 
-def airflow(title, code, lake, share, _writers):
+def airflow(title, code, lake, share):
     file = Path(share, "dags", "recipe.py")
     file.parent.mkdir()
     file.write_text(code)
@@ -207,33 +233,42 @@ def main(titles):
     settings = {key: value for key, [value] in parse_qs(urlsplit(emulator).query).items()}
     endpoint, bucket = settings["aws_endpoint"], f"recipes-{uuid.uuid4().hex}"
     urllib.request.urlopen(urllib.request.Request(f"{endpoint}/{bucket}", method="PUT")).close()
+    relay = Relay(endpoint)
+    settings["aws_endpoint"] = relay.url
     with tempfile.TemporaryDirectory() as share:
         os.environ.update({key.upper(): value for key, value in settings.items()})
         os.environ.update(
-            AWS_ENDPOINT_URL=endpoint,
+            AWS_ENDPOINT_URL=relay.url,
             AIRFLOW_HOME=share,
             AIRFLOW__CORE__LOAD_EXAMPLES="false",
             AIRFLOW__CORE__DEFAULT_TASK_RETRY_DELAY="1",
             AIRFLOW__LOGGING__LOGGING_LEVEL="WARNING",
+            DLT_DATA_DIR=share,
             DO_NOT_TRACK="1",
             PYICEBERG_CATALOG__DEFAULT__TYPE="sql",
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
             PYICEBERG_CATALOG__DEFAULT__S3__ENDPOINT=endpoint,
+            PYTHONWARNINGS="ignore:Consolidated metadata",
+            RUNTIME__DLTHUB_TELEMETRY="false",
         )
-        with ProcessPoolExecutor(WRITERS, multiprocessing.get_context("spawn")) as writers:
-            for title in titles:
-                run = airflow if title == "Airflow" else table
-                code = (BEGINNING if run is table else "") + RECIPES[title]
-                code = code.replace("s3://lake", f"s3://{bucket}").replace("/mnt/share", share)
-                code = code.replace('bucket="lake"', f'bucket="{bucket}"')
-                run(title, code, f"s3://{bucket}", share, writers)
-                print(f"-- recipe for {title}")
+        lake = f"s3://{bucket}"
+
+        def placed(code):
+            code = code.replace("s3://lake", lake).replace("/mnt/share", share)
+            return code.replace('bucket="lake"', f'bucket="{bucket}"')
+
+        for title in titles:
+            if title == "Airflow":
+                airflow(title, placed(RECIPES[title][0]), lake, share)
+            else:
+                table(title, [placed(BEGINNING + block) for block in RECIPES[title]], lake, share, relay)
+            print(f"-- recipe for {title}")
 
 
 if __name__ == "__main__":
     if sys.argv[2] == "--packages":
         # Each recipe begins with "# pip install PACKAGE…".
-        print(*sorted({name for title in sys.argv[3:] for name in shlex.split(RECIPES[title].split("\n")[0][1:])[2:]}))
+        print(*sorted({name for title in sys.argv[3:] for name in shlex.split(RECIPES[title][0].split("\n")[0][1:])[2:]}))
     else:
         main(sys.argv[2:])

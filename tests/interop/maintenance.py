@@ -2,8 +2,8 @@
 """Runs the recipe of docs/tasks/table-maintenance.md in five real table formats.
 
 Each format has a job that can be paused just before its commit, and another job that runs during the
-pause. One of them is a writer, and the other is maintenance. Every job is a process of its own, so that
-the paused one can be frozen. The tables and the locks are local files.
+pause. One of them is a writer, and the other is maintenance or a rollback. Every job is a process of its
+own, so that the paused one can be frozen. The tables and the locks are local files.
 """
 
 import os
@@ -42,6 +42,8 @@ class Format:
 
     paused_job = "write"
     whole = (1, 2)
+    #: The function of the recipe that runs each job.
+    functions = {"write": "append", "maintain": "maintain"}
 
 
 class Delta(Format):
@@ -133,6 +135,38 @@ class Icechunk(Format):
         return zarr.open_array(self.repository().readonly_session("main").store, path="ids", mode="r")[:, 0].tolist()
 
 
+class IcechunkRollback(Icechunk):
+    """A job rolls back a wrong first row, while a writer is about to commit the second row with a rebase."""
+
+    #: The rollback comes last, and removes the second row too. Of that, only the fill value remains.
+    whole = (0, 1)
+    functions = {"write": "append", "maintain": "rewrite"}
+    WRONG = 9
+
+    def create(self):
+        import zarr
+
+        super().create()
+        repository = self.repository()
+        repository.create_tag("good", repository.lookup_branch("main"))
+        session = repository.writable_session("main")
+        zarr.open_array(session.store, path="ids")[0] = self.WRONG
+        session.commit("wrong row")
+
+    def write(self):
+        import icechunk
+        import zarr
+
+        session = self.repository().writable_session("main")
+        zarr.open_array(session.store, path="ids")[1] = 2
+        pause()
+        session.commit("second row", rebase_with=icechunk.ConflictDetector())
+
+    def maintain(self):
+        repository = self.repository()
+        repository.reset_branch("main", repository.lookup_tag("good"))
+
+
 class DuckLake(Format):
     CATALOG = "sqlite:///catalog"
 
@@ -169,6 +203,7 @@ class Iceberg(Format):
     """Maintenance expires the first snapshot, while the writer rolls back to it."""
 
     paused_job = "maintain"
+    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def catalog(self):
         from pyiceberg.catalog.sql import SqlCatalog
@@ -197,7 +232,7 @@ class Iceberg(Format):
         return self.catalog().load_table("shop.orders").scan().to_arrow()["id"].to_pylist()
 
 
-FORMATS = {kind.__name__: kind() for kind in Format.__subclasses__()}
+FORMATS = {kind.__name__: kind() for kind in [*Format.__subclasses__(), IcechunkRollback]}
 
 
 def run_job(name, job, locking):
@@ -205,7 +240,8 @@ def run_job(name, job, locking):
     work = getattr(FORMATS[name], job)
     if job == "read":
         try:
-            print("whole" if tuple(sorted(work())) == FORMATS[name].whole else "damaged")
+            found = tuple(sorted(work()))
+            print("whole" if found == FORMATS[name].whole else f"damaged {found}")
         except Exception as error:
             print(f"damaged ({type(error).__name__})")
         return
@@ -220,8 +256,9 @@ def run_job(name, job, locking):
 
     if locking == "without history":
         orders.may_still_write = lambda _: False
+    function = "append" if locking == "all shared" else FORMATS[name].functions[job]
     try:
-        has_run = getattr(orders, job)(work)
+        has_run = getattr(orders, function)(work)
         print("skipped" if has_run is False else "done")
     except leaselock.Lost:
         print("lost")
@@ -297,6 +334,13 @@ def without_a_lock(name, folder):
         scene.expect_table("damaged", "without a lock")
 
 
+def beside_a_rollback_that_shares_the_lock(name, folder):
+    with Scene(name, "all shared", folder) as scene:
+        scene.expect(scene.start_other(), "done")
+        scene.resume("done")
+        scene.expect_table(f"damaged (2, {IcechunkRollback.WRONG})", "if the rollback shares the lock")
+
+
 def beside_a_slow_job(name, folder):
     with Scene(name, "recipe", folder) as scene:
         other = scene.start_other()
@@ -326,7 +370,9 @@ def beside_a_frozen_writer(name, folder):
 
 def check_format(name):
     scenes = [without_a_lock, beside_a_slow_job, beside_a_frozen_job_without_the_history]
-    if FORMATS[name].paused_job == "write":
+    if name == "IcechunkRollback":
+        scenes.append(beside_a_rollback_that_shares_the_lock)
+    elif FORMATS[name].paused_job == "write":
         scenes.append(beside_a_frozen_writer)
     for scene in scenes:
         with tempfile.TemporaryDirectory() as folder:
