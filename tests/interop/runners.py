@@ -12,7 +12,9 @@ import shlex
 import shutil
 import signal
 
-from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, TwoHosts, expect, lines, main, wait_for
+import psutil
+
+from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, TwoHosts, expect, lines, lives, main, wait_for
 
 PAGE = (ROOT / "docs/tasks/job-runners.md").read_text()
 #: The first code block below each heading.
@@ -34,6 +36,9 @@ def load_orders():
     while not (SITE / "finish").exists():
         time.sleep(0.1)
     return Path.home().name
+
+def load_customers():
+    raise RuntimeError("this task always fails")
 '''
 
 
@@ -43,7 +48,7 @@ class Runner(TwoHosts):
     server = None
 
     def prepare(self):
-        self.recipe = RECIPES[self.title].replace("s3://lake", f"s3://{self.bucket}")
+        self.recipe = RECIPES[self.title].replace("s3://lake", f"s3://{self.bucket}").replace("\\\n", "")
         self.project = self.folder / "project"
         shutil.copytree(ROOT / "python/leaselock", self.project / "leaselock")
         (self.project / "leaselock/_leaselock.abi3.so").symlink_to(LEASELOCK.with_name("lib_leaselock.so"))
@@ -141,6 +146,55 @@ class Dbt(Runner):
     def test_control_without_leaselock(self):
         self.change_recipe("leaselock .* -- ")
         expect(self.keys_after_two_runs(), [1, 2, 2, 3, 3], "keys")
+
+
+SNAKEFILE = """
+rule orders:
+    output: "orders"
+    shell: "echo begun >{output}; echo $$ >../job; python -c 'import shop; print(shop.load_orders())' >>{output}"
+"""
+
+
+class Snakemake(Runner):
+    """Both hosts work in one folder."""
+
+    title = environment = "Snakemake"
+
+    def prepare(self):
+        super().prepare()
+        self.write("Snakefile", SNAKEFILE)
+
+    def start(self, host):
+        return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True))
+
+    def start_two_runs(self):
+        first = self.await_notes(self.start(self.first), "runs", 1)
+        return first, self.start(self.second)
+
+    def run_after_a_kill(self):
+        first, second = self.start_two_runs()
+        second.runs_until("its wait", lambda: "held by" in second.output())
+        job = psutil.Process(int(self.notes("job")[0]))
+        # Processes that Snakemake has forked have its name too, but come later.
+        next(each for each in psutil.Process(first.pid).children(recursive=True) if each.name() == "snakemake").kill()
+        first.code()
+        assert not lives(job), "the job has outlived the lock"
+        self.finish()
+        return second
+
+    def test_a_run_waits_and_repairs_a_killed_one(self):
+        expect(self.run_after_a_kill().code(), 0, "the exit code")
+        expect(lines(self.project / "orders"), ["begun", "second"], "the output")
+
+    def test_control_with_its_own_lock(self):
+        self.change_recipe("--nolock")
+        second = self.run_after_a_kill()
+        expect((second.code(), "LockException" in second.output()), (1, True), "a refusal")
+
+    def test_control_without_leaselock(self):
+        self.change_recipe("leaselock .* -- ")
+        _, second = self.start_two_runs()
+        self.await_notes(second, "runs", 2)
 
 
 BEAT = """
@@ -241,7 +295,7 @@ class Queue(Runner):
         expect(self.notes("runs"), ["first", "second"], "runs")
 
     def test_control_without_leaselock(self):
-        self.change_recipe("return leaselock.*", "return load_orders()")
+        self.change_recipe("return store.*", "return load_orders()")
         self.await_notes(self.deliver_twice(self.overlook), "runs", 2)
 
     def test_control_with_a_lock(self):
@@ -317,12 +371,32 @@ class Rq(Queue):
         expect(self.notes("runs"), ["first"], "runs")
 
 
-class Scheduler(Runner):
+class Scheduled(Runner):
     """Each host has its own scheduler. Each subclass has the `script` that starts a run."""
 
-    def start_two_runs(self):
+    def prepare(self):
+        super().prepare()
+        self.export(DAGSTER_DISABLE_TELEMETRY="1", PREFECT_SERVER_ANALYTICS_ENABLED="false")
+        self.export(PREFECT_SERVER_EPHEMERAL_STARTUP_TIMEOUT_SECONDS="300")
+
+    def start_a_run(self, script, until="runs"):
         self.write("recipe.py", self.recipe)
-        self.await_notes(self.first.start("python", "-c", self.script), "runs", 1)
+        return self.await_notes(self.first.start("python", "-c", script), until, 1)
+
+    def expect_a_rival_to_be_refused(self):
+        rival = self.second.start("leaselock", "run", "-n", "etl/orders", "--", "true")
+        expect(rival.code(), 75, "the exit code of a rival")
+
+    def expect_a_rival_to_get_in(self, run):
+        self.second.run("leaselock", "run", "etl/orders", "--", "true")
+        expect(run.poll(), None, "the exit code of the run beside the rival")
+
+
+class Scheduler(Scheduled):
+    """The tests that the first recipe of each scheduler has to pass."""
+
+    def start_two_runs(self):
+        self.start_a_run(self.script)
         return self.second.start("python", "-c", self.script)
 
     def has_a_waiter(self):
@@ -342,22 +416,98 @@ class Scheduler(Runner):
         self.await_notes(self.start_two_runs(), "runs", 2)
 
 
+#: Its I/O manager writes until the file `written` exists, and fails if that file is not empty.
+DAGSTER_WITH_SLOW_WRITES = """
+import time, dagster, recipe
+from shop import SITE, note
+
+class Slow(dagster.IOManager):
+    def handle_output(self, context, rows):
+        note("writes", rows)
+        while not (SITE / "written").exists():
+            time.sleep(0.1)
+        assert not (SITE / "written").read_text()
+
+    def load_input(self, context):
+        raise NotImplementedError
+
+result = dagster.materialize([recipe.orders], resources={"io_manager": Slow()}, raise_on_error=False)
+note("results", result.success)
+time.sleep(3600)  # An exit would release the lock in any case.
+"""
+
+
 class Dagster(Scheduler):
     title = environment = "Dagster"
     script = "import dagster, recipe; dagster.materialize([recipe.orders])"
 
-    def prepare(self):
-        super().prepare()
-        self.export(DAGSTER_DISABLE_TELEMETRY="1")
+    def start_a_write(self):
+        self.finish()
+        return self.start_a_run(DAGSTER_WITH_SLOW_WRITES, until="writes")
+
+    def expect_the_lock_to_last_for_the_write(self, error):
+        run = self.start_a_write()
+        self.expect_a_rival_to_be_refused()
+        (self.folder / "error").write_text(error)
+        (self.folder / "error").rename(self.folder / "written")
+        self.await_notes(run, "results", 1)
+        expect(self.notes("results"), [str(not error)], "the success of the run")
+        self.expect_a_rival_to_get_in(run)
+
+    def test_the_lock_covers_the_io_manager(self):
+        self.expect_the_lock_to_last_for_the_write(error="")
+
+    def test_a_failed_write_releases_the_lock(self):
+        self.expect_the_lock_to_last_for_the_write(error="disk full")
+
+    def test_control_with_return(self):
+        self.change_recipe("yield ", "return ")
+        self.expect_a_rival_to_get_in(self.start_a_write())
 
 
 class Prefect(Scheduler):
     title = environment = "Prefect"
     script = "import recipe; recipe.nightly()"
 
-    def prepare(self):
-        super().prepare()
-        self.export(PREFECT_SERVER_ANALYTICS_ENABLED="false", PREFECT_SERVER_EPHEMERAL_STARTUP_TIMEOUT_SECONDS="300")
+    def test_the_lock_covers_a_submitted_task(self):
+        self.start_a_run(self.script)
+        self.expect_a_rival_to_be_refused()
 
 
-main(Beat, Rq, Celery, Dbt, Dagster, Prefect)
+#: Notes when the flow is waiting and its first task has failed. A flow that leaves the block early has done so by then.
+PREFECT_WITH_NOTES = """
+import prefect.futures, recipe
+from shop import note
+
+def wait(futures):
+    futures[0].wait()
+    note("waits", futures[0].state.is_failed())
+    prefect.futures.wait(futures)
+
+recipe.wait = wait
+recipe.nightly()
+"""
+
+
+class PrefectTasks(Scheduled):
+    """The first task fails at once, and the second works until the test lets it finish."""
+
+    title, environment = "Prefect with several tasks under one lock", "Prefect"
+
+    def test_the_lock_covers_the_last_task(self):
+        run = self.await_notes(self.start_a_run(PREFECT_WITH_NOTES), "waits", 1)
+        expect(self.notes("waits"), ["True"], "the failure of the first task")
+        self.expect_a_rival_to_be_refused()
+        self.finish()
+        expect((run.code(), "this task always fails" in run.output()), (1, True), "the failure of the flow")
+
+    def test_control_without_any_wait(self):
+        self.change_recipe(r"wait\(futures\)\n.*", "pass")
+        self.expect_a_rival_to_get_in(self.start_a_run(Prefect.script))
+
+    def test_control_with_results_alone(self):
+        self.change_recipe(r"wait\(futures\)")
+        self.expect_a_rival_to_get_in(self.start_a_run(Prefect.script))
+
+
+main(Beat, Rq, Celery, Dbt, Snakemake, Dagster, Prefect, PrefectTasks)
