@@ -4,6 +4,7 @@
 import argparse
 import re
 import subprocess
+import textwrap
 
 from generated import write_or_check
 
@@ -12,29 +13,78 @@ INTRODUCTION = """\
 
 # Command reference
 
-This page has the help of `leaselock` and of each of its subcommands, as `--help` prints it. The options of every
-command are listed only once, in the first section. If you are new to the command, begin with its
-[tutorial](../start/command.md). The [glossary](glossary.md) explains the words.
+This page has what `--help` prints for `leaselock` and for each of its subcommands. What several of them share is
+listed only once, so the options of every command and the exit codes are in the first section. For a summary that fits
+on a screen, use `-h`. If you are new to the command, begin with its [tutorial](../start/command.md).
 """
 
+#: The site shows this many columns without scrolling.
+COLUMNS = 88
 #: A heading of the help, and the indented or empty lines below it.
-SECTION = r"(?m)^{}:\n((?:(?: .*)?\n)*)"
+SECTION = re.compile(r"(?m)^(\w.*):\n((?:(?: .*)?\n)*)")
+#: The line with an option's names, and its description.
+OPTION = re.compile(r"(?m)^  (?:-\w, | {4})(--[\w-]+).*\n(?:(?: {10}.*)?\n)*")
 
 
-def sections(command, words):
-    """Yields the section of one command, and then those of its subcommands."""
-    # The help shows the values of variables, and fits the width of the terminal.
-    help_text = subprocess.run(
-        [command, *words, "--help"], env={"COLUMNS": "100"}, check=True, capture_output=True, text=True
+def read_help(command, words):
+    # The help shows the values of variables, and fits the width of a terminal if it finds one.
+    text = subprocess.run(
+        [command, *words, "--help"],
+        env={"COLUMNS": str(COLUMNS)},
+        stdin=subprocess.DEVNULL,
+        check=True,
+        capture_output=True,
+        text=True,
     ).stdout
-    shown = re.sub(SECTION.format("Options of every command"), "", help_text) if words else help_text
-    shown = "\n".join(line.rstrip() for line in shown.strip().splitlines())
-    yield f"## {' '.join(['leaselock', *words])}\n\n```text\n{shown}\n```\n"
+    return "".join(f"{line.rstrip()}\n" for line in text.splitlines())
 
-    if listed := re.search(SECTION.format("Commands"), help_text):
-        for name in re.findall(r"(?m)^  (\w\S*)", listed[1]):
-            if name != "help":
-                yield from sections(command, [*words, name])
+
+def without_repetitions(help_text, title, homes):
+    """Returns the rest of the help, and for each earlier command the names of what it has already shown.
+
+    `homes` maps each text that was shown to the title of its command.
+    """
+    shared = {}
+
+    def once(text, name):
+        home = homes.setdefault(text.strip(), title)
+        if home == title:
+            return text
+        shared.setdefault(home, []).append(name)
+        return ""
+
+    def shorten_option(option):
+        # Only the options of `run` become links. Others that repeat, such as --json, are shorter than one.
+        if homes.get(option[0].strip(), title) != "leaselock run":
+            return option[0]
+        return once(option[0], f"`{option[1]}`")
+
+    def shorten_section(section):
+        heading, body = section.groups()
+        if heading == "Options of every command":
+            return section[0] if title == "leaselock" else ""
+        if OPTION.match(body):
+            rest = OPTION.sub(shorten_option, body)
+            return f"{heading}:\n{rest}" if rest.strip() else ""
+        return section[0] if heading == "Arguments" else once(section[0], f'"{heading}"')
+
+    return SECTION.sub(shorten_section, help_text).strip(), shared
+
+
+def sections(command, words, homes):
+    """Yields the section of one command, and then those of its subcommands."""
+    title = " ".join(["leaselock", *words])
+    help_text = read_help(command, words)
+    shown, shared = without_repetitions(help_text, title, homes)
+    yield f"## {title}\n\n```text\n{shown}\n```\n"
+    for home, names in shared.items():
+        sentence = f"As for [`{home}`](#{home.replace(' ', '-')}): {', '.join(names)}."
+        yield textwrap.fill(sentence, 120, break_on_hyphens=False) + "\n"
+
+    commands = dict(SECTION.findall(help_text)).get("Commands", "")
+    for name in re.findall(r"(?m)^  (\w\S*)", commands):
+        if name != "help":
+            yield from sections(command, [*words, name], homes)
 
 
 def main():
@@ -42,7 +92,7 @@ def main():
     parser.add_argument("command", help="the built leaselock command")
     parser.add_argument("--check", action="store_true", help="only compare with the committed page")
     arguments = parser.parse_args()
-    page = "\n".join([INTRODUCTION, *sections(arguments.command, [])])
+    page = "\n".join([INTRODUCTION, *sections(arguments.command, [], homes={})])
     write_or_check("docs/reference/command.md", page, arguments.check)
 
 

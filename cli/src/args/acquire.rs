@@ -13,6 +13,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use leaselock::HolderId;
 use leaselock::schedule::Schedule;
 
+use super::help;
 use super::values::{DEFAULT_TTL, duration, holder, not_empty};
 use crate::output::exit;
 use crate::output::format;
@@ -20,21 +21,21 @@ use crate::output::format;
 /// What to do if the lock is busy.
 #[derive(Args, Debug, Default)]
 pub(crate) struct BusyArgs {
-    /// Do not wait: if the lock is busy, exit with 75 at once
-    #[arg(short, long, conflicts_with = "wait")]
+    /// Exit with 75 at once
+    #[arg(short, long, conflicts_with = "wait", help_heading = help::BUSY)]
     pub(crate) no_wait: bool,
 
-    /// Wait at most this long for the lock, such as 30s or 5m, and then exit with 75
-    /// [default: forever] [env: LEASELOCK_WAIT]
+    /// Wait at most this long, such as 5m [default: forever]
     ///
-    /// The first time that leaselock uses a store, it tests whether the store can hold locks, which
-    /// takes some seconds. That test does not count as waiting, so the first call can take longer
-    /// than --wait, and is not instant even with --no-wait.
+    /// The exit code is then 75. The test of a new store, which takes some seconds, does not count
+    /// as waiting, not even with --no-wait [env: LEASELOCK_WAIT]
     #[arg(short, long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::BUSY)]
     pub(crate) wait: Option<Duration>,
 
-    /// Exit with N instead of 75 if the lock is busy
+    /// Exit with N instead of 75
     #[arg(short = 'E', long, value_name = "N")]
+    #[arg(help_heading = help::BUSY, hide_short_help = true)]
     conflict_exit_code: Option<u8>,
 }
 
@@ -56,38 +57,27 @@ impl BusyArgs {
 /// How a holder describes itself, and how a waiter checks such a description.
 #[derive(Args, Debug, Default)]
 pub(crate) struct OwnerArgs {
-    /// A name for the holder, which others see in `ls` and `show` [default: your user name]
+    /// Your label in `ls` and `show` [default: user name]
+    ///
     /// [env: LEASELOCK_OWNER]
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// A note on why you hold the lock, which others see in `show`. With `run` and `elect`, the
-    /// default is the name of CMD, without its arguments
-    #[arg(long, value_name = "TEXT")]
+    /// Why you hold the lock, for `show` [default: the name of CMD, if any]
+    #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 
-    /// A shell command that tells whether the holder of a busy lock is dead, so that you need not
-    /// wait for its lease to expire
+    /// Free a busy lock at once if this shell command says that its holder is dead
     ///
-    /// CHECK is your shell command. It gets a description of the holder as JSON on stdin, with the
-    /// fields owner.label (the holder's --owner), owner.host, owner.note, identity and token. If
-    /// CHECK prints `gone` and exits with 0, leaselock frees the lock at once. So print `gone` only
-    /// if you are sure: a holder that is still alive would go on working beside the next one.
-    ///
-    /// If a job that waits ahead of you is all that keeps you out, CHECK is asked about that job,
-    /// with the token 0. `gone` then removes it from the queue.
-    ///
-    /// leaselock first runs CHECK when it has waited 0.25s for the lock, and repeats CHECK for as
-    /// long as it waits. The pause between two runs doubles each time, until it reaches 30s. With
-    /// --no-wait, CHECK runs only once. leaselock kills CHECK's process group if CHECK takes longer
-    /// than 30s, or if CHECK is still running when leaselock stops waiting for the lock.
-    ///
-    /// In the example below, $JOB is the id that your scheduler has given to the job, and
-    /// ./job-has-ended is a script that you write. The script reads the holder's job id from the
-    /// field owner.label on stdin, and asks the scheduler whether that job has ended:
+    /// CHECK gets the holder as JSON on stdin, with the fields owner.label, owner.host, owner.note,
+    /// identity and token, which is 0 for a waiter ahead of you. It frees the lock by printing
+    /// `gone` and exiting with 0, so it must be sure: a living holder would work on beside the next
+    /// one. It runs after 0.25s of waiting, then with pauses that double up to 30s, and is killed
+    /// after 30s. With --no-wait it runs once. For example:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
+    #[arg(help_heading = help::DEAD, hide_short_help = true)]
     #[cfg_attr(windows, arg(value_parser = super::values::unix_only))]
     pub(crate) dead_if: Option<String>,
 }
@@ -108,36 +98,39 @@ impl OwnerArgs {
 pub(crate) struct StopArgs {
     /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
     #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) on_lost: OnLost,
 
-    /// How much time CMD gets to shut down, between SIGTERM and SIGKILL [env: LEASELOCK_KILL_GRACE]
+    /// CMD's time to shut down, between SIGTERM and SIGKILL
     ///
-    /// The default is a sixth of --ttl, but at most 5s. The most that you can set is a third of
-    /// --ttl, so a CMD that needs 20s to shut down needs --ttl 60s. If you set a --max-hold that is
-    /// shorter than --ttl, the default and the maximum are computed from --max-hold instead.
+    /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s. A
+    /// shorter --max-hold takes the place of --ttl here [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
 
-    /// How long CMD may stay paused. leaselock pauses CMD if it cannot renew the lease in time, as
-    /// in an outage of the store, and meanwhile keeps trying to renew the lease. With 0s, leaselock
-    /// ends CMD instead of pausing it. For work that runs once, this is also how long leaselock tries
-    /// beyond --ttl to record a success
+    /// How long CMD may stay paused while the lease cannot be renewed; 0s ends it instead
     #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) max_pause: Duration,
 }
 
 /// The schedule of work that runs once in each period.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ScheduleArgs {
-    /// Like --once, but the work succeeds once in each period, from one firing time of SCHEDULE to
-    /// the next. SCHEDULE is a cron expression such as '30 1 * * *', a word such as @daily, or a
-    /// duration such as 10m
+    /// Like --once, in each period, such as @daily (UTC)
+    ///
+    /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
+    /// success counts until the next firing time. A call up to 30s early, and within a tenth of the
+    /// period, waits for that time, even with --no-wait. Runs never overlap, and missed periods
+    /// cause a warning but are not made up for.
     #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
+    #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,
 
-    /// With --once-per: the time zone of SCHEDULE, such as Europe/Berlin. The host's own zone is
-    /// never used, because all hosts have to agree [default: UTC]
+    /// The time zone of SCHEDULE, such as Europe/Berlin [default: UTC, on every host]
     #[arg(long, value_name = "ZONE")]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     zone: Option<String>,
 }
 
@@ -155,132 +148,139 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// The lease's time to live (TTL), 1s to 24h: about how long the lock stays busy if the holder
-    /// crashes [env: LEASELOCK_TTL]
+    /// Exit with 0 at once, and do not run CMD
+    #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
+    #[arg(help_heading = help::BUSY)]
+    pub(crate) skip_if_busy: bool,
+
+    /// Wait in order of arrival
     ///
-    /// The TTL does not limit how long your work may take, because leaselock keeps renewing the
-    /// lease.
+    /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
+    /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
+    /// always queue. The queue needs the permissions to list and to delete.
+    #[arg(long, help_heading = help::BUSY)]
+    pub(crate) fair: bool,
+
+    /// About how long a crash blocks the lock
+    ///
+    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
+    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
-    /// Stop CMD once it has held the lock this long, so that a job that hangs does not block others
-    /// forever
+    /// Stop CMD after this long, in case it hangs
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// Let a long job make way for others: once CMD has run this long, send it SIGTERM if another
-    /// process is waiting for the lock
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    // Whoever waits for a key wants the same work, so yielding would only start it again.
-    #[arg(conflicts_with_all = ["once", "once_per"])]
-    pub(crate) yield_after: Option<Duration>,
-
-    /// Hold LOCK as a reader: together with other --shared commands, but never with an --exclusive
-    /// one
-    #[arg(long)]
+    /// Hold LOCK as a reader, together with other readers
+    #[arg(long, help_heading = help::KINDS)]
     pub(crate) shared: bool,
 
-    /// Hold LOCK as the writer: alone, while --shared and other --exclusive commands wait
-    #[arg(long)]
+    /// Hold LOCK as the writer, while readers and other writers wait
+    #[arg(long, help_heading = help::KINDS)]
     pub(crate) exclusive: bool,
 
-    /// Make LOCK a semaphore with M permits (1 to 65536), so that up to M commands can hold it at a
-    /// time. All commands must give the same M, which `leaselock resize` changes
-    #[arg(long, value_name = "M")]
+    /// Let up to M commands hold LOCK at a time (a semaphore)
+    ///
+    /// All must give the same M, 1 to 65536, which `leaselock resize` changes.
+    #[arg(long, value_name = "M", help_heading = help::KINDS)]
     pub(crate) limit: Option<u32>,
 
-    /// Divide work into N numbered parts, called shards (1 to 4096). The shards are spread over the
-    /// workers, which are all the `leaselock run` processes that use this LOCK
-    ///
-    /// CMD finds the numbers of the shards that it should work on in LEASELOCK_SHARDS. When another
-    /// worker joins or leaves, the shards are spread anew. If that changes the shards of this
-    /// worker, leaselock stops CMD and starts it again with the new numbers.
-    #[arg(long, value_name = "N", conflicts_with = "yield_after")]
-    pub(crate) shards: Option<u32>,
-
-    /// With --limit: how many of the semaphore's permits CMD needs. leaselock waits until it can
-    /// take that many at once [default: 1]
+    /// With --limit: how many of the M permits CMD needs [default: 1]
     #[arg(long, value_name = "N")]
+    #[arg(help_heading = help::KINDS, hide_short_help = true)]
     pub(crate) permits: Option<u32>,
 
-    /// Join the lock's queue as soon as the lock is busy, so that waiters get it in order of
-    /// arrival. With --shared, --exclusive or --limit, waiters do so even without this option
-    #[arg(long)]
-    pub(crate) fair: bool,
+    /// Spread N numbered parts of the work over all commands that use LOCK
+    ///
+    /// N is 1 to 4096. CMD finds its parts in LEASELOCK_SHARDS. If they change, because a worker
+    /// joins or leaves, leaselock stops CMD and starts it again.
+    #[arg(long, value_name = "N", conflicts_with = "yield_after")]
+    #[arg(help_heading = help::KINDS, hide_short_help = true)]
+    pub(crate) shards: Option<u32>,
 
-    /// Run CMD only if this work has not yet succeeded on any host, and otherwise exit with 0. LOCK
-    /// is then a key: a name that you choose for the piece of work, such as payments/42
+    /// Skip CMD if it has succeeded before, on any host
+    ///
+    /// LOCK is then a key, which names one piece of work, such as payments/42. A key and a lock of
+    /// the same name do not affect each other.
     // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
+    #[arg(help_heading = help::ONCE)]
     pub(crate) once: bool,
 
     #[command(flatten)]
     pub(crate) schedule: ScheduleArgs,
 
-    /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
-    /// After that time, a call with the same key runs CMD again, and `leaselock prune` may delete
-    /// the key. For a job that should run every day, use --once-per instead [default: forever]
+    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
+    ///
+    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
-    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`. With
-    /// --once-per, each period has N attempts [default: no limit]
+    /// Give up after N attempts [default: no limit]
+    ///
+    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
+    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = help::ONCE)]
     pub(crate) max_attempts: Option<u32>,
 
-    /// With --once or --once-per: the least time between the end of a failed attempt and the next
-    /// one. Until then, the key counts as busy
+    /// After a failed attempt, treat the key as busy for this long
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// With --once: a text that describes the work, such as the amount of a payment. It lets
-    /// leaselock notice if you use the same key for different work by mistake
+    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
     ///
-    /// If the work of this key has already succeeded with a different text, leaselock exits with 65
-    /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
-    /// JSON object or array, its spacing and the order of its members do not matter.
+    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
+    /// matter.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// With --once: accept a key with a word such as null, undefined or None
-    ///
-    /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
-    /// All calls that lack the value would share the key, and only the first would do its work.
-    #[arg(long)]
+    /// Accept a key with a word such as null or None, which usually is a missing value
+    #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// Let a process that restarts after a crash get its lock back without waiting. ID must
-    /// belong to only one running process at a time, like the name of a Kubernetes pod
+    /// After a crash, take the lock back at once from a holder with the same ID
     ///
-    /// If the lock's holder was started with the same ID, leaselock concludes that this holder
-    /// has crashed. It takes the lock at once, without waiting for the lease to expire.
+    /// ID must belong to only one running process at a time, like the name of a Kubernetes pod, or
+    /// two would hold the lock.
     #[arg(long, value_name = "ID")]
+    #[arg(help_heading = help::DEAD, hide_short_help = true)]
     // The library only sees it once we have the local lock of that identity, too late to refuse it.
     #[arg(conflicts_with = "kind")]
     pub(crate) identity: Option<String>,
 
-    /// If the lock is busy, exit with 0 at once and do not run CMD
-    #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
-    pub(crate) skip_if_busy: bool,
+    /// Once CMD has run this long, send it SIGTERM if another process waits for the lock
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
+    // Whoever waits for a key wants the same work, so yielding would only start it again.
+    #[arg(conflicts_with_all = ["once", "once_per"])]
+    pub(crate) yield_after: Option<Duration>,
 
     #[command(flatten)]
     pub(crate) stop: StopArgs,
 
-    /// At the end, print one JSON object to stderr, with the fields outcome, token, exit_code,
-    /// waited_ms and held_ms
+    /// At the end, print a report in JSON to stderr
+    ///
+    /// Its field `outcome` tells CMD's exit codes from leaselock's: it is `completed` if CMD ran to
+    /// its end under the lock. Other fields are token, exit_code, waited_ms and held_ms.
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// The name of the lock, such as etl/nightly. If you give several, you get all of them or none
+    /// The name of the lock, such as etl/nightly
+    ///
+    /// If you name several, you get all or none. They must be plain locks in one store, and are
+    /// taken in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 
-    /// The command to run, and its arguments. No shell interprets them, so use sh -c '…' for pipes
-    /// or &&
+    /// The command and its arguments; for pipes or &&, use sh -c '…'
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
@@ -295,85 +295,92 @@ pub(crate) struct HoldArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// The lease's time to live (TTL), 1s to 24h: about how long the lock stays busy if the holder
-    /// crashes [env: LEASELOCK_TTL]
+    /// Wait in order of arrival
     ///
-    /// The TTL does not limit how long your work may take, because leaselock keeps renewing the
-    /// lease.
+    /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
+    /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
+    /// always queue. The queue needs the permissions to list and to delete.
+    #[arg(long, help_heading = help::BUSY)]
+    pub(crate) fair: bool,
+
+    /// About how long a crash blocks the lock
+    ///
+    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
+    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
-    /// Hold LOCK as a reader: together with other --shared commands, but never with an --exclusive
-    /// one
-    #[arg(long)]
+    /// Hold LOCK as a reader, together with other readers
+    #[arg(long, help_heading = help::KINDS)]
     pub(crate) shared: bool,
 
-    /// Hold LOCK as the writer: alone, while --shared and other --exclusive commands wait
-    #[arg(long)]
+    /// Hold LOCK as the writer, while readers and other writers wait
+    #[arg(long, help_heading = help::KINDS)]
     pub(crate) exclusive: bool,
 
-    /// Make LOCK a semaphore with M permits (1 to 65536), so that up to M commands can hold it at a
-    /// time. All commands must give the same M, which `leaselock resize` changes
-    #[arg(long, value_name = "M")]
+    /// Let up to M commands hold LOCK at a time (a semaphore)
+    ///
+    /// All must give the same M, 1 to 65536, which `leaselock resize` changes.
+    #[arg(long, value_name = "M", help_heading = help::KINDS)]
     pub(crate) limit: Option<u32>,
 
-    /// Join the lock's queue as soon as the lock is busy, so that waiters get it in order of
-    /// arrival
-    #[arg(long)]
-    pub(crate) fair: bool,
-
-    /// Treat LOCK as a key: a name for a piece of work that must succeed only once. The first event
-    /// is `held` if your program should do the work, or `done` if the work has succeeded before
+    /// Do the work only if it has not succeeded before
+    ///
+    /// LOCK is then a key, which names one piece of work, such as payments/42.
     // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
+    #[arg(help_heading = help::ONCE)]
     pub(crate) once: bool,
 
     #[command(flatten)]
     pub(crate) schedule: ScheduleArgs,
 
-    /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
-    /// After that time, a call with the same key runs the work again, and `leaselock prune` may
-    /// delete the key [default: forever]
+    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
+    ///
+    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// With --once: give the key up after N attempts have failed, crashed or been stopped. Later
-    /// calls exit with 123 without doing the work, until you raise N or run `leaselock forget`. With
-    /// --once-per, each period has N attempts [default: no limit]
+    /// Give up after N attempts [default: no limit]
+    ///
+    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
+    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = help::ONCE)]
     pub(crate) max_attempts: Option<u32>,
 
-    /// With --once or --once-per: the least time between the end of a failed attempt and the next
-    /// one. Until then, the key counts as busy
+    /// After a failed attempt, treat the key as busy for this long
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// With --once: a text that describes the work, such as the amount of a payment. It lets
-    /// leaselock notice if you use the same key for different work by mistake
+    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
     ///
-    /// If the work of this key has already succeeded with a different text, leaselock exits with 65
-    /// instead of reporting that the work is done. Only a hash of the text is stored. If TEXT is a
-    /// JSON object or array, its spacing and the order of its members do not matter.
+    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
+    /// matter.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// With --once: accept a key with a word such as null, undefined or None
-    ///
-    /// leaselock otherwise refuses such a key, because it was probably made from a missing value.
-    /// All calls that lack the value would share the key, and only the first would do its work.
-    #[arg(long)]
+    /// Accept a key with a word such as null or None, which usually is a missing value
+    #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 
-    /// After each renewal, print the event `renewed` with the time at which the lease now ends.
-    /// Your program can then watch the clock and stop its work in time, even if `hold` is frozen
-    /// and cannot report that the lease is lost
+    /// After each renewal, print when the lease now ends
+    ///
+    /// Your program can then stop by its own clock, even if `hold` is frozen and cannot report that
+    /// the lease is lost.
     #[arg(long)]
     pub(crate) deadlines: bool,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// The name of the lock, such as etl/nightly. If you give several, you get all of them or none
+    /// The name of the lock, such as etl/nightly
+    ///
+    /// If you name several, you get all or none. They must be plain locks in one store, and are
+    /// taken in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 }
@@ -383,22 +390,24 @@ pub(crate) struct AcquireArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// The lease's time to live (TTL), 1s to 24h: how long you keep the lock if you do not call
-    /// `leaselock renew`. Choose a time that is longer than the longest step of your job
+    /// How long you keep the lock unless you renew it
+    ///
+    /// This is the lease's time to live, 1s to 24h. Choose more than your longest step takes.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) ttl: Duration,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// Create this file, called the handle. You later pass it to `renew` and `release`, so that
-    /// they find the lock. The file must not exist yet. leaselock makes it readable only by your
-    /// user
+    /// Create this file, for `renew` and `release`
+    ///
+    /// It must not exist yet, and only your user can read it.
     #[arg(long, value_name = "FILE")]
     pub(crate) handle: Option<PathBuf>,
 
-    /// Print one JSON object with the fields name, store, holder, token, ttl_ms and expires_at,
-    /// instead of only the new holder's id
+    /// Print one JSON object instead of the holder's id
+    ///
+    /// Its fields include name, store, holder, token, ttl_ms and expires_at.
     #[arg(long)]
     pub(crate) json: bool,
 
@@ -410,7 +419,7 @@ pub(crate) struct AcquireArgs {
 /// A lock from `acquire`.
 #[derive(Args, Debug)]
 pub(crate) struct HandleArgs {
-    /// The name of the lock. Give it together with --holder, or use --handle instead of both
+    /// The name of the lock, if you use --holder
     #[arg(value_name = "LOCK", requires = "holder", required_unless_present = "handle")]
     pub(crate) lock: Option<String>,
 
@@ -418,14 +427,16 @@ pub(crate) struct HandleArgs {
     #[arg(long, value_name = "ID", requires = "lock", value_parser = holder)]
     pub(crate) holder: Option<HolderId>,
 
-    /// The file that `acquire --handle` wrote. It names the lock and its store, so you need not
-    /// repeat them. `renew` updates the file, and `release` deletes it
+    /// The file that `acquire --handle` wrote
+    ///
+    /// It names the lock and its store. `renew` updates the file, and `release` deletes it.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["lock", "holder"])]
     pub(crate) handle: Option<PathBuf>,
 
-    /// Print one JSON object. `renew` prints the fields name, store, holder, token, ttl_ms and
-    /// expires_at. `release` prints name, holder and outcome; the outcome is `released`, or `lost`
-    /// if you had already lost the lock
+    /// Print one JSON object
+    ///
+    /// `renew` prints the same fields as `acquire`. `release` prints name, holder and outcome,
+    /// which is `released`, or `lost` if you had already lost the lock.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -436,12 +447,11 @@ pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     pub(crate) lease: HandleArgs,
 
-    /// Tell the lock's history and its next holder that the work has failed, and why, as in
-    /// --failed "exit 3"
+    /// Tell the next holder that the work has failed
     #[arg(long, value_name = "REASON", conflicts_with = "interrupted")]
     pub(crate) failed: Option<String>,
 
-    /// Like --failed, for work that was stopped before its end
+    /// Tell the next holder that the work was stopped
     #[arg(long, value_name = "REASON")]
     pub(crate) interrupted: Option<String>,
 }
@@ -452,61 +462,63 @@ pub(crate) struct RenewArgs {
     #[command(flatten)]
     pub(crate) lease: HandleArgs,
 
-    /// A name for the holder, which others see from now on [default: your user name]
-    /// [env: LEASELOCK_OWNER]
+    /// Your label from now on [default: user name]
     ///
-    /// `renew` does not keep the name that you gave to `acquire`, so pass it again. The reason is
-    /// that job A can give its handle file to job B, and then end. The lock must then name B.
-    /// Otherwise a waiting process that checks for dead holders (with --dead-if) would see that A
-    /// has ended, and would free the lock while B is using it.
+    /// `renew` keeps neither the label nor the note of `acquire`, so pass them again. Another job
+    /// may have the handle by now, and --dead-if would free the lock if it still named a job that
+    /// has ended [env: LEASELOCK_OWNER]
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// What you hold the lock for, which others see from now on [default: none]
-    #[arg(long, value_name = "TEXT")]
+    /// Why you hold the lock, from now on [default: none]
+    #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ElectArgs {
-    /// The lease's time to live (TTL), 1s to 24h: about how long it takes to replace a leader that
-    /// has crashed [env: LEASELOCK_TTL]
+    /// About how long a crash leaves no leader
+    ///
+    /// This is the lease's time to live, 1s to 24h [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// Let a leader that restarts after a crash lead again without waiting. Each running `leaselock
-    /// elect` needs an ID of its own that it keeps after a restart, like the name of a Kubernetes pod
+    /// After a crash, take over at once from a leader with the same ID
     ///
-    /// If `leaselock elect` finds that the current leader has the same ID, it concludes that the
-    /// leader has crashed. It then takes over at once, without waiting for the lease to expire.
+    /// Each running `elect` needs an ID of its own that it keeps after a restart, like the name of
+    /// a Kubernetes pod. Two with the same ID would both lead.
     #[arg(long, value_name = "ID")]
+    #[arg(help_heading = help::DEAD, hide_short_help = true)]
     pub(crate) identity: Option<String>,
 
     /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
     #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) on_lost: OnLost,
 
-    /// How much time CMD gets to shut down, between SIGTERM and SIGKILL [env: LEASELOCK_KILL_GRACE]
+    /// CMD's time to shut down, between SIGTERM and SIGKILL
     ///
-    /// The default is a sixth of --ttl, but at most 5s. The most that you can set is a third of
-    /// --ttl, so a CMD that needs 20s to shut down needs --ttl 60s.
+    /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s
+    /// [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
 
-    /// At the end, print one JSON object to stderr, with the fields outcome, token, exit_code,
-    /// waited_ms and held_ms
+    /// At the end, print a report in JSON to stderr
+    ///
+    /// It has the fields of `run`: `token` is the last term, and `waited_ms` and `held_ms` are
+    /// totals.
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// The name of the election, such as etl/scheduler. The leader holds the lock of this name
+    /// The name of the election and of its lock, such as etl/scheduler
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 
-    /// The command to run, and its arguments. No shell interprets them, so use sh -c '…' for pipes
-    /// or &&
+    /// The command and its arguments; for pipes or &&, use sh -c '…'
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }

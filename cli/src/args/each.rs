@@ -10,39 +10,46 @@ use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug)]
 pub(crate) struct EachArgs {
-    /// Work on N items at a time on this host, 1 to 1000
+    /// Work on N items at a time
+    ///
+    /// N is 1 to 1000, and counts only this call.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
 
-    /// Items end with a NUL byte instead of a newline, as those of `find -print0` do
+    /// Items end with NUL, as those of `find -print0` do
     #[arg(short = '0', long)]
     pub(crate) null: bool,
 
-    /// Try an item again until N attempts have failed, crashed or been interrupted, counting those
-    /// of all hosts and of earlier calls [default: each call tries an item once]
+    /// Try an item up to N times [default: once per call]
+    ///
+    /// Attempts count if they fail, crash or are interrupted, on any host and in earlier calls too.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
-    /// The least time between a failed attempt at an item and the next
+    /// Wait this long before trying a failed item again
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// How long an item counts as done, as for `run --once`. Choose it longer than the batch and its
-    /// repetitions, or items run again [default: forever]
+    /// How long an item counts as done [default: forever]
+    ///
+    /// Choose it longer than the batch and its repetitions, or items run again.
     #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// Accept a PREFIX with a word such as null or None, which usually stands for a missing value
-    #[arg(long)]
+    /// Accept a PREFIX with a word such as null or None, which usually is a missing value
+    #[arg(long, hide_short_help = true)]
     pub(crate) trust_key: bool,
 
-    /// The lease's time to live (TTL), 1s to 24h: about how long it takes until the item of a host
-    /// that has crashed is taken over [env: LEASELOCK_TTL]
+    /// About how long a crash blocks an item
+    ///
+    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
+    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
-    /// Stop CMD once it has worked on one item this long
+    /// Stop CMD after this long on one item
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
@@ -52,8 +59,9 @@ pub(crate) struct EachArgs {
     #[command(flatten)]
     pub(crate) stop: StopArgs,
 
-    /// At the end, print one JSON object to stderr, with the fields total, done, ran_here, failures
-    /// and exit_code
+    /// At the end, print a report in JSON to stderr
+    ///
+    /// Its fields are total, done, ran_here, failures and exit_code.
     #[arg(long)]
     pub(crate) json: bool,
 
@@ -61,8 +69,7 @@ pub(crate) struct EachArgs {
     #[arg(value_name = "PREFIX")]
     pub(crate) prefix: String,
 
-    /// The command to run, and its arguments. Each {} is replaced by the item. If there is none, the
-    /// item is added as the last argument
+    /// The command; the item replaces each {}, or else is added at its end
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }

@@ -15,55 +15,54 @@ pub(crate) struct LsArgs {
     /// List only the names that begin with this text, such as etl/
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Also list free locks, latches (see `leaselock latch`), and work of `run --once` that is not
-    /// running now
+    /// Also list free locks, latches and idle keys
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// List only the keys of `run --once`, including those whose work has finished
+    /// List only the keys of `run --once`, finished ones too
     #[arg(long)]
     pub(crate) once: bool,
-    /// List only locks whose lease has expired without a release, as after a crash
+    /// List only locks whose lease has expired, as after a crash
     #[arg(long)]
     pub(crate) stale: bool,
-    /// List only the keys of `run --once` whose last attempt has gone wrong, and count the others
+    /// List only keys whose last attempt has gone wrong
     #[arg(long, conflicts_with_all = ["stale", "holder", "names"])]
     pub(crate) failed: bool,
-    /// List only locks with TEXT in a holder's name, host or process id
+    /// List only holders with TEXT in their name, host or pid
     #[arg(long, value_name = "TEXT")]
     pub(crate) holder: Option<String>,
-    /// List only the locks and keys that were used within DUR, such as 1d, including those that are
-    /// free or finished by now, with the last failure of each in that time. This is fast, because no
-    /// others are read
+    /// List all that was used within DUR, such as 1d (fast)
     ///
-    /// A lock counts as used when it is acquired, renewed or released. But a holder with a long TTL
-    /// renews rarely, and one under a session or in a crowd of more than four holders renews
-    /// another object instead. So --since can leave out a lock that is held.
+    /// Free locks and finished keys are listed too, each with its last failure in that time, and no
+    /// others are read. This can miss a lock that is held with a long TTL, under a session, or by
+    /// more than four holders, because its record is then rarely written.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
-    /// Print only the names of all locks and keys, in use or not, one on each line. This is the
-    /// fastest form, because it reads no lock: one request yields about 1,000 names
+    /// Print only the names, in use or not (fastest)
+    ///
+    /// This reads no lock, and one request yields about 1,000 names.
     #[arg(long, conflicts_with_all = ["stale", "holder", "watch"])]
     pub(crate) names: bool,
-    /// List who waits for whom, and name deadlocks. With --json, print one JSON object
+    /// List who waits for whom, and name deadlocks
     ///
-    /// The column HOLDS has the locks that a waiter holds meanwhile, for example because it runs
-    /// inside another `leaselock run`. Such a waiter appears after 3 seconds. Others may take 15
-    /// seconds, or half of their TTL. Standbys of `elect`, and waiters for a lock on several stores,
-    /// do not appear.
+    /// The column HOLDS has the locks that a waiter holds meanwhile. Such a waiter appears after 3
+    /// seconds, and others may take 15 seconds or half of their TTL. Standbys of `elect`, and
+    /// waiters for a lock on several stores, do not appear.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "stale", "holder", "since", "names", "watch"])]
     pub(crate) waiters: bool,
-    /// Print one line of JSON for each lock, including the free ones, and for each key of
-    /// `run --once` whose work is running. With --names, each line has only the fields name, once
-    /// and last_modified
+    /// Print a line of JSON for each lock, free ones too
+    ///
+    /// Keys are included while their work is running. With --names, a line has only the fields
+    /// name, once and last_modified. With --waiters, the output is one object.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Refresh the table until you press Ctrl-C. Each refresh sends the store one request for every
-    /// name that begins with PREFIX. That includes the names of free locks, although the table does
-    /// not show them. Add --since to send fewer
+    /// Refresh the table until you press Ctrl-C
+    ///
+    /// Each refresh reads all names again, so give a PREFIX or --since in a large store.
     #[arg(long, conflicts_with = "json")]
     pub(crate) watch: bool,
     /// With --watch: the pause between two refreshes; at least 500ms
     #[arg(long, value_name = "DUR", default_value = "2s", value_parser = interval)]
+    #[arg(hide_short_help = true)]
     pub(crate) every: Duration,
 }
 
@@ -72,7 +71,7 @@ pub(crate) struct ShowArgs {
     /// The name of the lock
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
-    /// Take LOCK as a key of `run --once`, even if a lock has the same name
+    /// Take LOCK as a key, even if a lock has the same name
     #[arg(long)]
     pub(crate) once: bool,
     /// Print one JSON object
@@ -82,22 +81,25 @@ pub(crate) struct ShowArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// The name of the lock. With --since: the text with which the names begin, such as etl/, or
-    /// nothing for all names
+    /// The name of the lock, or with --since a prefix such as etl/
     #[arg(value_name = "LOCK", required_unless_present = "since")]
     pub(crate) lock: Option<String>,
-    /// List what has run within DUR, such as 12h, under all locks and keys that begin with LOCK
+    /// List what has run within DUR, such as 12h
     ///
-    /// A lock remembers 16 holds, among them its last failure and its last success. A warning names
-    /// each lock for which that does not reach back far enough.
+    /// This covers all locks and keys that begin with LOCK, or all if you leave it out. A lock
+    /// remembers 16 holds, among them its last failure and its last success. A warning names each
+    /// lock for which that does not reach back far enough.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
-    /// Take LOCK as a key of `run --once`, even if a lock has the same name. With --since: list only
-    /// keys
+    /// Take LOCK as a key, even if a lock has the same name
+    ///
+    /// With --since, list only keys.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Print one JSON object with the fields name, state, history and holders, as in `show --json`.
-    /// With --since, its fields are since, ended, current and incomplete
+    /// Print one JSON object
+    ///
+    /// Its fields are name, state, history and holders, or with --since they are since, ended,
+    /// current and incomplete.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -107,15 +109,17 @@ pub(crate) struct CheckArgs {
     /// The name of the lock, or the key of `run --once` or `run --once-per`
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Fail unless the job has succeeded within DUR. Allow for its period and for how much its length
-    /// varies, such as 26h for a daily job
+    /// How old the last success may be
+    ///
+    /// Allow for the job's period and for how much its length varies, such as 26h for a daily job.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) succeeded_within: Duration,
-    /// Take NAME as a key, even if a lock has the same name. Otherwise the one that was used last
-    /// counts
+    /// Take NAME as a key, and not as a lock
+    ///
+    /// Without this option, whichever of the two was used last counts.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Print one JSON object, whose field `ok` is the verdict
+    /// Print one JSON object, with the verdict in `ok`
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -126,24 +130,30 @@ pub(crate) struct BreakArgs {
     /// The name of the lock
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
-    /// Take LOCK as a key of `run --once`, and stop the work that is running under that key. To
-    /// erase the record of work that has succeeded, use `leaselock forget` instead
+    /// Stop the running work of a key of `run --once`
+    ///
+    /// This never erases a success. `leaselock forget` does that.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Take the lock away only if its holder has the fencing token T. Each holder has a different
-    /// token, which `leaselock show` prints. So if the lock has a new holder by now, `break`
-    /// changes nothing
+    /// Break only the holder with this token, from `show`
+    ///
+    /// Threads of one process can pass a lease on without telling the store, so this can still hit
+    /// a later holder in that process. Where that is possible, --now is refused with this option.
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Take the lock away from whoever holds it, without asking you to confirm. If the lock's
-    /// record in the store is unreadable, replace it with a new one
+    /// Break whoever holds the lock, without asking
+    ///
+    /// If the lock's record is unreadable, this replaces it, and the lock is free at once. If
+    /// nobody holds the lock, it empties the queue, where a dead job can block others for up to a
+    /// minute. Living jobs join the queue again.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Free the lock at once, without waiting for the holder to stop. Use it only if the holder is
-    /// dead, because a living one would go on working beside the next holder
+    /// Free the lock at once; only if the holder is dead
+    ///
+    /// A living holder would go on working beside the next one.
     #[arg(long)]
     pub(crate) now: bool,
-    /// Why you break the lock; it is kept in the lock's history
+    /// Why you do this, for the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }
@@ -154,15 +164,16 @@ pub(crate) struct ForgetArgs {
     /// A key of `run --once` or `hold --once`
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
-    /// Erase the success only if it comes from the run with the fencing token T. Each run has a
-    /// different token, which `leaselock show --once` prints. So if a later run has succeeded by
-    /// now, `forget` changes nothing. For a key that has failed, pass the token of its last failure
+    /// Erase only the run with this token, from `show --once`
+    ///
+    /// If a later run has succeeded by now, nothing changes. For a key that has failed, pass the
+    /// token of its last failure.
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Erase whichever success or failed attempts are recorded, without asking
+    /// Erase whatever is recorded, without asking
     #[arg(long)]
     pub(crate) force: bool,
-    /// Why you do this; it is kept in the key's history
+    /// Why you do this, for the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }
@@ -179,24 +190,24 @@ pub(crate) struct ResizeArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct EscapeArgs {
-    /// The text, which must not be empty. Put -- before it if it may begin with a dash
+    /// The text, not empty; put -- before it if it may begin with a dash
     #[arg(value_name = "TEXT")]
     pub(crate) text: OsString,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct DoctorArgs {
-    /// Test the store from two places at once: start a second `doctor --meet` with the same NAME
-    /// elsewhere, within two minutes
+    /// Race against a second `doctor` with this NAME elsewhere
     ///
-    /// A store must let only one of several racing writers succeed. Some stores do that only if all
-    /// writers use the same host, mount, endpoint or region, and a single `doctor` cannot detect
-    /// this fault. So start `doctor --meet` in two places that will share locks, such as two hosts.
-    /// The two processes then race against each other.
+    /// Some stores are safe only if all writers use the same host, mount, endpoint or region, which
+    /// a single `doctor` cannot detect. So start this in two places that will share locks, within
+    /// two minutes.
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
-    /// Print one JSON object: `fit` is true if the store can hold plain locks, `features` says what
-    /// works, and `findings` has the result of each test
+    /// Print one JSON object
+    ///
+    /// `fit` is true if the store can hold plain locks, `features` says what works, and `findings`
+    /// has the result of each test.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -210,7 +221,7 @@ pub(crate) struct CompletionsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ManualArgs {
-    /// The command whose page you want, such as `run` or `latch wait` [default: leaselock itself]
+    /// Such as `run` or `latch wait` [default: leaselock itself]
     #[arg(value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }

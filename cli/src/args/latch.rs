@@ -4,36 +4,37 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
+use super::help;
 use super::values::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LatchCommand {
-    /// Report that a job (a member of the latch) is done, and exit without waiting for the others.
-    /// Reporting twice does no harm
+    /// Report that this job is done, without waiting for the others
+    #[command(after_help = help::short!("latch"), after_long_help = help::long!("latch"))]
     Arrive {
         /// The name of the latch
         #[arg(value_name = "LATCH")]
         name: String,
-        /// How many different members must arrive before the latch opens; 1 to 1024
+        /// How many different members open the latch, 1 to 1024
         #[arg(long, value_name = "N")]
         needed: u32,
-        /// The name of the job that arrives. A job that runs again must use the same name, or it
-        /// counts twice
+        /// This job's name; keep it on a retry, or it counts twice
         #[arg(long, value_name = "NAME")]
         member: String,
         /// Print one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Wait until enough members are done; exit with 75 if --wait runs out first
+    /// Wait until enough members are done
+    #[command(after_help = help::short!("latch"), after_long_help = help::long!("latch"))]
     Wait {
         /// The name of the latch
         #[arg(value_name = "LATCH")]
         name: String,
-        /// How many different members must arrive before the latch opens; 1 to 1024
+        /// How many different members open the latch, 1 to 1024
         #[arg(long, value_name = "N")]
         needed: u32,
-        /// Wait at most this long, for example 30s or 5m [default: forever]
+        /// Exit with 75 after this long [default: wait forever]
         #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
         wait: Option<Duration>,
         /// Print one JSON object
@@ -41,6 +42,7 @@ pub(crate) enum LatchCommand {
         json: bool,
     },
     /// Show the members that have arrived
+    #[command(after_help = help::short!("latch"), after_long_help = help::long!("latch"))]
     Show {
         /// The name of the latch
         #[arg(value_name = "LATCH")]
@@ -53,24 +55,25 @@ pub(crate) enum LatchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BarrierCommand {
-    /// Report that this job has finished a round, and wait until all the others have finished it;
-    /// exit with 75 if --wait runs out first
+    /// Finish a round, and wait until all members have finished it
+    #[command(after_help = help::short!("barrier"), after_long_help = help::long!("barrier"))]
+    // clap does not wrap this line by itself.
+    #[command(override_usage = "leaselock barrier wait [OPTIONS] --parties <N> --member <NAME>
+       --round <R> <BARRIER>")]
     Wait {
         /// The name of the barrier
         #[arg(value_name = "BARRIER")]
         name: String,
-        /// How many members wait for each other; 1 to 1024
+        /// How many members wait for each other, 1 to 1024
         #[arg(long, value_name = "N")]
         parties: u32,
-        /// The name of the job that arrives. A job that runs again must use the same name, or it
-        /// counts twice
+        /// This job's name; keep it on a retry, or it counts twice
         #[arg(long, value_name = "NAME")]
         member: String,
-        /// The number of the round that this member has finished. If all members have already
-        /// finished that round, the command returns at once
+        /// The number of the round that this job has finished
         #[arg(long, value_name = "R")]
         round: u64,
-        /// Wait at most this long, for example 30s or 5m [default: forever]
+        /// Exit with 75 after this long [default: wait forever]
         #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
         wait: Option<Duration>,
         /// Print one JSON object

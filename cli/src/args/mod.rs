@@ -3,8 +3,8 @@
 //! It is parsed once, in the process that the user started, before any fork. [`crate::config`] then
 //! overwrites the fields that can also come from a variable or from the configuration file.
 //!
-//! The doc comments on clap's types and fields are the text of `--help`, and the longer texts are
-//! in `help/`. Notes for maintainers are therefore ordinary comments.
+//! The doc comments on clap's types and fields are the text of `--help`, as [`help`] explains.
+//! Notes for maintainers are therefore ordinary comments.
 
 use std::ffi::OsString;
 
@@ -19,6 +19,7 @@ use crate::output::format;
 mod acquire;
 mod each;
 mod flock;
+mod help;
 mod inspect;
 mod latch;
 mod prune;
@@ -37,27 +38,6 @@ pub(crate) use inspect::{
 pub(crate) use latch::{BarrierCommand, LatchCommand};
 pub(crate) use prune::{Also, PruneArgs};
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
-
-const EXAMPLES: &str = include_str!("help/examples.txt");
-const EXIT_CODES: &str = include_str!("help/exit_codes.txt");
-const OVERVIEW: &str = concat!(
-    include_str!("help/examples.txt"),
-    "\n",
-    include_str!("help/words.txt"),
-    "\n",
-    include_str!("help/exit_codes.txt")
-);
-
-/// A text of `args/help/` and the exit codes.
-macro_rules! help {
-    ($name:literal) => {
-        concat!(
-            include_str!(concat!("help/", $name, ".txt")),
-            "\n",
-            include_str!("help/exit_codes.txt")
-        )
-    };
-}
 
 /// Parses the arguments of this process. The matches tell which options the user has really typed.
 ///
@@ -189,18 +169,20 @@ fn with_missing_dashes(words: &[String]) -> Option<String> {
     Some(format!("leaselock {ours} -- {}", command.join(" ")))
 }
 
-/// Run a command on only one host at a time, with a lock in storage that you already have.
+/// Run a command on one host at a time, with a lock in storage you already have
 ///
-/// The locks are kept in a store, which is a directory or a bucket. The bucket can be in Amazon S3,
-/// Azure Blob Storage, Google Cloud Storage or an S3-compatible server. There is no lock server. A
-/// lock is held as a lease: it expires unless it is renewed. leaselock renews the lease while your
-/// command runs. If the holder crashes, the lease expires, and another host can take the lock over.
+/// The locks are kept in a store: a directory, or a bucket in Amazon S3, Azure Blob Storage, Google
+/// Cloud Storage or an S3-compatible server. There is no lock server. A lock is held as a lease,
+/// which leaselock renews while your command runs. If the holder crashes, the lease expires, and
+/// another host can take over.
 #[derive(Debug, Parser)]
 #[command(name = "leaselock", version, max_term_width = 100)]
 // Otherwise the usage would say `leaselock.exe`, unlike the examples, and unlike the text that `main`
 // looks for in it.
 #[cfg_attr(windows, command(bin_name = "leaselock"))]
-#[command(after_help = EXAMPLES, after_long_help = OVERVIEW)]
+#[command(after_help = help::short!("leaselock"))]
+#[command(after_long_help = help::long!("leaselock", "exit_codes"))]
+#[command(disable_help_flag = true, disable_version_flag = true, args = help::flags())]
 #[command(arg_required_else_help = true, propagate_version = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -210,60 +192,49 @@ pub(crate) struct Cli {
 }
 
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = help::GLOBAL)]
 pub(crate) struct GlobalArgs {
-    /// The store, where the locks are kept: file:///dir, s3://bucket/prefix, gs://bucket/prefix or
-    /// az://container/prefix [env: LEASELOCK_STORE]
+    /// Where the locks are kept [env: LEASELOCK_STORE]
     ///
-    /// If you name no store, the locks are kept in the directory ~/.local/state/leaselock/locks.
-    /// They then work only between your own processes on this host.
-    ///
-    /// To survive the outage of a store, `run` and `hold` can keep one lock in an odd number of
-    /// stores, such as three. The lock is yours as long as you hold it in a majority of the stores.
-    /// To name several stores, repeat --store, or put one URL on each line of LEASELOCK_STORE.
+    /// URL is file:///dir, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. The
+    /// default, ~/.local/state/leaselock/locks, works only among your own processes on this host.
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
 
-    /// A setting for the connection to the store, such as aws_region=eu-central-1; can be repeated
-    /// [env: LEASELOCK_STORE_OPTIONS]
+    /// A setting for all stores, such as aws_region=eu-central-1; can be repeated
     ///
-    /// If you use several stores, the setting applies to all of them. To apply it to only one
-    /// store, put it into that store's URL instead: s3://bucket?aws_region=eu-central-1
+    /// For one store, put it into the URL, after a `?` [env: LEASELOCK_STORE_OPTIONS]
     // Parsed later: clap repeats a value that it refuses, and this may be a secret.
     #[arg(long, global = true, value_name = "KEY=VALUE")]
+    #[arg(hide_short_help = true)]
     pub(crate) store_option: Vec<String>,
 
-    /// Skip the test that leaselock runs before it first trusts a store [env: LEASELOCK_NO_CHECK]
+    /// Skip the test of a new store
     ///
-    /// The test makes sure that if several processes race to write the same object, the store lets
-    /// only one of them succeed. A store that fails the test can give one lock to two holders. So
-    /// skip the test only for a store that has passed `leaselock doctor`.
-    #[arg(long, global = true)]
+    /// An unfit store can give a lock two holders, so do this only for one that has passed
+    /// `leaselock doctor` [env: LEASELOCK_NO_CHECK]
+    #[arg(long, global = true, hide_short_help = true)]
     pub(crate) no_check: bool,
 
-    /// Fail if no store is set, instead of using locks that work only on this host
-    /// [env: LEASELOCK_REQUIRE_STORE]
-    #[arg(long, global = true)]
+    /// Fail if no store is set [env: LEASELOCK_REQUIRE_STORE]
+    #[arg(long, global = true, hide_short_help = true)]
     pub(crate) require_store: bool,
 
-    /// Read settings from this file instead of ~/.config/leaselock/leaselock.toml; '' reads no file
+    /// Read settings from FILE, not ~/.config/leaselock/leaselock.toml; '' reads none
+    /// [env: LEASELOCK_CONFIG]
     // A `PathBuf` could not be empty.
     #[arg(long, global = true, value_name = "FILE", env = "LEASELOCK_CONFIG")]
-    #[arg(hide_env_values = true)]
+    #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) config: Option<OsString>,
 
-    /// Use the section [profile.NAME] of the settings file. Its settings override the general ones
-    /// at the top of the file
+    /// Let the section [profile.NAME] of that file override its general settings
+    /// [env: LEASELOCK_PROFILE]
     #[arg(long, global = true, value_name = "NAME", env = "LEASELOCK_PROFILE")]
-    #[arg(hide_env_values = true)]
+    #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) profile: Option<String>,
 
-    /// Count each lock's waits, holds, lost leases, errors and requests in this file, for
-    /// Prometheus [env: LEASELOCK_METRICS]
-    ///
-    /// Put the file where the node exporter of Prometheus looks for text files, for example
-    /// /var/lib/prometheus/node-exporter/leaselock.prom
-    #[arg(long, global = true, value_name = "FILE")]
+    /// Keep metrics in FILE, for Prometheus's node exporter [env: LEASELOCK_METRICS]
+    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
     pub(crate) metrics: Option<String>,
 
     // Not an option: the configuration fills it in.
@@ -274,8 +245,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 
-    /// Print no status messages. leaselock still prints errors, and warnings about safety, such as
-    /// that no store is set. It also prints one line if your command is stopped or loses its lock
+    /// Print only errors, safety warnings and why CMD was stopped
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
 }
@@ -290,102 +260,91 @@ impl GlobalArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while holding a lock, or several locks together
-    #[command(after_help = EXIT_CODES, after_long_help = help!("run"))]
-    Run(Box<RunArgs>),
-    /// Run a command on one of many hosts, and move it to another host if its host fails
+    /// Run a command while holding a lock
     ///
-    /// Start `leaselock elect` on every host, with the same NAME. One of the hosts is elected as
-    /// the leader and runs CMD, while the other hosts wait to take over.
-    #[command(after_help = EXIT_CODES, after_long_help = help!("elect"))]
+    /// leaselock waits for the lock, runs your command (CMD), and releases the lock when CMD ends.
+    /// Meanwhile it renews the lease, and stops CMD if the lease is lost.
+    #[command(after_help = help::short!("run"), after_long_help = help::long!("run", "exit_codes"))]
+    Run(Box<RunArgs>),
+    /// Run a service on one of many hosts, with the others on standby
+    ///
+    /// Start `elect` with the same NAME on every host. The one that gets the lock NAME is the
+    /// leader, and runs CMD. The others wait without a time limit. When CMD ends by itself, the
+    /// leader releases the lock and exits.
+    #[command(after_help = help::short!("elect"), after_long_help = help::long!("elect"))]
     Elect(ElectArgs),
-    /// Run a command once for each line of stdin, and share that work with other hosts
-    #[command(after_help = include_str!("help/each.txt"))]
+    /// Run a command once for each line of stdin, shared among hosts
+    ///
+    /// Start the same line on any number of hosts, at any time. They share the items, take over
+    /// those of a host that dies, and end when every item is done or has failed. To go on after a
+    /// failure or an interruption, repeat the line.
+    #[command(after_help = help::short!("each"), after_long_help = help::long!("each"))]
     Each(EachArgs),
-    /// Hold a lock for a program in any language, by talking to it over stdin and stdout
-    #[command(after_help = EXIT_CODES, after_long_help = help!("hold"))]
+    /// Hold a lock for a program in any language, over stdin and stdout
+    ///
+    /// Start `hold` as a child process, with pipes as its stdin and stdout. It acquires the lock,
+    /// renews the lease, and prints each event as a line of JSON. Unlike `run`, it cannot stop your
+    /// work: your program must do that when the event `lost` arrives or the stdout of `hold`
+    /// closes.
+    #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]
     Hold(HoldArgs),
     /// Acquire a lock and exit, so that a later step can release it
-    #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
+    #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Acquire(AcquireArgs),
-    /// Renew the lease of a lock from `acquire`, so that its time to live starts afresh
-    #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
+    /// Renew the lease of a lock from `acquire`
+    #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Renew(RenewArgs),
     /// Release a lock from `acquire`
     ///
-    /// Repeating a release does no harm, because it never frees the lock of another holder. But
-    /// `release --handle` deletes the handle file, so if you repeat that command, it finds no file
-    /// and exits with 78. If a release fails because the store does not answer, the file is kept,
-    /// so that you can try again.
-    #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
+    /// Repeating a release does no harm, because it never frees the lock of another holder. But the
+    /// handle is deleted, unless the store has not answered, so a second `release --handle` exits
+    /// with 78.
+    #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Release(ReleaseArgs),
     /// List the locks that are in use, and their holders
     ///
-    /// A lock is listed if it is held, if its lease has expired, or if its data in the store is
-    /// unreadable. The table also lists work that is running under `run --once`, by its key (the
-    /// name of the work). Free locks and finished work are only counted. Add --all to list them
-    /// too.
+    /// The table has the locks that are held, expired or unreadable, and the keys of `run --once`
+    /// whose work is running. AGE says how long the holder has had the lock, and LEFT how long its
+    /// lease lasts unless it is renewed.
     ///
-    /// The column AGE says how long ago the holder acquired the lock, and LEFT says how long its
-    /// lease lasts unless it is renewed. If a lock has several holders, the table shows the first
-    /// of them and how many there are. Use `leaselock show` for all details of one lock.
-    ///
-    /// To be exact, `ls` sends one request for each name, including the free ones. In a large
-    /// store, give a PREFIX, or use --since or --names. The table is sorted by name if there are at
-    /// most 500 names to read. A longer one is printed while it is being read, and is sorted only
-    /// in parts.
+    /// `ls` sends one request for each name, free ones too, so in a large store give a PREFIX,
+    /// --since or --names. With more than 500 names to read, the table is printed as it is read,
+    /// and sorted only in parts.
+    #[command(after_help = help::short!("ls"), after_long_help = help::long!("ls"))]
     Ls(LsArgs),
-    /// Show everything about one lock: its holders, waiters, payload and history
+    /// Show one lock: its holders, waiters, payload and history
     ///
-    /// The payload is data that a holder has attached to the lock for others to read.
-    ///
-    /// `show` can also show a key of `run --once`, with the result of its work. It looks for such a
-    /// key if you pass --once, or if there is no lock with the name that you give.
+    /// If no lock has this name, `show` looks for a key of `run --once`, and shows the result of
+    /// its work.
+    #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
-    /// List the past holders of a lock: when and how long each held it, and how that ended
-    ///
-    /// `leaselock history --since 12h etl/` lists what has run and what has failed under all locks
-    /// and keys that begin with etl/.
+    /// List the past holders of a lock, and how each hold ended
+    #[command(after_help = help::short!("history"), after_long_help = help::long!("history"))]
     History(HistoryArgs),
-    /// Fail if a job has not succeeded recently, also if it has never started
+    /// Fail if a job has not succeeded recently, or has never started
     ///
-    /// The exit code is 0 if the job has succeeded in time, and 1 if it has not. Any other code means
-    /// that leaselock could not find out. The check only reads, so any host can run it. The date of
-    /// a success is corrected or ignored if the record reveals that its host's clock is ahead.
-    /// Otherwise the success counts for as much longer as that clock is ahead.
-    ///
-    /// With --metrics, the check also writes the time of the last success for Prometheus.
+    /// The check only reads, so any host can run it. With --metrics, it also writes the time of the
+    /// last success. If the clock of the job's host is ahead, a success counts for that much
+    /// longer, unless its record reveals the error.
+    #[command(after_help = help::short!("check"), after_long_help = help::long!("check"))]
     Check(CheckArgs),
-    /// Take a lock away from its holder, for example because the job hangs
+    /// Take a lock away from its holder, such as a job that hangs
     ///
-    /// The holder notices that the lock was taken away when it next renews its lease, and then
-    /// stops its work. So that two jobs never overlap, the lock stays busy until the holder has
-    /// stopped. If the holder does not react, the lock is free when its lease expires, after about
-    /// one time to live (TTL).
+    /// The holder notices at its next renewal, and stops. So that two jobs never overlap, the lock
+    /// stays busy until it has stopped or its lease expires. But a lock from `acquire` that was
+    /// never renewed is free at once, and nothing stops its holder's work.
     ///
-    /// If a lock was taken with `leaselock acquire` and has never been renewed, `break` does not
-    /// wait for the holder, and frees the lock at once. No leaselock process is running for such a
-    /// lock, so nothing stops the holder's work.
-    ///
-    /// If nobody holds the lock, --force empties its queue, where a job that has died can block the
-    /// others for up to a minute. Jobs that are still alive join the queue again.
-    ///
-    /// In a terminal, this command shows the holder and asks you to confirm. In a script it needs
-    /// --expect-token or --force.
-    ///
-    /// With --once, this command stops work that is running under `run --once`. If that work has
-    /// already succeeded, `break` changes nothing. To erase the success so that the work runs
-    /// again, use `leaselock forget`.
+    /// In a terminal, `break` asks you to confirm. A script needs --expect-token or --force.
+    #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
     Break(BreakArgs),
-    /// Erase the success or the failed attempts of `run --once`, so that the work runs again
+    /// Erase a success or the failures of --once, so that it runs again
     ///
-    /// `leaselock history` afterwards shows a line `forgotten` for an erased success, or `reset` for
-    /// failed attempts. If the work of the key is still running, this command changes nothing. To
-    /// stop such a run, use `leaselock break --once`. With --once-per it also erases the period, so
-    /// the next run does not warn of the periods that were missed until then.
+    /// The history then shows `forgotten` for a success, or `reset` for failed attempts. Work that
+    /// is still running is left alone: `break --once` stops it. With --once-per, the period is
+    /// erased too, so the next run does not warn of missed ones.
     ///
-    /// In a terminal, this command shows the key, and asks you to confirm. In a
-    /// script it needs --expect-token or --force.
+    /// In a terminal, `forget` asks you to confirm. A script needs --expect-token or --force.
+    #[command(after_help = help::short!("forget"), after_long_help = help::long!("forget"))]
     Forget(ForgetArgs),
     /// Change the limit of a semaphore while it is in use
     ///
@@ -394,51 +353,51 @@ pub(crate) enum Command {
     /// with a warning, unless their --permits exceed the new limit.
     ///
     /// A lower limit stops nobody. Waiters get their turn when enough holders have finished.
+    #[command(after_help = help::short!("resize"), after_long_help = help::long!("resize"))]
     Resize(ResizeArgs),
-    /// Delete the locks and keys that have not been used for a long time
+    /// Delete the locks and keys that have not been used for long
     ///
-    /// Every name leaves a small object in the store, so names such as payments/42 pile up. This
-    /// command deletes the old ones, and says what it has kept and why. You can run it while the
-    /// locks are in use.
-    #[command(after_help = EXIT_CODES, after_long_help = help!("prune"))]
+    /// Every name leaves a small object in the store, its record, so names such as payments/42 pile
+    /// up. You can prune while the locks are in use, and on several hosts at once.
+    #[command(after_help = help::short!("prune"), after_long_help = help::long!("prune"))]
     Prune(PruneArgs),
     /// Turn any text into a valid part of a lock's name or of a key
     ///
     /// Use it for text that you do not control, such as an email address. Different texts never
-    /// give the same result, and the libraries escape in the same way. Example:
-    ///
-    /// leaselock run --once "welcome/$(leaselock escape -- "$email")" -- ./greet
+    /// give the same result, and the libraries escape in the same way.
+    #[command(after_help = help::short!("escape"), after_long_help = help::long!("escape"))]
     Escape(EscapeArgs),
     /// Wait until a number of jobs have reported that they are done
-    #[command(subcommand, after_help = EXIT_CODES, after_long_help = help!("latch"))]
+    #[command(subcommand)]
+    #[command(after_help = help::short!("latch"), after_long_help = help::long!("latch"))]
     Latch(LatchCommand),
     /// Let a number of jobs wait for each other, round after round
-    #[command(subcommand, after_help = EXIT_CODES, after_long_help = help!("barrier"))]
+    #[command(subcommand)]
+    #[command(after_help = help::short!("barrier"), after_long_help = help::long!("barrier"))]
     Barrier(BarrierCommand),
     /// Create the directory of a file:// store
     ///
-    /// The other commands do not create a missing directory, because it may belong to a network
-    /// share that is not mounted. Creating it would give you a local directory instead of the
-    /// shared one, and locks in a local directory do not keep other hosts out.
+    /// Other commands do not create it, because it may belong to a network share that is not
+    /// mounted, and locks in a local directory would not keep other hosts out.
+    #[command(after_help = help::short!("init"), after_long_help = help::long!("init"))]
     Init,
     /// Check whether a store can hold locks
     ///
-    /// If several processes race to write the same object, the store must let only one of them
-    /// succeed. `doctor` tests that, your permissions and the store's clock, with scratch objects
-    /// under `.leaselock/`. It prints a line for each test. It then says which of plain locks,
-    /// queues, the retention of --once and pruning work with your credentials, and what to change.
-    ///
-    /// It exits with 0 if all but pruning work, with 77 if one of them lacks a permission, with 78
-    /// if the store cannot do it, and with 69 if the store gave no clear answer.
+    /// If several processes race to write the same object, the store must let only one succeed.
+    /// `doctor` tests that, your permissions and the store's clock, with scratch objects under
+    /// .leaselock/. It then says which of plain locks, queues, the retention of --once and pruning
+    /// work with your credentials, and what to change.
+    #[command(after_help = help::short!("doctor"), after_long_help = help::long!("doctor"))]
     Doctor(DoctorArgs),
-    /// Show each setting, and whether it comes from an option, a variable or the settings file
-    ///
-    /// Secrets are hidden.
+    /// Show each setting and where it comes from, without secrets
+    #[command(after_help = help::short!("config"), after_long_help = help::long!("config"))]
     Config,
     /// Print a script that completes commands and options in a shell
-    #[command(after_long_help = include_str!("help/completions.txt"))]
+    #[command(after_help = help::short!("completions"))]
+    #[command(after_long_help = help::long!("completions"))]
     Completions(CompletionsArgs),
-    /// Print a manual page, which you can read with `leaselock man run | man -l -`
+    /// Print a manual page
+    #[command(after_help = help::short!("man"), after_long_help = help::long!("man"))]
     Man(ManualArgs),
 }
 
@@ -452,24 +411,11 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::path::Path;
-
     use super::*;
 
     #[test]
     fn command_line_is_consistent() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn help_texts_fit_a_terminal() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/args/help");
-        for entry in fs::read_dir(folder).unwrap() {
-            for line in fs::read_to_string(entry.unwrap().path()).unwrap().lines() {
-                assert!(line.chars().count() <= 80, "clap would wrap {line:?}");
-            }
-        }
     }
 
     #[test]

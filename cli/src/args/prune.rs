@@ -11,17 +11,19 @@ use super::values::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct PruneArgs {
-    /// Delete only the names that begin with this text, such as payments/. Without it, `prune` also
-    /// deletes what dead processes have left in the store's folder .leaselock/
+    /// Delete only the names that begin with this text, such as payments/
+    ///
+    /// Without it, `prune` also deletes what dead processes have left in the folder .leaselock/.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Delete only what has been unused for this long; at least 1h
+    /// The least time without use, from 1h
     #[arg(long, value_name = "DUR", default_value = "30d", value_parser = age)]
     pub(crate) older_than: Duration,
-    /// Also delete these old records, which are kept by default; separate several with commas
+    /// Also delete these kinds of old records; separate several with commas
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    #[arg(hide_short_help = true)]
     pub(crate) also: Vec<Also>,
-    /// Delete nothing, and only count what would be deleted and kept
+    /// Only count what would be deleted and kept
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Print the report as one JSON object

@@ -1,6 +1,10 @@
 //! `leaselock completions` and `leaselock man`, generated from the command line's definition.
 
-use clap::CommandFactory;
+use std::io;
+
+use clap::{Command, CommandFactory};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
 
 use crate::args::{Cli, CompletionsArgs, ManualArgs};
 use crate::output::exit::{self, CliError};
@@ -26,10 +30,53 @@ pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
             CliError::new(exit::USAGE, message).hint("`leaselock --help` lists all commands")
         })?;
     }
-    let mut text = Vec::new();
-    clap_mangen::Man::new(page).render(&mut text).map_err(|error| {
+    let text = render(page).map_err(|error| {
         CliError::new(exit::INTERNAL, format!("cannot create the manual page: {error}"))
     })?;
     stdout::write(&text)?;
     Ok(0)
+}
+
+fn render(page: Command) -> io::Result<Vec<u8>> {
+    // clap_mangen would print no text for an option of one paragraph that `-h` leaves out.
+    let page = page.mut_args(|option| option.hide_short_help(false));
+    let man = Man::new(page.clone());
+
+    let mut text = Vec::new();
+    man.render_title(&mut text)?;
+    // Otherwise `man` would hyphenate the names of variables, and stretch the lines around them.
+    Roff::new().control("nh", []).control("ad", ["l"]).to_writer(&mut text)?;
+    man.render_name_section(&mut text)?;
+    man.render_synopsis_section(&mut text)?;
+    man.render_description_section(&mut text)?;
+    man.render_options_section(&mut text)?;
+    if page.has_subcommands() {
+        man.render_subcommands_section(&mut text)?;
+    }
+    if let Some(end_of_help) = page.get_after_long_help() {
+        sections(&end_of_help.to_string()).to_writer(&mut text)?;
+    }
+    if page.get_version().is_some() {
+        man.render_version_section(&mut text)?;
+    }
+    Ok(text)
+}
+
+/// Makes a section of each heading in the text that follows the options. clap_mangen would put all
+/// of it under "EXTRA", where `man` breaks the lines of its tables.
+fn sections(text: &str) -> Roff {
+    let mut roff = Roff::new();
+    for line in text.lines() {
+        match line.strip_suffix(':') {
+            Some(heading) if !line.starts_with(' ') => {
+                roff.control("SH", [heading.to_uppercase().as_str()]);
+                // The lines are already filled and indented for 80 columns.
+                roff.control("nf", []).control("in", ["0"]);
+            }
+            _ => {
+                roff.text([roman(line)]);
+            }
+        }
+    }
+    roff
 }

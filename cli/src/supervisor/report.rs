@@ -1,7 +1,7 @@
 //! The summary of a `run` or `elect`, which `--json` prints at the end.
 //!
 //! It goes to stderr, because stdout belongs to the child. Scripts depend on its keys and on the
-//! names of the outcomes, which `leaselock run --help` lists.
+//! names of the outcomes, which `docs/reference/json.md` lists.
 
 use std::time::Duration;
 

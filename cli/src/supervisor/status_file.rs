@@ -190,7 +190,7 @@ impl StatusFile {
         }
     }
 
-    /// The JSON that the child reads, whose keys `leaselock run --help` promises to scripts. The
+    /// The JSON that the child reads, whose keys `docs/reference/json.md` promises to scripts. The
     /// `boot_*` times are seconds on the boot clock, which all processes of the host share and
     /// nobody can set.
     fn contents(&self, status: &LeaseStatus, deadlines: SignalDeadlines) -> Value {

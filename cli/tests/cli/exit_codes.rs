@@ -193,7 +193,7 @@ fn missing_cmd_is_127_and_a_plain_file_126() {
 #[test]
 fn help_has_all_exit_codes() {
     let sandbox = Sandbox::new();
-    for arguments in [&["--help"][..], &["run", "--help"], &["run", "-h"]] {
+    for arguments in [&["--help"][..], &["run", "--help"], &["help", "run"]] {
         let output = sandbox.output(arguments);
         assert_code(&output, 0);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -201,7 +201,10 @@ fn help_has_all_exit_codes() {
             assert!(text.contains(&format!("\n  {code}")), "{code} is not in {arguments:?}");
         }
     }
-    assert_code(&sandbox.output(&["--version"]), 0);
+    for arguments in [&["--version"][..], &["run", "-V"], &["run", "-h"], &["latch", "wait", "-h"]]
+    {
+        assert_code(&sandbox.output(arguments), 0);
+    }
 }
 
 /// It may belong to a share that is not mounted. Other hosts would lock in the real one.

@@ -88,6 +88,11 @@ fn completions_and_manual_pages_know_every_command() {
     let output = sandbox.output(&["man", "latch", "wait"]);
     assert_code(&output, 0);
     assert!(stdout(&output).contains("\\-\\-needed"), "{}", stdout(&output));
+    // What `-h` leaves out is in the manual.
+    let page = stdout(&sandbox.output(&["man", "run"]));
+    for text in ["Exit with N instead of 75", "Fail if no store is set", ".SH \"EXIT CODES\""] {
+        assert!(page.contains(text), "{text} is not in {page}");
+    }
     let output = sandbox.output(&["man", "latch", "weight"]);
     assert_code(&output, 64);
     assert!(stderr(&output).contains("latch weight"), "{}", stderr(&output));
