@@ -249,6 +249,8 @@ def main(titles):
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
             PYICEBERG_CATALOG__DEFAULT__S3__ENDPOINT=endpoint,
+            # Otherwise PyIceberg would ask Amazon for the region of the bucket.
+            PYICEBERG_CATALOG__DEFAULT__S3__REGION=settings["aws_region"],
             PYTHONWARNINGS="ignore:Consolidated metadata",
             RUNTIME__DLTHUB_TELEMETRY="false",
         )
@@ -268,7 +270,8 @@ def main(titles):
 
 if __name__ == "__main__":
     if sys.argv[2] == "--packages":
-        # Each recipe begins with "# pip install PACKAGE…".
-        print(*sorted({name for title in sys.argv[3:] for name in shlex.split(RECIPES[title][0].split("\n")[0][1:])[2:]}))
+        # Each recipe begins with "# pip install PACKAGE…", also those for the shell that tests/interop/runners.py runs.
+        pins = [re.search(rf"^###? {title}\b.*?^# pip install (.*?)$", PAGE, re.S | re.M)[1] for title in sys.argv[3:]]
+        print(*sorted({name for line in pins for name in shlex.split(line)}))
     else:
         main(sys.argv[2:])

@@ -189,8 +189,9 @@ class Terraform(Site):
     def resources_after_an_apply_beside(self, deletion):
         self.second.run(self.program, "workspace", "new", "staging")
         relay = SlowDeletion()
-        command = [self.program if word == "terraform" else word for word in deletion]
-        delete = self.first.start(*command, AWS_ENDPOINT_URL_S3=relay.url)
+        # Only Terraform goes through the relay.
+        at, relayed = deletion.index("terraform"), ["env", f"AWS_ENDPOINT_URL_S3={relay.url}", self.program]
+        delete = self.first.start(*deletion[:at], *relayed, *deletion[at + 1 :])
         delete.runs_until("the deletion of the state", relay.has_arrived.is_set)
         apply = self.second.start(self.recipe, "-auto-approve")
         wait_for("the wait or the end of the apply", lambda: "held by" in apply.output() or apply.poll() is not None)
