@@ -13,7 +13,7 @@
 #   benches/run.sh --competitor redis --competitor leaselock:file
 #                                     some competitors, by their names in benches/peers/competitor.rs
 #   benches/run.sh --dates exact      the distant stores keep the emulator's dates, instead of their cloud's; a trial
-#   benches/run.sh --report           the report again, from docs/benchmarks/results.json
+#   benches/run.sh --report           the report again, from docs/internals/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
 #   benches/run.sh speed --help       the same for steady traffic and slow requests
 #   benches/run.sh node               the Node.js package beside its peers; benches/node/run.sh has the options
@@ -31,7 +31,7 @@ die() {
 
 report_only=0
 before=
-docs=docs
+docs=docs/internals
 options=()
 dates=()
 scenarios=()
@@ -65,7 +65,7 @@ for scenario in "${scenarios[@]}"; do
 done
 
 mkdir -p target/benches "$docs/benchmarks"
-[[ $docs == docs ]] || cp docs/internals/performance.md "$docs/"
+[[ $docs == docs/internals ]] || cp docs/internals/performance.md "$docs/"
 work=$(mktemp -d "$PWD/target/benches/work.XXXXXX")
 # The user of PostgreSQL needs access.
 chmod 755 "$work"
@@ -137,4 +137,4 @@ PEERS_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
 
 "$peers" measure --to "$docs/benchmarks/results.json" "${options[@]}"
 "$peers" report "$docs/benchmarks/results.json" "$docs"
-echo "benches: $docs/internals/performance.md"
+echo "benches: $docs/performance.md"

@@ -36,7 +36,7 @@ peers measure --to FILE [--quick] [--only SCENARIO]… [--competitor NAME[:STORE
 peers measure --to FILE --update SCENARIO
     measures one scenario, and replaces its results in FILE
 peers report FILE DIRECTORY
-    prints the tables, updates them in DIRECTORY/PERFORMANCE.md, and writes DIRECTORY/benchmarks/*.svg
+    prints the tables, updates them in DIRECTORY/performance.md, and writes DIRECTORY/benchmarks/*.svg
 peers worker NAME[:STORE] TTL-IN-MILLISECONDS
     runs one of the processes that `measure` starts";
 

@@ -105,7 +105,7 @@ pub fn draw(summary: &Summary<'_>, directory: &Path) -> Result<Vec<Chart>> {
         "Median time from killing the holder to the next holder, in ms (less is better)",
         &[
             "Leases last 3 s, or 4 s in ZooKeeper. PostgreSQL sees that the connection has ended.",
-            "A newcomer does not wait beforehand, but calls try_acquire in a loop after the kill.",
+            "A newcomer is a leaselock that does not wait, but calls try_acquire in a loop after the kill.",
         ],
         Best::Lowest,
         medians("takeover", "from the kill"),

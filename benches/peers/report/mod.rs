@@ -17,7 +17,7 @@ use summary::Summary;
 const BEGIN: &str = "<!-- benches/run.sh writes from here -->";
 const END: &str = "<!-- benches/run.sh writes up to here -->";
 
-/// Prints the tables, replaces the text between the marks in `PERFORMANCE.md`, and draws the charts below
+/// Prints the tables, replaces the text between the marks in `performance.md`, and draws the charts below
 /// `directory`.
 pub fn write(results: &Results, directory: &Path) -> Result<()> {
     let summary = Summary { results };
@@ -28,7 +28,7 @@ pub fn write(results: &Results, directory: &Path) -> Result<()> {
     parts.extend(tables);
     parts.push(prose::links(&charts));
     parts.extend(prose::failures(results));
-    let path = directory.join("PERFORMANCE.md");
+    let path = directory.join("performance.md");
     let page = std::fs::read_to_string(&path)?;
     let page = replace_between_marks(&page, &parts.join("\n"))
         .with_context(|| format!("{} lacks the comments `{BEGIN}` and `{END}`", path.display()))?;

@@ -128,7 +128,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
         Kind::Leaselock => "leaselock",
         Kind::Fair => "leaselock (fair)",
         Kind::OneMachine => "leaselock (one host)",
-        Kind::Newcomer => "leaselock (newcomer)",
+        Kind::Newcomer => "newcomer",
         Kind::Before => "leaselock before",
         Kind::Naive => "create/delete",
         Kind::Baton => "baton",

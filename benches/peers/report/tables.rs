@@ -44,7 +44,7 @@ const COMPETITORS: &[&str] = &[
      falls to 1/8 if one gets it every time.",
     "leaselock has its default settings, and each of its processes acts as if it had a host of \
      its own, so a waiter learns of a release by asking the store. Only in the last rows, marked \
-     *one host*, does a release [wake the waiters](GUIDE.md#many-processes-on-one-host).",
+     *one host*, does a release [wake the waiters](../operate/crowds.md#many-processes-on-one-host).",
     "*Hand-off* is the time from a release until a waiting process has the lock. In this \
      measurement, the holder keeps the lock for about 200 ms before it releases it. The table \
      gives the median, and the longest time in brackets. For leaselock, Redis and Redlock (a \
@@ -231,7 +231,7 @@ const HELD: &[&str] =
     &["Here one process holds 10,000 locks. A cell gives the bytes of memory that each lock \
      takes, and in brackets the requests per second that are needed to keep all the locks. In \
      the row *leases*, each lock is renewed separately. In the row *session*, all locks share \
-     one lease, called a [session](explanation/glossary.md#session), so a single renewal serves \
+     one lease, called a [session](../tools/sessions.md), so a single renewal serves \
      them all."];
 
 fn held(summary: &Summary<'_>) -> Table {
