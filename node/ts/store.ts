@@ -80,7 +80,8 @@ export class Store implements AsyncDisposable {
 
   /**
    * A lock with `limit` permits in all, of which each acquisition takes `permits`, by default one. So with a limit of
-   * 4, at most four jobs run together. All processes must pass the same limit, or they get the code "LimitMismatch".
+   * 4, at most four jobs run together. All processes must pass the same limit, or one that the semaphore had before a
+   * `leaselock resize`. Otherwise they get the code "LimitMismatch".
    */
   semaphore(name: string, limit: number, options?: LockOptions & { permits?: number | undefined }): Lock {
     checkName(name, "the name of semaphore()");

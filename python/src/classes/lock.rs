@@ -369,8 +369,8 @@ impl Lock {
     }
 
     /// Changes the limit of a semaphore. Current holders keep their permits.
-    /// After this call, all processes must pass the new limit to
-    /// `Store.semaphore`.
+    /// Processes that still pass one of the last eight limits to
+    /// `Store.semaphore` work under the new one, with a warning.
     fn resize(&self, py: Python<'_>, limit: u32) -> PyResult<Call> {
         let &LockKind::Semaphore { limit: old_limit } = self.spec.kind() else {
             return Err(PyTypeError::new_err("resize() needs a semaphore"));

@@ -194,7 +194,8 @@ impl Store {
     /// A lock that several processes can hold at a time. It has `limit` permits
     /// in all, and the argument `permits` says how many of them you take. For
     /// example, with a limit of 4 and one permit each, at most four jobs run
-    /// together. All processes that use this name must pass the same limit.
+    /// together. All processes that use this name must pass the same limit,
+    /// or one that it had before a `Lock.resize`.
     /// `Store.lock` explains the other options.
     #[pyo3(
         signature = (name, limit, **options),
