@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds the documents into a site in target/site, with mdBook.
+"""Builds the documents into a site in target/site, with mdBook and rustdoc.
 
 The pages link to each other, and to examples and recipes, by their paths in the repository. mdBook
 only publishes one folder, so this first copies the pages and all that they link to into a folder with
@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 from markdown_blocks import ROOT, pages_for_users
@@ -19,6 +20,8 @@ from markdown_blocks import ROOT, pages_for_users
 CONTENTS = ROOT / "docs/README.md"
 BOOK = ROOT / "target/book"
 SOURCES = BOOK / "src"
+SITE = ROOT / "target/site"
+RUST_PAGE = "docs/reference/rust.md"
 
 SETTINGS = """\
 [book]
@@ -38,6 +41,22 @@ no-section-label = true
 smart-punctuation = false
 # The playground does not have this crate.
 playground.runnable = false
+additional-css = ["site.css"]
+additional-js = ["site.js"]
+
+[output.html.search]
+# By default a section is found if it has any word of the query, and the most common words decide the order.
+use-boolean-and = true
+
+# A user who searches wants the pages for users, which these long ones would crowd out.
+[output.html.search.chapter]
+"docs/internals" = { enable = false }
+"docs/internals/performance.md" = { enable = true }
+"ARCHITECTURE.md" = { enable = false }
+"CHANGELOG.md" = { enable = false }
+"CONTRIBUTING.md" = { enable = false }
+"localstack" = { enable = false }
+"verify" = { enable = false }
 """
 
 
@@ -78,6 +97,17 @@ def publish(path):
     (copy / "index.html").write_text(f"<!doctype html><title>{path.name}</title><ul>{items}</ul>")
 
 
+def build_rustdoc():
+    """Documents the library with the features that docs.rs uses, and returns the folder of the result."""
+    manifest = tomllib.loads((ROOT / "Cargo.toml").read_text())
+    features = ",".join(manifest["package"]["metadata"]["docs"]["rs"]["features"])
+    # A folder of its own, because target/doc may also have the crates that only serve our tests.
+    build = ROOT / "target/site-rustdoc"
+    command = ["cargo", "doc", "-q", "--locked", "--no-deps", "-p", "leaselock", "--features", features]
+    subprocess.run([*command, "--target-dir", build], cwd=ROOT, check=True)
+    return build / "doc"
+
+
 def main():
     summary, pages = table_of_contents()
     linked = {path for page in pages for path in linked_files(page)}
@@ -90,7 +120,13 @@ def main():
         publish(path)
     (SOURCES / "SUMMARY.md").write_text(summary)
     (BOOK / "book.toml").write_text(SETTINGS)
+    for name in ["site.css", "site.js"]:
+        shutil.copy(Path(__file__).with_name(name), BOOK)
+    # The repository has no rustdoc, so only the site's copy of the page can link to it.
+    with (SOURCES / RUST_PAGE).open("a") as page:
+        page.write("\n**[Read it on this site.](../../rustdoc/leaselock/index.html)**\n")
     subprocess.run(["mdbook", "build", BOOK], check=True)
+    shutil.copytree(build_rustdoc(), SITE / "rustdoc")
     print(f"the site is in {Path('target/site/index.html')}")
 
 
