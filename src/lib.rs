@@ -21,8 +21,8 @@
 //! 5. **A [fence](fencing) refuses the writes of earlier holders** once a newer one has claimed the
 //!    object, if all its writers use a fence and nobody deletes it.
 //!
-//! All processes must use one bucket, with atomic and durable conditional writes, through one
-//! endpoint. `docs/concepts/guarantees.md` and `docs/reference/bounds.md` have all conditions.
+//! All processes must reach one bucket, never a copy, and its conditional writes must be atomic and
+//! durable. `docs/concepts/guarantees.md` and `docs/reference/bounds.md` have all conditions.
 //!
 //! # Example
 //!

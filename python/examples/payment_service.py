@@ -71,8 +71,8 @@ async def charge(key: str, payment: Payment, *, guard: leaselock.Run) -> Receipt
         # The key is the same in every attempt, and `guard.token` is not.
         headers={"Idempotency-Key": guard.key},
     )
-    # 409 says that an earlier attempt is still under way, and 429 that the provider is
-    # busy. If we reported these as refusals, the client would pay under a new key.
+    # 408 is a timeout, 409 an earlier attempt that is under way, and 429 a busy
+    # provider. If we reported these as refusals, the client would pay under a new key.
     if answer.is_client_error and answer.status_code not in (408, 409, 429):
         # An exception records no success, so the client can try another card.
         raise HTTPException(402, f"the provider refused the payment: {answer.text}")

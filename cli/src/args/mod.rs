@@ -330,9 +330,9 @@ pub(crate) enum Command {
     Check(CheckArgs),
     /// Take a lock away from its holder, such as a job that hangs
     ///
-    /// The holder notices at its next renewal, and stops. So that two jobs never overlap, the lock
-    /// stays busy until it has stopped or its lease expires. But a lock from `acquire` that was
-    /// never renewed is free at once, and nothing stops its holder's work.
+    /// The holder notices at its next renewal, and stops. To keep the next job from starting beside
+    /// it, the lock stays busy until it has stopped or its lease expires. But a lock from `acquire`
+    /// that was never renewed is free at once, and nothing stops its holder's work.
     ///
     /// In a terminal, `break` asks you to confirm. A script needs --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
