@@ -28,8 +28,11 @@ if [[ $# == 0 ]]; then
         $(python3 tests/recipes.py ../docs --packages $small))
 fi
 for recipe in "$@"; do
-    # shellcheck disable=SC2046
-    (install_newer_python; from_pypi "recipes/$recipe" $(python3 tests/recipes.py ../docs --packages "$recipe"))
+    (
+        [[ $recipe != Icechunk && $recipe != Zarr ]] || install_newer_python
+        # shellcheck disable=SC2046
+        from_pypi "recipes/$recipe" $(python3 tests/recipes.py ../docs --packages "$recipe")
+    )
 done
 
 [[ -z $only ]] || exit 0

@@ -68,8 +68,20 @@ class Forward(BaseHTTPRequestHandler):
     # With it, the handler answers boto's "Expect: 100-continue".
     protocol_version = "HTTP/1.1"
 
+    def read_body(self):
+        if "Transfer-Encoding" not in self.headers:
+            return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        # pyarrow uploads in chunks.
+        del self.headers["Transfer-Encoding"]
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size)
+            self.rfile.readline()
+        self.rfile.readline()
+        return body
+
     def forward(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = self.read_body()
         self.server.on_request(self.command, self.path)
         del self.headers["Expect"]
         emulator = http.client.HTTPConnection(self.server.emulator)
@@ -168,7 +180,8 @@ class Scenes:
         def outcome(code, table, other_column, is_naive=False):
             slow = {"orders": polars.DataFrame({"id": [1], "price": [10]})}
             fast = {"orders": polars.DataFrame({"id": [2], other_column: [20]})}
-            errors = self.overtake(code, f"/{table}/", slow, fast, is_naive=is_naive)
+            # Until its commit, a job still notices that the table has appeared.
+            errors = self.overtake(code, f"/{table}/_delta_log/", slow, fast, is_naive=is_naive)
             rows = polars.read_delta(f"{self.lake}/{table}").sort("id").rows()
             return [error and str(error).split(":")[0] for error in errors], rows
 

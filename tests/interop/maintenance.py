@@ -42,6 +42,8 @@ class Format:
 
     paused_job = "write"
     whole = (1, 2)
+    #: How the report of the job `read` begins after the collision.
+    damaged = "damaged"
     #: The function of the recipe that runs each job.
     functions = {"write": "append", "maintain": "maintain"}
 
@@ -136,35 +138,45 @@ class Icechunk(Format):
 
 
 class IcechunkRollback(Icechunk):
-    """A job rolls back a wrong first row, while a writer is about to commit the second row with a rebase."""
+    """A job rolls back the wrong value 9, while a writer is about to commit the cell beside it with a rebase.
 
-    #: The rollback comes last, and removes the second row too. Of that, only the fill value remains.
-    whole = (0, 1)
+    The writer's copy of their chunk still has the 9. No remaining commit has written that chunk, so nothing conflicts.
+    """
+
+    #: The rollback comes last, so it removes the writer's value too.
+    whole = (1,)
+    damaged = "damaged (1, 2, 9)"
     functions = {"write": "append", "maintain": "rewrite"}
-    WRONG = 9
 
     def create(self):
         import zarr
 
-        super().create()
         repository = self.repository()
-        repository.create_tag("good", repository.lookup_branch("main"))
         session = repository.writable_session("main")
-        zarr.open_array(session.store, path="ids")[0] = self.WRONG
-        session.commit("wrong row")
+        zarr.create_array(session.store, name="ids", shape=4, chunks=(2,), dtype="int64")[0] = 1
+        repository.create_tag("good", session.commit("first value"))
+        session = repository.writable_session("main")
+        zarr.open_array(session.store, path="ids")[2] = 9
+        session.commit("wrong value")
 
     def write(self):
         import icechunk
         import zarr
 
         session = self.repository().writable_session("main")
-        zarr.open_array(session.store, path="ids")[1] = 2
+        zarr.open_array(session.store, path="ids")[3] = 2
         pause()
-        session.commit("second row", rebase_with=icechunk.ConflictDetector())
+        session.commit("next value", rebase_with=icechunk.ConflictDetector())
 
     def maintain(self):
         repository = self.repository()
         repository.reset_branch("main", repository.lookup_tag("good"))
+
+    def read(self):
+        import zarr
+
+        cells = zarr.open_array(self.repository().readonly_session("main").store, path="ids", mode="r")[:]
+        return [value for value in cells.tolist() if value]
 
 
 class DuckLake(Format):
@@ -331,14 +343,14 @@ def without_a_lock(name, folder):
     with Scene(name, "no lock", folder) as scene:
         scene.expect(scene.start_other(), "done")
         scene.resume("done")
-        scene.expect_table("damaged", "without a lock")
+        scene.expect_table(FORMATS[name].damaged, "without a lock")
 
 
 def beside_a_rollback_that_shares_the_lock(name, folder):
     with Scene(name, "all shared", folder) as scene:
         scene.expect(scene.start_other(), "done")
         scene.resume("done")
-        scene.expect_table(f"damaged (2, {IcechunkRollback.WRONG})", "if the rollback shares the lock")
+        scene.expect_table(FORMATS[name].damaged, "if the rollback shares the lock")
 
 
 def beside_a_slow_job(name, folder):
@@ -355,7 +367,7 @@ def beside_a_frozen_job_without_the_history(name, folder):
         scene.paused.send_signal(signal.SIGSTOP)
         scene.expect(scene.start_other(), "done")
         scene.resume("lost")
-        scene.expect_table("damaged", "beside a frozen job, if the history is ignored")
+        scene.expect_table(FORMATS[name].damaged, "beside a frozen job, if the history is ignored")
 
 
 def beside_a_frozen_writer(name, folder):
