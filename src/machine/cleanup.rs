@@ -132,6 +132,12 @@ impl Cleanups {
         self.cleanups.iter().any(clears)
     }
 
+    /// Whether the cleanup of `id` has an entry to remove from `record`. If others have admitted its
+    /// ticket, that entry has another id.
+    pub(super) fn has_entry_in(&self, id: HolderId, record: &Record) -> bool {
+        self.cleanups.iter().any(|cleanup| cleanup.id == id && cleanup.entry_in(record).is_some())
+    }
+
     /// Adds the removals to `batch`. Returns whether a cleanup needs a read instead.
     pub(super) fn add_to_batch(
         &self,

@@ -831,7 +831,9 @@ impl RecordMachine {
     /// a contender, which can wait to be admitted, and for a record without a queue.
     fn writer_of(&self, write: &PendingWrite) -> Option<Writer> {
         let record = self.snapshot.record().filter(|record| record.kind.has_queue())?;
-        let has_entry = |(id, _): &(HolderId, Mutation)| record.entry(*id).is_some();
+        let has_entry = |&(id, _): &(HolderId, Mutation)| {
+            record.entry(id).is_some() || self.cleanups.has_entry_in(id, record)
+        };
         match write.source {
             WriteSource::Update if self.updates.may_take_priority() => Some(Writer::Operator),
             WriteSource::Update => None,

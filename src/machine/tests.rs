@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::LossReason;
+use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::testing::{
     OWN_SESSION, START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token,
     unavailable, version,
@@ -701,6 +702,26 @@ fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
     talk.respond(Response::TicketClosed(ticket.id, true));
     talk.expect_no_action();
     assert!(!talk.machine.has_unflushed_writes());
+}
+
+#[test]
+fn waiter_that_gives_up_while_it_is_admitted_takes_priority_if_its_cleanup_keeps_losing() {
+    let waiter = FirstWaiter::new(Mode::Shared, &[]);
+    let admission = waiter.record_after_admission(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
+    talk.expect_closing(&ticket);
+    talk.respond(Response::Tickets(Ok(listed(&[]))));
+    // This write only removes the waiter's sign, because it does not know of the admission yet.
+    talk.expect_write_and_refuse(&admission);
+
+    for _ in 0..MAX_CONFLICTS {
+        talk.expect_write_and_refuse(&admission);
+    }
+
+    let actions: Vec<_> = std::iter::from_fn(|| talk.next_action()).collect();
+    assert!(actions.iter().any(|it| matches!(it, Action::OpenTicket(new) if new.has_priority())));
 }
 
 #[test]

@@ -23,7 +23,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop. 68,028,245: the
 /// checker overlooked a process that waits for another's check of the store. 68,073,284: a break gave
 /// up while its priority ticket waited for that check. 68,081,509: a lost request passed for proof that updates
-/// create no objects, so an ended ticket was deleted, and a late renewal brought it back.
+/// create no objects, so an ended ticket was deleted, and a late renewal brought it back. 69,043,286: the removal of
+/// an admitted waiter that had left lost every race, and held up the later calls of its process.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -49,6 +50,7 @@ const REGRESSIONS: &[u64] = &[
     68_028_245,
     68_073_284,
     68_081_509,
+    69_043_286,
     63_011_619,
     63_003_991,
     63_013_944,
