@@ -21,9 +21,10 @@ pub(crate) struct EachArgs {
     #[arg(short = '0', long)]
     pub(crate) null: bool,
 
-    /// Try an item up to N times [default: once per call]
+    /// Give an item up after N attempts, over all calls
     ///
-    /// Attempts count if they fail, crash or are interrupted, on any host and in earlier calls too.
+    /// Attempts count if they fail, crash or are interrupted, on any host. Without a limit, each
+    /// call tries a failed item once more.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
