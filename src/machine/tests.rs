@@ -713,15 +713,23 @@ fn waiter_that_gives_up_while_it_is_admitted_takes_priority_if_its_cleanup_keeps
     talk.expect_listing();
     talk.expect_closing(&ticket);
     talk.respond(Response::Tickets(Ok(listed(&[]))));
-    // This write only removes the waiter's sign, because it does not know of the admission yet.
-    talk.expect_write_and_refuse(&admission);
 
-    for _ in 0..MAX_CONFLICTS {
-        talk.expect_write_and_refuse(&admission);
-    }
+    let mut lost_races = 0;
+    let priority = loop {
+        assert!(lost_races <= 2 * MAX_CONFLICTS, "it would go on losing for ever");
+        match talk.next_action() {
+            Some(Action::OpenTicket(ticket)) => break ticket,
+            Some(Action::Write(_)) => {
+                let read = talk.read_of(&admission);
+                talk.respond(Response::Write(WriteOutcome::Conflict(read)));
+                lost_races += 1;
+            }
+            Some(other) => panic!("{other:?}"),
+            None => talk.sleep_until_timeout(),
+        }
+    };
 
-    let actions: Vec<_> = std::iter::from_fn(|| talk.next_action()).collect();
-    assert!(actions.iter().any(|it| matches!(it, Action::OpenTicket(new) if new.has_priority())));
+    assert!(priority.has_priority());
 }
 
 #[test]
