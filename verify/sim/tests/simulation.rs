@@ -24,7 +24,8 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// checker overlooked a process that waits for another's check of the store. 68,073,284: a break gave
 /// up while its priority ticket waited for that check. 68,081,509: a lost request passed for proof that updates
 /// create no objects, so an ended ticket was deleted, and a late renewal brought it back. 69,043,286: the removal of
-/// an admitted waiter that had left lost every race, and held up the later calls of its process.
+/// an admitted waiter that had left lost every race, and held up the later calls of its process. 69,062,782:
+/// the checker overlooked an id that a call gave up during a long outage, before it succeeded under another.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -51,6 +52,7 @@ const REGRESSIONS: &[u64] = &[
     68_073_284,
     68_081_509,
     69_043_286,
+    69_062_782,
     63_011_619,
     63_003_991,
     63_013_944,

@@ -245,8 +245,12 @@ impl Checker {
         let vote =
             tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
         let ended = vote.map_or(applied, |vote| vote.sent);
-        let unending =
-            matches!(call.state, CallState::GivenUp(at) if late_until > at.min(ended) + patience);
+        let unending = match call.state {
+            CallState::GivenUp(at) => late_until > at.min(ended) + patience,
+            // It has given up this id, and has got the lock under another.
+            CallState::Acquired(_) => late_until > ended + patience,
+            CallState::Pending | CallState::Dead => false,
+        };
         // A call for two locks may have lost one while it waited for the next. That entry expires,
         // too.
         let lost = call.with.is_some() && late_until > applied;
