@@ -22,7 +22,8 @@
 //! | [`prune`] | Which records may be deleted? |
 //! | [`fencing`] | May this holder write that object, and was its write applied? |
 //!
-//! `docs/internals/protocol.md` explains why the whole is safe, and lists the hazards that comments refer to.
+//! `docs/internals/protocol.md` explains why the whole is safe, and lists the hazards that comments
+//! refer to.
 
 pub mod admission;
 pub mod expiry;

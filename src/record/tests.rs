@@ -1,4 +1,5 @@
-//! Checks this folder against the test vectors that `docs/internals/protocol.md` offers to other clients.
+//! Checks this folder against the test vectors that `docs/internals/protocol.md` offers to other
+//! clients.
 
 use std::time::Duration;
 

@@ -9,7 +9,8 @@
 // The contender first reads the members (the *pre-vote*), and proposes a token above all that they
 // report. A member then *votes* by admitting the contender with exactly that token, unless it has
 // issued one as large. The member that two majorities share therefore gives the later holder the
-// larger token. `docs/internals/protocol.md` has the full argument, and the effect of deleted records.
+// larger token. `docs/internals/protocol.md` has the full argument, and the effect of deleted
+// records.
 //
 // - `vote` deals with one member, and `tally` counts what the members report.
 // - `round` is one attempt at a majority, and `acquire` repeats it until one is won.

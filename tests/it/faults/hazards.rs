@@ -1,4 +1,5 @@
-//! The hazards of `docs/internals/protocol.md` that need a manual clock or a store that fails on command.
+//! The hazards of `docs/internals/protocol.md` that need a manual clock or a store that fails on
+//! command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

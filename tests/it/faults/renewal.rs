@@ -272,7 +272,8 @@ async fn lease_survives(outage: Duration, seed: u64) -> bool {
     guard.is_held()
 }
 
-/// "How long the store may be down" in docs/concepts/guarantees.md promises 14 s, although the lease has 16 s left.
+/// "How long the store may be down" in docs/concepts/guarantees.md promises 14 s, although the
+/// lease has 16 s left.
 #[tokio::test]
 async fn backoff_shortens_the_outage_that_a_lease_survives() {
     // The manual clock moves in steps, which make a renewal and its retry a little late.

@@ -320,8 +320,8 @@ fn delete(state: &mut State, latch: usize) {
     state.latches[latch] = None;
     state.came.retain(|(came_to, _)| *came_to != latch);
 
-    // `docs/internals/protocol.md` promises nothing for a creation of the record that was sent before its
-    // deletion and is applied after it. So it is refused now.
+    // `docs/internals/protocol.md` promises nothing for a creation of the record that was sent
+    // before its deletion and is applied after it. So it is refused now.
     for write in std::mem::take(&mut state.in_flight) {
         if !matches!(write.request, Request::CreateRecord(folder) if folder.latch == latch) {
             state.in_flight.push(write);

@@ -1,6 +1,6 @@
 //! The checker. It sees every write that is applied and everything that users observe, and checks
-//! what `docs/internals/protocol.md` promises. It relies only on facts: the objects on the store, the status
-//! of guards, and the true time.
+//! what `docs/internals/protocol.md` promises. It relies only on facts: the objects on the store,
+//! the status of guards, and the true time.
 //!
 //! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
 

@@ -18,8 +18,8 @@ use crate::cloud::Cloud;
 use crate::options::Options;
 use crate::rng::{Draw, number, stream};
 
-/// Ratio of the fastest to the slowest clock rate. `docs/internals/protocol.md` promises safety below 1.02 /
-/// 0.9 = 1.133.
+/// Ratio of the fastest to the slowest clock rate. `docs/internals/protocol.md` promises safety
+/// below 1.02 / 0.9 = 1.133.
 const WITHIN: (Rate, Rate) = (113, 100);
 const SLOWEST: Rate = 920_000;
 const FASTEST: Rate = 1_080_000;

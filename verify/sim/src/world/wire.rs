@@ -202,8 +202,8 @@ impl World {
         let skew = self.plan.store.skew;
         let ahead = rng.up_to(skew * 2).as_micros() as i64 - skew.as_micros() as i64;
         if self.checker.is_from_before_a_deletion(&operation, sent) {
-            // `docs/internals/protocol.md` promises nothing for a create that is only a little late, after a
-            // person has deleted the record. So it is dropped.
+            // `docs/internals/protocol.md` promises nothing for a create that is only a little
+            // late, after a person has deleted the record. So it is dropped.
             self.counts.add("creates from before a deletion");
             self.note(Some(process), Kind::Lost, || format!("#{number} from before a deletion"));
             return;
