@@ -26,6 +26,7 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// create no objects, so an ended ticket was deleted, and a late renewal brought it back. 69,043,286: the removal of
 /// an admitted waiter that had left lost every race, and held up the later calls of its process. 69,062,782:
 /// the checker overlooked an id that a call gave up during a long outage, before it succeeded under another.
+/// 69,094,932: and that the ticket of a lost lease is admitted again if a person deletes the record.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -53,6 +54,7 @@ const REGRESSIONS: &[u64] = &[
     68_081_509,
     69_043_286,
     69_062_782,
+    69_094_932,
     63_011_619,
     63_003_991,
     63_013_944,

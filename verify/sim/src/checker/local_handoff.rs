@@ -182,6 +182,16 @@ impl Checker {
         }
     }
 
+    /// Whether a lost lease has left this entry's ticket to expire, and a person has then deleted the
+    /// record. Nothing shows any more that the ticket has had its turn, so others admit it again.
+    fn is_under_ticket_of_lost_lease(&self, lock: usize, acquisition: &Acquisition) -> bool {
+        let Some(ticket) = acquisition.session else { return false };
+        self.locks[lock].acquisitions.values().any(|earlier| {
+            let is_lost = earlier.handoff.as_ref().is_some_and(|handoff| handoff.lost);
+            earlier.session == Some(ticket) && is_lost && earlier.excused.is_some()
+        })
+    }
+
     /// Checks a shared lease without a holder. Its process must have handed it on or released it,
     /// unless it was lost.
     pub(super) fn check_unused(
@@ -200,7 +210,9 @@ impl Checker {
         let group = handoff.group;
         let host = &hosts[group.process];
         let gone = host.incarnation != group.incarnation || host.state != State::Running;
-        let excused = acquisition.excused.is_some() || self.is_session_over(Some(acquisition));
+        let excused = acquisition.excused.is_some()
+            || self.is_session_over(Some(acquisition))
+            || self.is_under_ticket_of_lost_lease(lock, acquisition);
         if gone
             || handoff.lost
             || excused
