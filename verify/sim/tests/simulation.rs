@@ -27,6 +27,7 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// an admitted waiter that had left lost every race, and held up the later calls of its process. 69,062,782:
 /// the checker overlooked an id that a call gave up during a long outage, before it succeeded under another.
 /// 69,094,932: and that the ticket of a lost lease is admitted again if a person deletes the record.
+/// 69,114,543: and that a forced break empties the queue even if a waiter gets the free lock before its write.
 const REGRESSIONS: &[u64] = &[
     12,
     126,
@@ -55,6 +56,7 @@ const REGRESSIONS: &[u64] = &[
     69_043_286,
     69_062_782,
     69_094_932,
+    69_114_543,
     63_011_619,
     63_003_991,
     63_013_944,

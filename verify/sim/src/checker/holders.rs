@@ -55,7 +55,10 @@ impl Checker {
         let tracked = &mut self.locks[lock];
         tracked.largest_limit = tracked.largest_limit.max(after.limit);
         let is_free = before.is_some_and(|before| before.holders.is_empty());
-        if writer.operator && is_free {
+        // A forced break that has found the lock free still empties the queue if a waiter beats it.
+        let breaks_nobody = before
+            .is_some_and(|before| before.holders == after.holders && before.breaks == after.breaks);
+        if writer.operator && (is_free || breaks_nobody) {
             tracked.emptied_until = after.queue_from;
         }
         for session in after.holders.iter().filter_map(|lease| lease.session) {
