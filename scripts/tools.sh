@@ -214,7 +214,12 @@ has_package() { # package
             python3 -c 'import ensurepip, venv' 2>/dev/null
             return
             ;;
+        fonts-dejavu-core)
+            [[ $(fc-list 'DejaVu Sans' 2>/dev/null) ]]
+            return
+            ;;
         build-essential) program=cc ;;
+        fontconfig) program=fc-list ;;
         default-jre-headless) program=java ;;
         gcc-mingw-w64-x86-64-win32) program=x86_64-w64-mingw32-gcc ;;
         openssh-server) program=sshd ;;
