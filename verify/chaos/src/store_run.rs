@@ -91,7 +91,8 @@ struct Run {
     /// Whether the wrapper is killed or frozen.
     wrapper_down: bool,
     watchdog_down: bool,
-    /// Whether both were down at the same time.
+    worker_down: bool,
+    /// Whether both guards were down at the same time.
     unguarded: bool,
     disturbed: bool,
     /// Whether a fault is in progress or cannot be undone.
@@ -182,6 +183,7 @@ impl StoreRun {
             worker: None,
             wrapper_down: false,
             watchdog_down: false,
+            worker_down: false,
             unguarded: false,
             disturbed: false,
             targeted: false,
@@ -282,6 +284,7 @@ impl StoreRun {
         // The promise of a guarded run ends no later than the first signal.
         run.wrapper_down |= wrapper;
         run.watchdog_down |= watchdog;
+        run.worker_down |= worker;
         run.unguarded |= run.wrapper_down && run.watchdog_down;
         if fault.is_freeze() && wrapper {
             self.frozen_wrappers.fetch_add(1, Ordering::SeqCst);
@@ -310,7 +313,10 @@ impl StoreRun {
             let Some(run) = runs.get(&user) else { return false };
             let guards =
                 [run.watchdog.as_ref(), Some(&run.wrapper)].map(|guard| guard.filter(|_| all));
-            let processes = guards.into_iter().chain([run.worker.as_ref()]).flatten();
+            // If we have not frozen the worker, its watchdog may have paused it. Continuing it would
+            // let it work beside its successor, by our doing, until the watchdog pauses it again.
+            let worker = run.worker.as_ref().filter(|_| run.worker_down);
+            let processes = guards.into_iter().chain([worker]).flatten();
             processes.filter(|process| process.signal(Signal::CONT)).count() > 0
         };
         if worker_first && resume(false) {
@@ -319,7 +325,8 @@ impl StoreRun {
         resume(true);
         if let Some(run) = self.runs().get_mut(&user) {
             self.frozen_wrappers.fetch_sub(usize::from(run.wrapper_down), Ordering::SeqCst);
-            (run.wrapper_down, run.watchdog_down, run.targeted) = (false, false, false);
+            (run.wrapper_down, run.watchdog_down, run.worker_down) = (false, false, false);
+            run.targeted = false;
         }
     }
 
