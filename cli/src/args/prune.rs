@@ -16,7 +16,7 @@ pub(crate) struct PruneArgs {
     /// Without it, `prune` also deletes what dead processes have left in the folder .leaselock/.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// How long a name must be unused, 1h or more
+    /// Least time since the last use, from 1h
     #[arg(long, value_name = "DUR", default_value = "30d", value_parser = age)]
     pub(crate) older_than: Duration,
     /// Also delete these kinds of old records; separate several with commas
