@@ -9,6 +9,8 @@ import re
 import runpy
 import shutil
 import signal
+import socket
+import socketserver
 import subprocess
 import sys
 import tempfile
@@ -50,6 +52,39 @@ def lives(process):
     with contextlib.suppress(psutil.NoSuchProcess):
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     return False
+
+
+class Relay(socketserver.ThreadingTCPServer):
+    """Passes connections on to MinIO, and notes them in `connections`. The caller runs `serve_forever`."""
+
+    daemon_threads = True
+    request_queue_size = 256
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), RelayedConnection)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.connections = []
+
+    def before_sending(self, data):
+        """Gets each piece that a client has sent. MinIO sees it only when this returns."""
+
+
+class RelayedConnection(socketserver.BaseRequestHandler):
+    def handle(self):
+        self.server.connections.append(self.client_address)
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(ENDPOINT).port)) as store:
+            for side in (store, self.request):
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
+            while data := self.request.recv(65536):
+                self.server.before_sending(data)
+                store.sendall(data)
+
+    def pass_answers(self, store):
+        with contextlib.suppress(OSError):
+            while data := store.recv(65536):
+                self.request.sendall(data)
+            self.request.shutdown(socket.SHUT_RDWR)
 
 
 class Job(subprocess.Popen):

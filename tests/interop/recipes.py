@@ -10,18 +10,15 @@ import json
 import os
 import re
 import signal
-import socket
-import socketserver
 import sqlite3
 import sys
 import threading
 import time
 import uuid
 from datetime import datetime
-from urllib.parse import urlsplit
 
 import psutil
-from hosts import ENDPOINT, ROOT, Job, TwoHosts, expect, lines, lives, main, wait_for
+from hosts import ENDPOINT, ROOT, Job, Relay, TwoHosts, expect, lines, lives, main, wait_for
 
 RECIPES = ROOT / "docs/recipes"
 PAGE = (ROOT / "docs/tasks/programs.md").read_text()
@@ -112,33 +109,18 @@ resource "terraform_data" "slow" {
 """
 
 
-class SlowDeletion(socketserver.ThreadingTCPServer):
-    """Passes requests on to MinIO, but holds the deletion of a state back until `may_pass` is set."""
-
-    daemon_threads = True
+class SlowDeletion(Relay):
+    """Holds the deletion of a state back until `may_pass` is set."""
 
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), RelayedConnection)
+        super().__init__()
         self.has_arrived, self.may_pass = threading.Event(), threading.Event()
-        self.url = f"http://127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-
-class RelayedConnection(socketserver.BaseRequestHandler):
-    def handle(self):
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(ENDPOINT).port)) as store:
-            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
-            while data := self.request.recv(65536):
-                if re.match(rb"DELETE \S*/state[? ]", data):
-                    self.server.has_arrived.set()
-                    self.server.may_pass.wait()
-                store.sendall(data)
-
-    def pass_answers(self, store):
-        with contextlib.suppress(OSError):
-            while data := store.recv(65536):
-                self.request.sendall(data)
-            self.request.shutdown(socket.SHUT_RDWR)
+    def before_sending(self, data):
+        if re.match(rb"DELETE \S*/state[? ]", data):
+            self.has_arrived.set()
+            self.may_pass.wait()
 
 
 class Terraform(Site):

@@ -13,16 +13,14 @@ import re
 import shutil
 import signal
 import socket
-import socketserver
 import threading
 import time
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import urlsplit
 
 import psutil
 
-from hosts import ENDPOINT, LEASELOCK, MINIO, ROOT, TwoHosts, expect, lines, main, wait_for
+from hosts import ENDPOINT, LEASELOCK, MINIO, ROOT, Relay, TwoHosts, expect, lines, main, wait_for
 
 PAGES = "".join((ROOT / "docs" / name).read_text() for name in ["tasks/functions.md", "tools/each.md"])
 #: The code below each heading that has some.
@@ -51,33 +49,13 @@ async def fetch_orders(day):
 '''
 
 
-class Relay(socketserver.ThreadingTCPServer):
-    """Passes connections on to MinIO and counts them. It delays what a client sends by `delay` seconds."""
+class SlowRelay(Relay):
+    """Delays what a client sends by `delay` seconds."""
 
-    daemon_threads = True
-    request_queue_size = 256
+    delay = 0
 
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), RelayedConnection)
-        self.connections, self.delay = [], 0
-
-
-class RelayedConnection(socketserver.BaseRequestHandler):
-    def handle(self):
-        self.server.connections.append(self.client_address)
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(ENDPOINT).port)) as store:
-            for side in (store, self.request):
-                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
-            while data := self.request.recv(65536):
-                time.sleep(self.server.delay)
-                store.sendall(data)
-
-    def pass_answers(self, store):
-        with contextlib.suppress(OSError):
-            while data := store.recv(65536):
-                self.request.sendall(data)
-            self.request.shutdown(socket.SHUT_RDWR)
+    def before_sending(self, data):
+        time.sleep(self.delay)
 
 
 class JsonHandler(BaseHTTPRequestHandler):
@@ -115,12 +93,12 @@ class Runtime(TwoHosts):
         (self.project / "shop.py").write_text(SHOP)
         (self.project / "example.py").write_text(EXAMPLES[self.title].replace("s3://lake", f"s3://{self.bucket}"))
 
-        self.relay = self.serve(Relay())
+        self.relay = self.serve(SlowRelay())
         self.export(
             PATH=f"{ROOT}/target/runtimes/bin:{self.first.env['PATH']}",
             PYTHONPATH=str(self.project),
             PYTHONUNBUFFERED="1",
-            AWS_ENDPOINT=f"http://127.0.0.1:{self.relay.server_address[1]}",
+            AWS_ENDPOINT=self.relay.url,
             # Nothing listens there, so a runtime that reports its usage or looks for a cloud reaches nobody.
             http_proxy="http://127.0.0.1:9",
             https_proxy="http://127.0.0.1:9",
