@@ -308,16 +308,20 @@ impl StoreRun {
     /// Continues the frozen processes, the guards first. With `worker_first`, the worker gets time for
     /// one piece of work before its guards continue.
     pub(crate) fn resume(&self, user: usize, worker_first: bool) {
-        let resume = |all: bool| {
+        let resume = |with_guards: bool| {
             let runs = self.runs();
             let Some(run) = runs.get(&user) else { return false };
-            let guards =
-                [run.watchdog.as_ref(), Some(&run.wrapper)].map(|guard| guard.filter(|_| all));
+            let mut processes = Vec::new();
+            if with_guards {
+                processes.extend(&run.watchdog);
+                processes.push(&run.wrapper);
+            }
             // If we have not frozen the worker, its watchdog may have paused it. Continuing it would
             // let it work beside its successor, by our doing, until the watchdog pauses it again.
-            let worker = run.worker.as_ref().filter(|_| run.worker_down);
-            let processes = guards.into_iter().chain([worker]).flatten();
-            processes.filter(|process| process.signal(Signal::CONT)).count() > 0
+            if run.worker_down {
+                processes.extend(&run.worker);
+            }
+            processes.iter().filter(|process| process.signal(Signal::CONT)).count() > 0
         };
         if worker_first && resume(false) {
             std::thread::sleep(HEAD_START);
@@ -325,7 +329,9 @@ impl StoreRun {
         resume(true);
         if let Some(run) = self.runs().get_mut(&user) {
             self.frozen_wrappers.fetch_sub(usize::from(run.wrapper_down), Ordering::SeqCst);
-            (run.wrapper_down, run.watchdog_down, run.worker_down) = (false, false, false);
+            run.wrapper_down = false;
+            run.watchdog_down = false;
+            run.worker_down = false;
             run.targeted = false;
         }
     }
