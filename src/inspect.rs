@@ -19,7 +19,8 @@ use serde::Serialize;
 use crate::protocol::admission::queue::Listing;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
-    self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, is_zero, ms, rfc3339_or_null,
+    self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, counts_for, is_zero, ms,
+    rfc3339_or_null,
 };
 pub use crate::record::{EndReason, Kind, Mode, PastHolder};
 use crate::runtime::clock::WallTime;
@@ -28,10 +29,6 @@ use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::HolderId;
 pub use crate::types::holder::Owner;
 use crate::types::token::FencingToken;
-
-/// How far a host's clock may be behind before [`LockInfo::history_since`] doubts its dates. Minutes
-/// hardly matter for the question what has happened last night.
-const HARMLESS_LAG: Duration = Duration::from_secs(5 * 60);
 
 /// The record of a lock, or of work that runs once, at the time of a read.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -97,10 +94,6 @@ pub struct LockInfo {
 pub struct ListedName {
     /// The lock's name, or the work's key.
     pub name: String,
-    /// Whether it is the key of work that runs [once](crate::Store::once). Otherwise it names a
-    /// lock, a read-write lock, a semaphore or a latch, which a listing cannot tell apart.
-    #[serde(rename = "once")]
-    pub is_once: bool,
     /// The time of the last write, by the store's clock, if the store's listings report it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub last_modified: Option<SystemTime>,
@@ -109,7 +102,7 @@ pub struct ListedName {
 impl ListedName {
     pub(crate) fn from_listed(record: ListedRecord) -> Self {
         let last_modified = record.last_modified().map(SystemTime::from);
-        Self { name: record.name, is_once: record.kind == Kind::Once, last_modified }
+        Self { name: record.name, last_modified }
     }
 }
 
@@ -123,7 +116,8 @@ pub enum LockState {
     Absent,
     /// The lock has no holder.
     Free,
-    /// The lock has a holder.
+    /// The lock has a holder. A key that is [held as a plain lock](HolderInfo::is_run) keeps its result
+    /// and its attempts meanwhile.
     Held,
     /// By the store's clock, the lease has expired: any process may take the lock over.
     Expired,
@@ -169,6 +163,10 @@ pub struct HolderInfo {
     pub mode: Mode,
     /// The number of permits of a semaphore; otherwise 1.
     pub permits: u32,
+    /// Whether it is running the work of a [key](crate::Store::once). Any other holder of a key has it
+    /// as a plain lock, which only keeps that work from running.
+    #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// The session of the lease, if there is one: a [`Session`](crate::Session), or the ticket with
     /// which the holder has waited. The session is renewed in place of the lease, so the times
     /// below are those of the acquisition.
@@ -262,9 +260,12 @@ pub struct Completed {
 
 impl LockInfo {
     /// The last hold that [went wrong](EndReason::may_be_half_done), also if others have succeeded
-    /// since.
+    /// since. Of a key, only [runs](PastHolder::is_run) count.
     pub fn last_failure(&self) -> Option<&PastHolder> {
-        self.history.iter().rfind(|hold| hold.ended.may_be_half_done())
+        let kind = self.kind?;
+        self.history
+            .iter()
+            .rfind(|hold| counts_for(kind, hold.is_run) && hold.ended.may_be_half_done())
     }
 
     /// The last hold that [succeeded](EndReason::is_success_of), also if others have failed since,
@@ -317,7 +318,9 @@ impl LockInfo {
         // Every record has a limit, but for the other kinds it says nothing.
         let limit = if record.kind == Kind::Semaphore { Some(record.limit) } else { None };
         let complete_since = match record.recent_history().first() {
-            Some(oldest) if record.history.len() >= MAX_HISTORY => Some(oldest.to.into()),
+            Some(oldest) if record.history.len() >= MAX_HISTORY => {
+                Some(oldest.stamped_at.unwrap_or(oldest.to).into())
+            }
             _ => None,
         };
 
@@ -369,7 +372,9 @@ impl LockInfo {
 
         // A result stays in the record after its retention, but the next caller runs the work
         // again.
-        if record.done.as_ref().is_some_and(|done| is_result_expired(done, evidence)) {
+        if info.state == LockState::Done
+            && record.done.as_ref().is_some_and(|done| is_result_expired(done, evidence))
+        {
             info.state = LockState::Free;
         }
         info
@@ -377,63 +382,13 @@ impl LockInfo {
 
     /// The holds in the [history](Self::history) that have ended at `since` or later.
     ///
-    /// A hold is dated by a host's clock, and one that is behind would hide its failures. So this also
-    /// returns the holds that are dated earlier, if the record shows that they may have ended since.
+    /// It goes by [the store's clock](PastHolder::to_by_store), because a host whose clock is behind
+    /// would hide its failures.
     pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
         let since = WallTime::from(since);
         // The history is in order, so all holds after the first recent one count, whatever their dates.
-        let mut first = self.history.iter().take_while(|hold| self.end_of(hold) < since).count();
-
-        // A hold with an impossible date may have ended just before whatever followed it.
-        let is_written_since = self.last_modified.is_none_or(|time| WallTime::from(time) >= since);
-        if is_written_since {
-            while first > 0 && self.is_dated_too_early(first - 1) {
-                first -= 1;
-            }
-        }
+        let first = self.history.iter().take_while(|hold| hold.ended_at() < since).count();
         &self.history[first..]
-    }
-
-    /// When `hold` has ended. Its date is corrected if the last write shows that its host is behind.
-    fn end_of(&self, hold: &PastHolder) -> WallTime {
-        let dated = WallTime::from(hold.to);
-        let behind = match (self.last_modified, self.last_date_by(&hold.owner.host)) {
-            (Some(by_store), Some(by_host)) => WallTime::from(by_store).since(by_host),
-            _ => Duration::ZERO,
-        };
-        if behind > HARMLESS_LAG { dated.plus(behind) } else { dated }
-    }
-
-    /// Whether the hold at this place in the history is dated before something that preceded it.
-    fn is_dated_too_early(&self, index: usize) -> bool {
-        let hold = &self.history[index];
-        // Tokens start from the store's time at the creation of the record, in microseconds.
-        let created = WallTime::from_micros(hold.token.get().cast_signed());
-        let earlier = self.history[..index].iter().map(|earlier| WallTime::from(earlier.to));
-        earlier.fold(created, WallTime::max).since(self.end_of(hold)) > HARMLESS_LAG
-    }
-
-    /// What the clock of `host` showed at the record's last write. `None` unless that write seems to be
-    /// its own.
-    pub(crate) fn last_date_by(&self, host: &str) -> Option<WallTime> {
-        let (owner, date) = match (self.holders.as_slice(), self.history.last()) {
-            ([holder], _) => (&holder.owner, holder.renewed_at),
-            ([], Some(last)) => {
-                let is_last_write = match last.ended {
-                    EndReason::Released | EndReason::Failed | EndReason::Interrupted => true,
-                    // Otherwise somebody has erased the result since.
-                    EndReason::Finished => self.done.is_some(),
-                    // These are written by others than the holder.
-                    _ => false,
-                };
-                if !is_last_write {
-                    return None;
-                }
-                (&last.owner, last.to)
-            }
-            _ => return None,
-        };
-        if owner.host == host { Some(date.into()) } else { None }
     }
 
     /// Adds what a `listing` of the queue shows beside `record`: the waiters, and whether the holders
@@ -507,7 +462,7 @@ impl Error {
                 format!("{name:?} may be tried again in {seconds} s: {attempts}")
             }
             [] => format!("{name:?} is busy: other callers came first"),
-            [holder] if info.kind == Some(Kind::Once) => {
+            [holder] if holder.is_run => {
                 format!("{name:?} is being run by {}", holder.owner)
             }
             [holder] => format!("{name:?} is held by {}", holder.owner),
@@ -575,6 +530,7 @@ impl HolderInfo {
             token: entry.token,
             mode: entry.mode,
             permits: entry.permits,
+            is_run: entry.is_run,
             session: entry.session,
             ttl: entry.ttl,
             renewals: entry.renewals,

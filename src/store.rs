@@ -360,9 +360,9 @@ impl Store {
     /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
     /// never started, which no error of a job would tell you.
     ///
-    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. If both
-    /// exist, the one that was used last counts. For a key, a success is a run that has finished and was
-    /// not forgotten. For a lock, it is a release that reported no trouble, so call
+    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
+    /// success is a run that has finished and was not forgotten, and never a plain hold. For a lock,
+    /// it is a release that reported no trouble, so call
     /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
     ///
     /// ```

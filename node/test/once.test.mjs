@@ -43,6 +43,21 @@ test("a failure reaches its caller, and the next attempt is told of it", async (
   assert.deepEqual(seen, ["pay/1", 2, "failed", "RangeError", null, 0]);
 });
 
+test("a lock on the name of a key holds its work back, and is neither an attempt nor a success", async () => {
+  const store = open("memory:///");
+  const pause = await store.lock("pay/1").acquire();
+  await assert.rejects(store.once("pay/1", { timeoutMs: 0 }).run(never), withCode("Busy"));
+  await pause.release();
+
+  assert.equal(await store.once("pay/1").run(({ attempt }) => attempt), 1);
+  assert.equal(await store.lock("pay/1").run(() => store.once("pay/1").inspect().then(({ done }) => done.result)), 1);
+  const { history } = await store.once("pay/1").inspect();
+  assert.deepEqual(
+    history.map(({ run }) => run),
+    [undefined, true, undefined],
+  );
+});
+
 test("a key is given up after maxAttempts, until a caller allows more", async () => {
   const store = open("memory:///");
   const once = store.once("import/1", { maxAttempts: 2 });

@@ -25,6 +25,8 @@ export interface HolderInfo {
   acquiredAt: Date;
   renewedAt: Date;
   expiresAt: Date;
+  /** True if the holder is running the work of a key. Any other holder of a key has it as a plain lock. */
+  run?: boolean;
   /** Whether the holder renews the lease in the background. */
   renewing: boolean;
   /** Whether an operator has broken the lease. */
@@ -41,6 +43,8 @@ export interface PastHolder {
   owner: Owner;
   from: Date;
   to: Date;
+  /** True if this is about the work of a key. Any other hold of a key is neither an attempt nor a success. */
+  run?: boolean;
   /** After "expired", "broken", "failed" and "interrupted", the work may be half done. */
   ended:
     | "released"

@@ -83,8 +83,8 @@ class FakeStore:
         write `with fake.make_busy(name):`, which releases it at the end of the
         block.
 
-        This works for the locks of `Store.lock`. To make anything else busy,
-        such as a semaphore or a key of `Store.once`, acquire it through
+        This works for the locks of `Store.lock` and the keys of `Store.once`.
+        To make anything else busy, such as a semaphore, acquire it through
         `other_process`.
 
         Raises `Timeout` if the lock is held already.

@@ -27,13 +27,13 @@ class Lost(Exception):
     """The lease has ended."""
 
 
-def key_of(name, kind):
+def key_of(name):
     """The key below the prefix."""
     encoded = ""
     for byte in name.encode():
         stays = byte < 128 and chr(byte) not in '"#%*<>?[\\]^`{|}~'
         encoded += chr(byte) if stays else f"%{byte:02X}"
-    return f"{encoded}.{kind}"
+    return f"{encoded}.lock"
 
 
 def session_key(key, entry):
@@ -79,7 +79,8 @@ def parse(key, body):
         record = json.loads(body)
     except ValueError:
         raise Unreadable("") from None
-    require(record, "", format=whole(1, 1), kind=text(key.rpartition(".")[2]), token=TOKEN, nonce=text("[0-9a-fA-F]{32}"))
+    kinds = "session" if key.endswith(".session") else "lock|once"
+    require(record, "", format=whole(1, 1), kind=text(kinds), token=TOKEN, nonce=text("[0-9a-fA-F]{32}"))
     require(record, "", holders=list_of(1), limit=whole(1, 1), history=list_of(16), place=lambda it: it in (None, key))
     issued = whole(0, record["token"])
 
@@ -100,7 +101,7 @@ def parse(key, body):
     if record["kind"] == "once" and record.get("attempts") is not None:
         require(record, "", attempts=whole(1, 2**32 - 1))
     if record["kind"] == "once" and (done := record.get("done")) is not None:
-        if record["holders"]:
+        if any(entry.get("run") is True for entry in record["holders"]):
             raise Unreadable("done")
         require(done, "done.", at=TIME, token=issued)
         require_owner(done, "done.")
@@ -123,6 +124,9 @@ def remove_entry(record, ended):
     entry = record["holders"].pop()
     past = {name: entry[name] for name in ("id", "token", "owner")}
     past.update({"from": entry["acquired_at"], "to": timestamp(), "ended": ended})
+    is_run = entry.get("run") is True
+    if is_run:
+        past["run"] = True
     if pending := break_of(record, entry["id"]):
         record["breaks"].remove(pending)
         past.update(by=pending.get("by"), reason=pending.get("reason"))
@@ -130,7 +134,7 @@ def remove_entry(record, ended):
             past["ended"] = "broken"
     if past["ended"] == "finished":
         record.pop("attempts", None)
-    elif record["kind"] == "once" and past["ended"] != "released":
+    elif is_run and past["ended"] != "released":
         record["attempts"] = (record.get("attempts") or 0) + 1
     record["history"] = [*record["history"], past][-16:]
     record.pop("place", None)
@@ -177,7 +181,7 @@ class Client:
 
     def try_acquire(self, name, ttl=30, kind="lock"):
         """Rule 3. Returns a lease, or None if the lock is busy or the work is done."""
-        key = key_of(name, kind)
+        key = key_of(name)
         record, version = self.read(key)
         if record is None:
             counter = int(self.latest_store_time * 1_000_000)
@@ -194,6 +198,9 @@ class Client:
         record["token"] += 1
         entry = {"id": str(uuid.uuid4()), "token": record["token"], "mode": "exclusive", "permits": 1, "renewals": 0}
         entry.update(ttl_ms=ttl * 1000, acquired_at=timestamp(), owner={"label": "minimal", "host": socket.gethostname()})
+        if kind == "once":
+            record["kind"] = "once"
+            entry["run"] = True
         record["holders"] = [{**entry, **times_of_renewal(ttl)}]
         sent = self.now()
         return Lease(self, key, entry, sent) if self.write(key, record, version) else None

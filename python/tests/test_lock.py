@@ -191,9 +191,8 @@ def test_list_finds_locks_by_prefix(store):
 def test_listings_select_by_kind_and_age(store):
     store.lock("a/lock").acquire().release()
     store.once("a/key").run(lambda: 1)
-    assert list(store.names("a/")) == ["a/lock"]
-    assert list(store.names("a/", once=True, since=86400)) == ["a/key"]
-    assert [info["name"] for info in store.list(since=86400)] == ["a/lock"]
+    assert list(store.names("a/")) == ["a/key", "a/lock"]
+    assert [info["name"] for info in store.list(since=86400)] == ["a/key", "a/lock"]
     assert [info["name"] for info in store.list_once(since=86400)] == ["a/key"]
 
     # Every write is in the past once the clock has moved on.

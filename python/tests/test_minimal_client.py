@@ -95,7 +95,7 @@ with_and_without_the_rule = pytest.mark.parametrize("has_rule", [True, False], i
 def test_keys_are_those_of_the_vectors():
     for vector in vectors("keys"):
         if "key" in vector:
-            key = minimal_client.key_of(vector["name"], vector["kind"])
+            key = minimal_client.key_of(vector["name"])
             assert f"{vector['prefix']}/{key}".lstrip("/") == vector["key"]
 
 
@@ -157,7 +157,7 @@ def test_clients_and_commands_take_turns_with_rising_tokens(world, tmp_path):
 @with_and_without_the_rule
 def test_name_with_encoded_characters_is_one_lock(world, monkeypatch, has_rule):
     if not has_rule:
-        monkeypatch.setattr(minimal_client, "key_of", lambda name, kind: f"{name}.{kind}")
+        monkeypatch.setattr(minimal_client, "key_of", lambda name: f"{name}.lock")
     name = "café/50% #1~+&"
 
     lease = world.client().try_acquire(name, TTL)
@@ -255,13 +255,13 @@ def test_command_takes_over_from_a_client_that_does_not_renew(world):
 def test_work_that_one_side_has_done_is_not_done_by_the_other(world):
     client = world.client()
     assert world.run("run", "--once", "ours", "--", "false")[0] == 1
-    assert world.record("ours.once")["attempts"] == 1
+    assert world.record("ours.lock")["attempts"] == 1
     client.try_acquire("ours", TTL, "once").finish({"receipt": 7})
-    assert "attempts" not in world.record("ours.once")
+    assert "attempts" not in world.record("ours.lock")
     assert world.run("run", "--once", "ours", "--", "false")[0] == 0
     assert leaselock.open(world.url, check=False).once("ours").run(lambda: None) == {"receipt": 7}
 
     vector = vectors("fingerprints")[2]
     assert world.run("run", "--once", "--fingerprint", vector["description"], "theirs", "--", "true")[0] == 0
     assert client.try_acquire("theirs", TTL, "once") is None
-    assert world.record("theirs.once")["done"]["fingerprint"] == hashlib.sha256(vector["digested"].encode()).hexdigest()
+    assert world.record("theirs.lock")["done"]["fingerprint"] == hashlib.sha256(vector["digested"].encode()).hexdigest()

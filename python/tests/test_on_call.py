@@ -22,9 +22,24 @@ def test_check_is_false_until_the_job_has_succeeded(store):
     assert not verdict and verdict["last_failure"]["ended"] == "failed"
 
     store.once("job").run(lambda: 7)
-    assert asyncio.run(store.check_async("job", succeeded_within=3600, once=True))["kind"] == "once"
-    assert store.check("job", succeeded_within=3600, once=True)
-    assert not store.check("job", succeeded_within=3600, once=False)
+    assert asyncio.run(store.check_async("job", succeeded_within=3600))["kind"] == "once"
+
+
+def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):
+    pause = store.lock("job").acquire()
+    with pytest.raises(leaselock.Busy):
+        store.once("job", timeout=0).run(lambda: 1)
+    pause.release()
+
+    with pytest.raises(ZeroDivisionError):
+        store.once("job").run(lambda: 1 / 0)
+    store.lock("job").acquire().release()
+    assert not store.check("job", succeeded_within=3600)
+
+    assert store.once("job", max_attempts=2).run(lambda: 2) == 2
+    pause = store.lock("job").acquire()
+    assert store.once("job").run(lambda: 3) == 2
+    pause.release()
 
 
 def test_holder_is_named_after_its_user_and_program(tmp_path):

@@ -12,7 +12,7 @@ use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
 use crate::protocol::once;
-use crate::record::{PendingBreak, Record};
+use crate::record::{Kind, PendingBreak, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -117,7 +117,10 @@ fn run_to_forget(
     record: &Record,
     expected: Option<FencingToken>,
 ) -> Result<FencingToken> {
-    if let Some(run) = record.holders.first() {
+    if record.kind != Kind::Once {
+        return Err(no_result(key, "it has never run as a key"));
+    }
+    if let Some(run) = record.run() {
         return Err(no_result(key, &format!("{} is running it", *run.owner))
             .with_hint("nothing was changed; a break stops a run that hangs"));
     }

@@ -10,7 +10,6 @@ use crate::admin::history::{self, History};
 use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
-use crate::record::Kind;
 use crate::types::error::Result;
 use crate::types::time::WallTime;
 
@@ -54,21 +53,7 @@ impl fmt::Debug for Listing {
 
 impl Listing {
     pub(crate) fn new(client: Arc<Client>, prefix: String) -> Self {
-        Self { client, selection: Selection { prefix, kind: None, since: None } }
-    }
-
-    /// Lists only locks, read-write locks, semaphores and latches. It replaces
-    /// [`only_once`](Self::only_once).
-    pub fn only_locks(mut self) -> Self {
-        self.selection.kind = Some(Kind::Lock);
-        self
-    }
-
-    /// Lists only work that runs [once](crate::Store::once). It replaces
-    /// [`only_locks`](Self::only_locks).
-    pub fn only_once(mut self) -> Self {
-        self.selection.kind = Some(Kind::Once);
-        self
+        Self { client, selection: Selection { prefix, since: None } }
     }
 
     /// Lists only the records that were written within the last `age`, and reads no others.
@@ -115,8 +100,8 @@ impl Listing {
         history::collect(self.records(), since.map(Into::into)).await
     }
 
-    /// Starts the listing, and reads no record. It runs a little ahead of its reader. A name that
-    /// belongs both to a lock and to work that runs once appears twice.
+    /// Starts the listing, and reads no record. It runs a little ahead of its reader. Only a
+    /// record tells whether its name is that of a lock, a key or another primitive.
     ///
     /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
     ///

@@ -243,8 +243,8 @@ impl Client {
         self.services.guards.new_guard(kind, state, backend)
     }
 
-    /// The kind and the backend of each guard of `name` whose lease has not ended.
-    pub(crate) fn leases_named(&self, name: &str) -> Vec<(Kind, Arc<dyn LeaseBackend>)> {
+    /// The backend of each guard of `name` whose lease has not ended.
+    pub(crate) fn leases_named(&self, name: &str) -> Vec<Arc<dyn LeaseBackend>> {
         self.services.guards.leases_named(name)
     }
 

@@ -68,8 +68,8 @@ impl GuardList {
         LockGuard::new(state, backend)
     }
 
-    /// The kind and the backend of each guard of `name` whose lease has not ended.
-    pub(super) fn leases_named(&self, name: &str) -> Vec<(Kind, Arc<dyn LeaseBackend>)> {
+    /// The backend of each guard of `name` whose lease has not ended.
+    pub(super) fn leases_named(&self, name: &str) -> Vec<Arc<dyn LeaseBackend>> {
         let mut leases = Vec::new();
         for guard in self.copy() {
             if let Some(state) = guard.state.upgrade()
@@ -77,7 +77,7 @@ impl GuardList {
                 && state.is_live()
                 && let Some(backend) = guard.backend.upgrade()
             {
-                leases.push((guard.kind, backend));
+                leases.push(backend);
             }
         }
         leases

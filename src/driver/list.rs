@@ -18,7 +18,7 @@ use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::protocol::admission::queue::{ListedTicket, Listing};
-use crate::record::{HolderEntry, Kind, Record, SessionAddress, Ticket, key};
+use crate::record::{HolderEntry, Record, SessionAddress, Ticket, key};
 use crate::storage::{ListedRecord, Read, RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
@@ -37,8 +37,6 @@ type Listed = Result<ListedRecord>;
 pub(crate) struct Selection {
     /// What their names start with.
     pub(crate) prefix: String,
-    /// [`Kind::Once`], or [`Kind::Lock`] for all kinds that share the keys of locks. `None` is both.
-    pub(crate) kind: Option<Kind>,
     /// How long ago they were last written at most.
     pub(crate) since: Option<Duration>,
 }
@@ -286,13 +284,12 @@ fn select(store: &RecordStore, selection: Selection) -> BoxStream<'static, Liste
     let earliest = selection.since.map(|since| store.clock.now().wall.minus(since));
 
     let records = store.list_records(&selection.prefix).try_filter(move |record| {
-        let has_kind = selection.kind.is_none_or(|kind| kind == record.kind);
         // A record without a time may be recent, so we keep it.
         let is_recent = match (earliest, record.last_modified()) {
             (Some(earliest), Some(written)) => written >= earliest,
             _ => true,
         };
-        ready(has_kind && is_recent)
+        ready(is_recent)
     });
     records.boxed()
 }

@@ -145,7 +145,6 @@ impl Notices {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Subject {
     name: String,
-    is_once: bool,
     holds: Vec<HeldLock>,
 }
 
@@ -209,11 +208,8 @@ impl Writer {
     /// because its wait may end before ours.
     fn claim_subject(&mut self) -> bool {
         if self.claim.is_none() {
-            let subject = Subject {
-                name: self.notice.name.clone(),
-                is_once: self.notice.kind == Kind::Once,
-                holds: self.notice.holds.clone(),
-            };
+            let subject =
+                Subject { name: self.notice.name.clone(), holds: self.notice.holds.clone() };
             if self.claimed.lock().insert(subject.clone()) {
                 self.claim = Some(Claim { claimed: Arc::clone(&self.claimed), subject });
             }

@@ -22,7 +22,6 @@ pub(super) struct SlotId(u64);
 /// The slots of one store. Equal names mean the same record only within a namespace.
 #[derive(Debug)]
 pub(super) struct SlotCache<S> {
-    once: Namespace<S>,
     sessions: Namespace<S>,
     /// All other kinds, which share the keys of locks.
     locks: Namespace<S>,
@@ -38,12 +37,7 @@ struct Namespace<S> {
 
 impl<S> SlotCache<S> {
     pub(super) fn new() -> Self {
-        Self {
-            once: Namespace::new(),
-            sessions: Namespace::new(),
-            locks: Namespace::new(),
-            last_id: SlotId::default(),
-        }
+        Self { sessions: Namespace::new(), locks: Namespace::new(), last_id: SlotId::default() }
     }
 
     /// The slot for this name. `None` if the name is new, or if its slot was evicted or removed.
@@ -72,7 +66,7 @@ impl<S> SlotCache<S> {
     /// Removes this very slot. Another one of the same name, in whichever namespace, stays: it may
     /// be in use, and the next user of its name would get a second machine for that record.
     pub(super) fn remove(&mut self, name: &str, slot: &Arc<S>) {
-        for namespace in [&mut self.once, &mut self.sessions, &mut self.locks] {
+        for namespace in [&mut self.sessions, &mut self.locks] {
             if namespace.slots.get(name).is_some_and(|cached| Arc::ptr_eq(cached, slot)) {
                 namespace.slots.remove(name);
             }
@@ -81,15 +75,14 @@ impl<S> SlotCache<S> {
 
     /// All slots, in no particular order.
     pub(super) fn all(&self) -> Vec<Arc<S>> {
-        let namespaces = [&self.once, &self.sessions, &self.locks];
+        let namespaces = [&self.sessions, &self.locks];
         namespaces.into_iter().flat_map(|namespace| namespace.slots.values()).cloned().collect()
     }
 
-    /// The slots among which `kind` looks for a name. A `once` and a session have keys of their
-    /// own. All other kinds use the same key for a name, so they have to share its machine too.
+    /// The slots among which `kind` looks for a name. A session has keys of its own. All
+    /// other kinds use the same key for a name, so they have to share its machine too.
     fn namespace(&mut self, kind: Kind) -> &mut Namespace<S> {
         match kind {
-            Kind::Once => &mut self.once,
             Kind::Session => &mut self.sessions,
             _ => &mut self.locks,
         }
@@ -131,8 +124,8 @@ mod tests {
         let mut cache = SlotCache::new();
         let lock = insert(&mut cache, Kind::Lock, "job");
 
-        assert_eq!(cache.get(Kind::Semaphore, "job"), Some(lock));
-        assert_eq!(cache.get(Kind::Once, "job"), None);
+        assert_eq!(cache.get(Kind::Once, "job"), Some(lock));
+        assert_eq!(cache.get(Kind::Session, "job"), None);
     }
 
     #[test]
@@ -151,10 +144,10 @@ mod tests {
     fn removal_spares_another_slot_of_the_same_name() {
         let mut cache = SlotCache::new();
         let lock = insert(&mut cache, Kind::Lock, "job");
-        let once = insert(&mut cache, Kind::Once, "job");
+        let session = insert(&mut cache, Kind::Session, "job");
 
         cache.remove("job", &lock);
 
-        assert_eq!(cache.all(), [once]);
+        assert_eq!(cache.all(), [session]);
     }
 }

@@ -12,6 +12,13 @@ pub(crate) fn too_many_conflicts(name: &str) -> Error {
 }
 
 pub(crate) fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
+    // Only a quorum asks for a lock and cannot make do with a key.
+    if found.accepts(wanted) {
+        let message = format!("{name:?} is {}, which a quorum cannot hold", found.described());
+        return Error::new(ErrorKind::WrongKind, message)
+            .with_hint("lock it on the one store that has the key, or choose another name");
+    }
+
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
     Error::new(ErrorKind::WrongKind, message).with_hint(
         "a name keeps the kind of its first use: choose another name, or leave this one unused for \

@@ -50,6 +50,23 @@ pub struct AcquireRequest {
 }
 
 impl AcquireRequest {
+    /// Whether its caller wants to run the work of a key.
+    pub(super) fn is_run(&self) -> bool {
+        self.kind == Kind::Once
+    }
+
+    /// Whether it may have a place in a queue. The callers of a key all want the same result, so their
+    /// order does not matter, and none of them may wait behind a plain waiter for that result.
+    pub(super) fn is_for_queue(&self) -> bool {
+        self.kind.has_queue() && !self.is_run()
+    }
+
+    /// Whether it may hold a record of this `kind`. A quorum cannot hold a key, because it can do
+    /// without any one of its stores, and the work would run there meanwhile.
+    pub(super) fn may_hold(&self, kind: Kind) -> bool {
+        if self.role == Role::Single { kind.accepts(self.kind) } else { kind == self.kind }
+    }
+
     /// Whether it asks for an ordinary exclusive lock: not fair, not under the caller's session,
     /// and not a member of a quorum.
     pub(super) fn is_simple_lock(&self) -> bool {

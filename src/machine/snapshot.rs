@@ -295,8 +295,10 @@ impl Snapshot {
             let ttl = entry.own_ttl()?;
             Some(entry.written_by_store(last_modified).plus(takeover_delay(ttl)))
         });
-        let retention = record.done.as_ref().and_then(|result| result.retention);
-        let result_end = retention.map(|retention| last_modified.plus(retention));
+        let result_end = record.done.as_ref().and_then(|result| {
+            let retention = result.retention?;
+            Some(result.written_by_store(last_modified).plus(retention))
+        });
 
         // The store's clock proves an expiry only once its inaccuracy, `margin`, has passed too. An
         // earlier query would be wasted.

@@ -227,7 +227,7 @@ fn record_of_detached<'a>(
     let Some(record) = snapshot.readable(&target.name)? else {
         return Err(lost(&LossReason::RecordDeleted));
     };
-    if record.kind != target.kind {
+    if !record.kind.accepts(target.kind) {
         return Err(wrong_kind(&target.name, target.kind, record.kind));
     }
 
@@ -235,6 +235,11 @@ fn record_of_detached<'a>(
     // would go on working if we took the entry away.
     if record.entry(holder).is_some_and(|entry| entry.session.is_some()) {
         let message = format!("{holder} is under a session, which its own process renews");
+        return Err(Error::new(ErrorKind::InvalidOptions, message));
+    }
+    // Nor can a run, whose process would go on working in the same way.
+    if record.run().is_some_and(|run| run.id == holder) {
+        let message = format!("{holder} is running the work of a key, which cannot be detached");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
     Ok(record)

@@ -108,7 +108,7 @@ pub fn acquire(
 
     // Processes that disagree about the kind or the limit expect different guarantees, such as one
     // holder and five. Going on would silently break the promise made to one of them.
-    if current.kind != params.kind {
+    if !current.kind.accepts(params.kind) {
         return AcquireDecision::WrongKind(current.kind);
     }
     if !current.accepts_limit(params.access.limit, params.access.permits) {
@@ -118,8 +118,11 @@ pub fn acquire(
     if current.entry(params.id).is_some() {
         return AcquireDecision::AlreadyHeld;
     }
-    // A record with a result has no holder, so it would look free and the work would run again.
-    if let Some(done) = &current.done
+    // A record with a result has no run, so the work would run again. This comes before the holders,
+    // because a plain holder must not delay a result.
+    let is_run = params.kind == Kind::Once;
+    if is_run
+        && let Some(done) = &current.done
         && !is_result_expired(done, evidence.store)
     {
         return AcquireDecision::Done;
@@ -127,8 +130,11 @@ pub fn acquire(
 
     match admit(current, evidence, &params.access) {
         Admission::Admit { mut record, takeover } => {
-            // A result that is still here has expired, and readers refuse one beside a holder.
-            record.done = None;
+            if is_run {
+                record.kind = Kind::Once;
+                // A result that is still here has expired, and readers refuse one beside a run.
+                record.done = None;
+            }
             add_contender_as_holder(&mut record, params, now);
             AcquireDecision::Write { record, takeover }
         }
@@ -145,6 +151,7 @@ fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: Wal
     let mut entry = HolderEntry::acquired(params.id, record.token, params.ttl, now, owner);
     entry.mode = params.access.mode;
     entry.permits = params.access.permits;
+    entry.is_run = params.kind == Kind::Once;
     entry.session = params.access.session;
     entry.identity.clone_from(&params.identity);
     // An entry under a session is not renewed itself.

@@ -6,6 +6,10 @@
 //! finished work looks free. The next run can start only after the result has expired or an
 //! operator has erased it. A break never touches a result.
 //!
+//! The record can also be held as a plain lock, before, between and after its runs. Such a holder
+//! excludes runs, and is otherwise ignored here: it leaves the result and the attempts as they are
+//! (hazard H77).
+//!
 //! As everywhere in `protocol`, the returned record must be written with a compare-and-swap on the
 //! version of `current`.
 
@@ -53,6 +57,7 @@ pub fn finish(
     now: WallTime,
 ) -> Option<Record> {
     let runner = current.entry(id)?;
+    debug_assert!(runner.is_run, "a plain hold is no success");
 
     let Completion { result, fingerprint, retention } = completion.clone();
     let mut record = current.clone();

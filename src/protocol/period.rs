@@ -5,13 +5,14 @@
 //!
 //! - The period only moves forward, and the write that moves it erases the result. Nothing else
 //!   does so but an operator, so a period has at most one success (hazard H73).
-//! - The period never changes while the record has a holder. A run therefore belongs to the period
-//!   that the record has beside its entry, and runs of two periods cannot overlap (hazard H72).
+//! - The period never changes while the record has a run. A run therefore belongs to the period
+//!   that the record has beside its entry, and runs of two periods cannot overlap (hazard H72). A
+//!   plain holder belongs to no period, so the periods of a paused job pass and count as missed.
 
 use std::ops::Range;
 
 use crate::record::{
-    MAX_TEXT, OnceResult, PastSuccess, PeriodEntry, Record, StoredResult, cut_to_fit,
+    Kind, MAX_TEXT, OnceResult, PastSuccess, PeriodEntry, Record, StoredResult, cut_to_fit,
 };
 use crate::types::time::WallTime;
 
@@ -58,7 +59,7 @@ pub(crate) fn success_in<'a>(
 }
 
 /// Moves the record on to `period` of `schedule`. Returns `None` unless it is behind that and has
-/// no holder.
+/// no run.
 ///
 /// `count_since` tells how many periods start at or after a time, and before this one.
 pub(crate) fn advance(
@@ -67,7 +68,7 @@ pub(crate) fn advance(
     schedule: String,
     count_since: impl FnOnce(WallTime) -> u32,
 ) -> Option<Record> {
-    if position(current, period) != Position::Behind || !current.holders.is_empty() {
+    if position(current, period) != Position::Behind || current.run().is_some() {
         return None;
     }
 
@@ -90,6 +91,7 @@ pub(crate) fn advance(
             next.last_success = previous.last_success;
         }
     }
+    record.kind = Kind::Once;
     record.period = Some(Box::new(next));
     record.attempts = 0;
     Some(record)
@@ -112,7 +114,7 @@ mod tests {
     use crate::protocol::lock::acquire;
     use crate::protocol::once::{Completion, finish, finish_in_period};
     use crate::protocol::testing::{acquired, decide_after, id, intent, token, wall};
-    use crate::record::{Kind, Payload};
+    use crate::record::Payload;
 
     /// The period with this number, of a schedule that fires at every hundredth tick.
     fn nth(number: u32) -> Range<WallTime> {
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn period_moves_only_forward_and_only_without_a_holder() {
+    fn period_moves_only_forward_and_only_without_a_run() {
         let record = in_period(5);
 
         assert_eq!(advanced(&record, 4), None);

@@ -63,14 +63,14 @@ pub struct Record {
     pub former_limits: Box<[u32]>,
     /// The last payload that a holder has set.
     pub payload: Option<Payload>,
-    /// The result of work that runs once. A record that has one has no holder.
+    /// The result of work that runs once. A record that has one has no run.
     #[serde(skip_serializing_if = "Option::is_none")]
     // Boxed, because the process keeps a record for each lease that it holds.
     pub done: Option<Box<OnceResult>>,
     /// How many attempts at work that runs once have gone wrong since its last success or reset.
     #[serde(skip_serializing_if = "is_zero")]
     pub attempts: u32,
-    /// Of work with a schedule: the period to which the holder, the result and the attempts belong.
+    /// Of work with a schedule: the period to which the run, the result and the attempts belong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<Box<PeriodEntry>>,
     /// The members that have opened a latch, in their order and each once. Empty while it is closed.
@@ -172,6 +172,11 @@ impl Record {
         self.holders.iter_mut().find(|entry| entry.id == id)
     }
 
+    /// The entry of the holder that is running the work of this key, if there is one.
+    pub fn run(&self) -> Option<&HolderEntry> {
+        self.holders.iter().find(|entry| entry.is_run)
+    }
+
     /// The entry that the waiter with this ticket has got, if it is among the holders.
     pub fn entry_from_ticket(&self, ticket: HolderId) -> Option<&HolderEntry> {
         self.holders.iter().find(|entry| entry.id == ticket.at_token(entry.token))
@@ -243,15 +248,39 @@ impl Record {
         self.names_sessions() || (self.kind == Kind::Latch && self.arrived.is_empty())
     }
 
-    /// Saves the `Last-Modified` time of this version of the record in its entries.
+    /// Saves the `Last-Modified` time of this version of the record in its entries, its result and
+    /// its history, because the next write will replace that time.
     ///
     /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
     /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
     /// only end with their session are skipped, because their age does not matter.
     pub(crate) fn save_last_modified(&mut self, last_modified: WallTime) {
+        // This comes first, because it asks which entries have no saved time yet.
+        self.stamp_history(last_modified);
+
+        if let Some(done) = &mut self.done {
+            done.save_last_modified(last_modified);
+        }
         for entry in &mut self.holders {
             if entry.own_ttl().is_some() {
                 entry.save_last_modified(last_modified);
+            }
+        }
+    }
+
+    /// Dates the holds by the store's clock that have ended since the record was last read.
+    ///
+    /// Only one process has written in that time, because any other would have had to read first.
+    /// Its clock may be wrong, but it tells how long before its last write each hold has ended.
+    fn stamp_history(&mut self, last_modified: WallTime) {
+        let unstamped = self.history.iter().filter(|hold| hold.stamped_at.is_none());
+        let entries = self.holders.iter().filter_map(HolderEntry::unread_write);
+        let Some(last_write) = unstamped.map(|hold| hold.to).chain(entries).max() else { return };
+
+        for hold in &mut self.history {
+            if hold.stamped_at.is_none() {
+                let stamped_at = Some(last_modified.minus(last_write.since(hold.to)));
+                *hold = HistoryEntry { stamped_at, ..HistoryEntry::clone(hold) }.into();
             }
         }
     }
@@ -275,7 +304,7 @@ impl Record {
     /// Only plain locks are handed off. In other kinds, a counter above the entry's token comes
     /// from the tokens of other holders and is no reservation.
     pub(crate) fn may_have_handed_off(&self, entry: &HolderEntry) -> bool {
-        self.kind == Kind::Lock && self.token > entry.token
+        self.kind.accepts(Kind::Lock) && !entry.is_run && self.token > entry.token
     }
 
     /// Whether a holder of `entry` can have `token`: the entry's own, or one that it has reserved.
@@ -314,9 +343,19 @@ impl Record {
         self.history.iter().rfind(|hold| hold.may_have_been_used())
     }
 
-    /// The last hold that went wrong, also if others have succeeded since.
+    /// As [`previous`](Self::previous), for the next run of a key. A plain hold in between must not
+    /// hide from it that the last run has crashed.
+    pub(crate) fn previous_run(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.is_run && hold.may_have_been_used())
+    }
+
+    /// The last hold that went wrong, also if others have succeeded since. Of a key, it is a run.
     pub(crate) fn last_failure(&self) -> Option<&SharedHistoryEntry> {
-        self.history.iter().rfind(|hold| hold.ended.may_be_half_done())
+        self.history.iter().rfind(|hold| self.is_failure(hold))
+    }
+
+    fn is_failure(&self, hold: &HistoryEntry) -> bool {
+        hold.counts_for(self.kind) && hold.ended.may_be_half_done()
     }
 
     /// Whether the acquisition `id` may be missing from the history only because that is full.
@@ -338,9 +377,10 @@ impl Record {
     /// The places in the history of the holds that stay however old they are.
     ///
     /// The last hold that did work stays, or sixteen cancelled waiters could hide from the next
-    /// holder that its predecessor crashed. The last failure and the last success stay for operators,
-    /// who ask in the morning about a job that runs every minute.
-    fn lasting_holds(&self) -> [Option<usize>; 3] {
+    /// holder that its predecessor crashed. So does the last run of a key, which plain holds could
+    /// hide. The last failure and the last success stay for operators, who ask in the morning about a
+    /// job that runs every minute.
+    fn lasting_holds(&self) -> [Option<usize>; 4] {
         // A success must not outlast the line which says that it was forgotten, or it would count again.
         let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
         let is_success = |hold: &SharedHistoryEntry| {
@@ -348,7 +388,8 @@ impl Record {
         };
         [
             self.history.iter().rposition(|hold| hold.may_have_been_used()),
-            self.history.iter().rposition(|hold| hold.ended.may_be_half_done()),
+            self.history.iter().rposition(|hold| hold.is_run && hold.may_have_been_used()),
+            self.history.iter().rposition(|hold| self.is_failure(hold)),
             self.history.iter().rposition(is_success),
         ]
     }
@@ -431,7 +472,7 @@ impl Record {
         }
 
         // Every entry leaves the record here, whoever removes it, so no attempt escapes the count.
-        if self.kind == Kind::Once && hold.ended.may_be_half_done() {
+        if hold.is_run && hold.ended.may_be_half_done() {
             self.attempts = self.attempts.saturating_add(1);
         } else if hold.ended == EndReason::Finished {
             self.attempts = 0;
@@ -450,7 +491,9 @@ impl Record {
             owner: done.owner,
             from: done.at,
             to: at,
+            stamped_at: None,
             ended: EndReason::Forgotten,
+            is_run: true,
             by: request.by,
             reason: request.reason,
             shards: Vec::new(),
@@ -474,7 +517,9 @@ impl Record {
             owner: last.map_or_else(|| OwnerEntry::new(Owner::default()), |it| it.owner.clone()),
             from: last.map_or(at, |hold| hold.to),
             to: at,
+            stamped_at: None,
             ended: EndReason::Reset,
+            is_run: true,
             by: request.by,
             reason: request.reason,
             shards: Vec::new(),
@@ -584,7 +629,7 @@ impl Record {
         };
         // One write replaces the runner by its result, and one replaces an expired result by the
         // next runner. With both, we could not tell whether the work is done.
-        if done.is_some() && !holders.is_empty() {
+        if done.is_some() && holders.iter().any(|entry| entry.is_run) {
             let fault = unexpected("nothing while the work runs", "a result");
             return Err(fields.error("done", fault));
         }
@@ -707,6 +752,7 @@ mod tests {
         let ttl = Duration::from_secs(30);
         let mut entry = HolderEntry::acquired(id(number), record.token, ttl, NOW, Owner::default());
         entry.mode = mode;
+        entry.is_run = record.kind == Kind::Once;
         record.add_holder(entry);
     }
 

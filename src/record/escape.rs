@@ -32,8 +32,7 @@ const MAX_ESCAPED: usize = 150;
 ///
 /// - ASCII letters, digits, `-`, `_` and `@` stay as they are. Case matters, and Unicode is not
 ///   normalised.
-/// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock` or
-///   `.once`.
+/// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock`.
 /// - Every other byte becomes `=` and two upper-case hexadecimal digits.
 /// - If that gives more than 150 bytes, the part is the first 84 of them, `==`, and the SHA-256
 ///   digest of the input in lower-case hexadecimal. Two such inputs could only share a part through
@@ -61,7 +60,7 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
         let stays = match byte {
             // No part of a name may begin or end with a dot, and none before a slash may end like
             // the key of a record.
-            b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock" | b".once"),
+            b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock"),
             b'-' | b'_' | b'@' => true,
             _ => byte.is_ascii_alphanumeric(),
         };
@@ -99,9 +98,8 @@ mod tests {
     /// Every sequence of up to four pieces that the rules of names or of escaping treat specially.
     fn awkward_texts() -> Vec<Vec<u8>> {
         let long = "x".repeat(MAX_ESCAPED - 1);
-        let texts = [
-            "a", "A", ".", "/", "=", "2F", " ", "\0", ".lock", ".once", "é", "e\u{301}", "\u{200b}",
-        ];
+        let texts =
+            ["a", "A", ".", "/", "=", "2F", " ", "\0", ".lock", "é", "e\u{301}", "\u{200b}"];
         let pieces: Vec<&[u8]> =
             texts.iter().map(|text| text.as_bytes()).chain([long.as_bytes(), b"\xff"]).collect();
 
@@ -126,7 +124,7 @@ mod tests {
             let part = escape(&text).unwrap();
             let name = format!("{part}/{part}/{part}");
             let key = key_of(Kind::Once, &Path::default(), &name).unwrap();
-            assert_eq!(key.as_ref(), format!("{name}.once"), "the key needs no further encoding");
+            assert_eq!(key.as_ref(), format!("{name}.lock"), "the key needs no further encoding");
 
             let owner = owners.entry(part).or_insert_with(|| text.clone());
             assert_eq!(*owner, text);

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::record::fields::{Decoded, Fields, from_word};
@@ -35,8 +36,14 @@ pub struct HistoryEntry {
     pub from: WallTime,
     /// The time of the write that ended the hold, by the wall clock of its writer.
     pub to: WallTime,
+    /// That time by the store's clock. The next process that reads the record adds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stamped_at: Option<WallTime>,
     /// How the hold ended.
     pub ended: EndReason,
+    /// Whether this is about the work of a key, and not about a plain hold.
+    #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// The operator who broke the lease or erased the result, if one did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -57,6 +64,11 @@ impl HistoryEntry {
         !matches!(self.ended, EndReason::Abandoned | EndReason::Reset)
     }
 
+    /// Whether this hold says how the job of a record of this `kind` is doing.
+    pub(super) fn counts_for(&self, kind: Kind) -> bool {
+        counts_for(kind, self.is_run)
+    }
+
     /// Takes over what the holder has said about its work.
     pub(crate) fn explain(&mut self, explanation: Explanation) {
         self.ended = explanation.ended;
@@ -71,6 +83,8 @@ impl HistoryEntry {
             owner: OwnerEntry::decode(&mut fields)?,
             from: fields.time("from")?,
             to: fields.time("to")?,
+            stamped_at: fields.optional("stamped_at", Fields::time)?,
+            is_run: fields.lenient("run", Value::as_bool).unwrap_or(false),
             ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
             by: fields.optional("by", Fields::free_text)?,
             reason: fields.optional("reason", Fields::free_text)?,
@@ -84,9 +98,9 @@ impl HistoryEntry {
 
 /// A [`HistoryEntry`] that is cheap to clone and to encode.
 ///
-/// Every write clones and encodes the whole record, most of which is history. A history entry never
-/// changes, so all versions of a record share it, and its JSON is made only once. Otherwise a lock
-/// with many short holds would spend most of its time on its history.
+/// Every write clones and encodes the whole record, most of which is history. A write leaves the
+/// earlier entries as they are, so its versions of a record share them, and their JSON is made only
+/// once. Otherwise a lock with many short holds would spend most of its time on its history.
 #[derive(Clone, Debug)]
 pub struct SharedHistoryEntry {
     shared: Arc<EntryWithJson>,
@@ -232,6 +246,12 @@ impl Explanation {
     }
 }
 
+/// Whether a hold says how the job of a record of this `kind` is doing. The plain hold of a key does
+/// not: it is no attempt at the work, however it ends.
+pub(crate) fn counts_for(kind: Kind, is_run: bool) -> bool {
+    is_run || kind != Kind::Once
+}
+
 /// Whether an operator has erased the success with this token. `holds` has the token and the end of
 /// each hold in the history.
 pub(crate) fn is_forgotten<'a>(
@@ -273,8 +293,16 @@ pub struct PastHolder {
     /// After a crash, this can be long after the holder stopped.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
+    /// That time by the store's clock, which compares with the times of other hosts. It is as exact as
+    /// the store's dates, and `None` if the store has none or this process has only just written it.
+    #[serde(skip)]
+    pub to_by_store: Option<SystemTime>,
     /// How the hold ended.
     pub ended: EndReason,
+    /// Whether this is about the work of a [key](crate::Store::once). Any other hold of a key was a
+    /// plain one, which is neither an attempt nor a success.
+    #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// The name of the operator who broke the lease or forgot the key, if one did.
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
@@ -285,6 +313,11 @@ pub struct PastHolder {
 }
 
 impl PastHolder {
+    /// When the hold ended, by the store's clock if that is known.
+    pub(crate) fn ended_at(&self) -> WallTime {
+        self.to_by_store.unwrap_or(self.to).into()
+    }
+
     pub(crate) fn from_history_entry(entry: &HistoryEntry) -> Self {
         Self {
             id: entry.id,
@@ -292,7 +325,9 @@ impl PastHolder {
             owner: entry.owner.known.clone(),
             from: entry.from.into(),
             to: entry.to.into(),
+            to_by_store: entry.stamped_at.map(SystemTime::from),
             ended: entry.ended.clone(),
+            is_run: entry.is_run,
             by: entry.by.clone(),
             reason: entry.reason.clone(),
             shards: entry.shards.clone(),
@@ -328,7 +363,9 @@ mod tests {
             owner: OwnerEntry::new(Owner::default()),
             from,
             to: from.plus(Duration::from_millis(millis)),
+            stamped_at: None,
             ended,
+            is_run: false,
             by: None,
             reason: None,
             shards: Vec::new(),

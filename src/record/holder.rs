@@ -46,6 +46,10 @@ pub struct HolderEntry {
     pub mode: Mode,
     /// The number of permits that it holds of a semaphore. Otherwise 1.
     pub permits: u32,
+    /// Whether the holder runs the work of a key. Any other holder of a key is a *plain* one, which
+    /// only keeps that work from running.
+    #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// The session that keeps the entry alive, if it has no lease of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<HolderId>,
@@ -123,6 +127,7 @@ impl HolderEntry {
             token,
             mode: Mode::Exclusive,
             permits: 1,
+            is_run: false,
             session: None,
             ticket: None,
             ttl,
@@ -218,6 +223,13 @@ impl HolderEntry {
         self.saved_last_modified = Some(SavedLastModified { at, renewals: self.renewals });
     }
 
+    /// The time of its last write by the writer's wall clock, if nobody has read the record since.
+    pub(super) fn unread_write(&self) -> Option<WallTime> {
+        // Readers save no time in an entry that only its session ends, so we cannot tell there.
+        let is_unread = self.own_ttl().is_some() && self.saved_last_modified.is_none();
+        is_unread.then_some(self.renewed_at)
+    }
+
     /// Whether both entries come from the same write of their holder.
     ///
     /// A holder whose renewal timed out uses this to recognise that renewal in a record which
@@ -237,6 +249,8 @@ impl HolderEntry {
             from: self.acquired_at,
             to: at,
             ended,
+            is_run: self.is_run,
+            stamped_at: None,
             by: None,
             reason: None,
             shards: Vec::new(),
@@ -279,6 +293,7 @@ impl HolderEntry {
             token: fields.token_up_to("token", counter)?,
             mode,
             permits,
+            is_run: fields.lenient("run", Value::as_bool).unwrap_or(false),
             session,
             ticket,
             ttl: fields.ttl("ttl_ms")?,

@@ -4,8 +4,7 @@
 //! separated by slashes. Below the prefix, the keys are:
 //!
 //! ```text
-//! etl/nightly.lock                      a lock, read-write lock, semaphore or latch
-//! etl/nightly.once                      work that runs once
+//! etl/nightly.lock                      the record of a lock, a key or any other primitive
 //! .leaselock/sessions/<id>.session      a session
 //! .leaselock/queue/etl/nightly.lock/    the queue of a lock, with one session for each ticket
 //! .leaselock/arrivals/<nonce>/          the folder of a closed latch's arrival objects
@@ -213,21 +212,18 @@ pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
 
 /// The kind that the suffix of `key` stands for. [`Kind::Lock`] stands for all that share its keys.
 pub(crate) fn kind_of(key: &Path) -> Kind {
-    [Kind::Once, Kind::Session]
-        .into_iter()
-        .find(|kind| key.as_ref().ends_with(suffix(*kind)))
-        .unwrap_or(Kind::Lock)
+    if key.as_ref().ends_with(suffix(Kind::Session)) { Kind::Session } else { Kind::Lock }
 }
 
 /// The end of the keys of this kind.
 ///
-/// Kinds that a user could confuse share one suffix on purpose. A process that opens a semaphore's
-/// name as a lock then finds the semaphore and fails, instead of excluding nobody.
+/// All kinds that a user names share one suffix on purpose. A process that opens a semaphore's name
+/// as a lock then finds the semaphore and fails, instead of excluding nobody. One that locks the name
+/// of a key waits for its work.
 const fn suffix(kind: Kind) -> &'static str {
     match kind {
-        Kind::Once => ".once",
         Kind::Session => ".session",
-        Kind::Lock | Kind::RwLock | Kind::Semaphore | Kind::Latch => ".lock",
+        Kind::Lock | Kind::RwLock | Kind::Semaphore | Kind::Latch | Kind::Once => ".lock",
     }
 }
 
@@ -246,7 +242,7 @@ pub fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
 /// Whether the library may keep a record or one of its own objects at `key`, so that a user's
 /// object must not be written there.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
-    if [Kind::Lock, Kind::Once].into_iter().any(|kind| record_name(kind, prefix, key).is_some()) {
+    if record_name(Kind::Lock, prefix, key).is_some() {
         return true;
     }
     let first_part = key.prefix_match(prefix).and_then(|mut parts| parts.next());
@@ -326,10 +322,9 @@ fn name_fault(name: &str) -> Option<String> {
         // In a directory, the folder `a.lock` of the name `a.lock/b` would take the place of the
         // file that is the record of `a`.
         let is_folder = segments.peek().is_some();
-        for suffix in [Kind::Lock, Kind::Once].map(suffix) {
-            if is_folder && segment.ends_with(suffix) {
-                return Some(format!("the part {segment:?} before a '/' ends in {suffix:?}"));
-            }
+        let suffix = suffix(Kind::Lock);
+        if is_folder && segment.ends_with(suffix) {
+            return Some(format!("the part {segment:?} before a '/' ends in {suffix:?}"));
         }
     }
     None
@@ -480,7 +475,6 @@ mod tests {
             (wide.as_str(), "250 bytes"),
             ("Acme Inc./7", "ends in a dot"),
             ("a.lock/b", ".lock"),
-            ("a.once/b", ".once"),
         ];
         for (name, reason) in cases {
             for kind in [Kind::Lock, Kind::Once] {
@@ -492,18 +486,9 @@ mod tests {
     }
 
     #[test]
-    fn once_keys_are_no_lock_keys() {
-        let prefix = Path::from("p");
-        let names = ["a", "a.lock", "a.once", "b/c"];
-        for name in names {
-            let once = key_of(Kind::Once, &prefix, name).unwrap();
-            assert_eq!(kind_of(&once), Kind::Once);
-            assert_eq!(kind_of(&key_of(Kind::Lock, &prefix, name).unwrap()), Kind::Lock);
-            assert_eq!(record_name(Kind::Lock, &prefix, &once), None, "{once}");
-            for other in names {
-                assert_ne!(once, key_of(Kind::Lock, &prefix, other).unwrap());
-            }
-        }
+    fn key_and_lock_of_one_name_have_one_record() {
+        let key = |kind| key_of(kind, &Path::from("p"), "etl/nightly").unwrap();
+        assert_eq!(key(Kind::Once), key(Kind::Lock));
     }
 
     #[test]

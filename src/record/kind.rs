@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::error::{RecordError, unexpected};
 use crate::record::fields::{Decoded, Fields, from_word};
-use crate::record::limits::{MAX_PERMITS, MAX_RESULT_BYTES};
+use crate::record::limits::MAX_PERMITS;
 
 /// The primitive that a name on the store is used for.
 ///
-/// The first use of a name decides its kind. Locks, read-write locks, semaphores and latches draw
-/// their names from one pool, so opening a semaphore's name as a lock is an error and does not
-/// create a second object.
+/// The first use of a name decides its kind, so opening a semaphore's name as a lock is an error and
+/// does not create a second object. The exception is a [`Lock`](Self::Lock), which becomes a
+/// [`Once`](Self::Once) when it is first used as a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -23,7 +23,8 @@ pub enum Kind {
     Semaphore,
     /// A latch, which opens when enough members have arrived and then stays open.
     Latch,
-    /// Work that runs once, and its result.
+    /// Work that runs once, and its result. It can also be held as a plain lock, which keeps the
+    /// work from running.
     Once,
     /// A session: one lease for everything that a process holds under it.
     Session,
@@ -44,17 +45,21 @@ impl Kind {
 
     /// Whether the same name leads to the same object on the store for both kinds.
     ///
-    /// If so, a name can be used for only one of them. [`Once`](Self::Once) and
-    /// [`Session`](Self::Session) have names of their own, and all other kinds share theirs.
+    /// Only a [`Session`](Self::Session) has names of its own.
     pub(crate) fn shares_keys_with(self, other: Self) -> bool {
-        let has_own_keys = |kind| matches!(kind, Self::Once | Self::Session);
-        self == other || (!has_own_keys(self) && !has_own_keys(other))
+        (self == Self::Session) == (other == Self::Session)
     }
 
-    /// Whether waiters for this kind can queue. Callers of `once` all want the same result, so
-    /// their order does not matter, and nobody competes for a latch or a session.
+    /// Whether a caller that asks for the kind `wanted` may hold a record of this kind. A lock and a
+    /// key of the same name are one job, so each of the two accepts callers of the other.
+    pub(crate) fn accepts(self, wanted: Self) -> bool {
+        let is_job = |kind| matches!(kind, Self::Lock | Self::Once);
+        self == wanted || (is_job(self) && is_job(wanted))
+    }
+
+    /// Whether a record of this kind can have a queue. Nobody competes for a latch or a session.
     pub(crate) const fn has_queue(self) -> bool {
-        matches!(self, Self::Lock | Self::RwLock | Self::Semaphore)
+        !matches!(self, Self::Latch | Self::Session)
     }
 
     /// Whether a holder of this kind can have this mode and this number of permits.
@@ -72,9 +77,8 @@ impl Kind {
     /// before it knows which of them it has found.
     pub(crate) const fn max_bytes(self) -> usize {
         match self {
-            Self::Once => 64 * 1024 + MAX_RESULT_BYTES,
             Self::Session => 64 * 1024,
-            Self::Lock | Self::RwLock | Self::Semaphore | Self::Latch => 1024 * 1024,
+            Self::Lock | Self::RwLock | Self::Semaphore | Self::Latch | Self::Once => 1024 * 1024,
         }
     }
 

@@ -45,7 +45,7 @@ pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
 pub use crate::record::history::{EndReason, Explanation, PastHolder, SharedHistoryEntry};
-pub(crate) use crate::record::history::{cut_to_fit, hold_times, is_forgotten};
+pub(crate) use crate::record::history::{counts_for, cut_to_fit, hold_times, is_forgotten};
 pub use crate::record::holder::{HolderEntry, SessionAddress};
 pub(crate) use crate::record::json::{is_zero, ms, rfc3339_or_null};
 pub use crate::record::kind::{Kind, Mode};

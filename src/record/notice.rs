@@ -2,7 +2,7 @@
 //! meanwhile.
 //!
 //! Tickets cannot say that. A process has one ticket for all its tasks, a task that waits for
-//! another task of its process has none, and the keys of work that runs once have no queue. No
+//! another task of its process has none, and neither has a caller of work that runs once. No
 //! acquisition ever reads a notice, so one that is lost or stale can only mislead a person.
 
 use std::time::Duration;

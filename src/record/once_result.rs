@@ -50,6 +50,10 @@ pub struct OnceResult {
     pub fingerprint: Option<String>,
     /// When the result was recorded, by the runner's wall clock.
     pub at: WallTime,
+    /// The `Last-Modified` time of an earlier version of the record that had this result already. Only
+    /// a result with a retention needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamped_at: Option<WallTime>,
     /// The fencing token of the run.
     pub token: FencingToken,
     /// The runner's description.
@@ -79,10 +83,29 @@ impl OnceResult {
             result,
             fingerprint,
             at,
+            stamped_at: None,
             token: runner.token,
             owner: runner.owner.clone().without_note(),
             retention,
             unknown: UnknownFields::new(),
+        }
+    }
+
+    /// The earliest known time, by the store's clock, at which the record had this result. Its
+    /// retention counts from then. `last_modified` is the record's own `Last-Modified` time.
+    pub(crate) fn written_by_store(&self, last_modified: WallTime) -> WallTime {
+        self.stamped_at.map_or(last_modified, |saved| saved.min(last_modified))
+    }
+
+    /// Whether another write of the record would make the retention start again.
+    pub(crate) fn needs_last_modified(&self) -> bool {
+        self.retention.is_some() && self.stamped_at.is_none()
+    }
+
+    /// Saves the record's `Last-Modified` time, unless there is an earlier one or no retention.
+    pub(super) fn save_last_modified(&mut self, last_modified: WallTime) {
+        if self.needs_last_modified() {
+            self.stamped_at = Some(last_modified);
         }
     }
 
@@ -101,6 +124,7 @@ impl OnceResult {
             result,
             fingerprint: fields.optional("fingerprint", Fields::word)?,
             at: fields.time("at")?,
+            stamped_at: fields.optional("stamped_at", Fields::time)?,
             token: fields.token_up_to("token", counter)?,
             owner: OwnerEntry::decode(&mut fields)?,
             retention: fields.optional("retention_ms", |fields, key| {

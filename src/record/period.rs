@@ -1,6 +1,6 @@
 //! The period of work that runs once in each period of a schedule.
 //!
-//! One record serves all periods. Its field `period` says which of them its holder, its result and
+//! One record serves all periods. Its field `period` says which of them its run, its result and
 //! its count of attempts belong to.
 
 use serde::Serialize;

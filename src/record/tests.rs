@@ -34,17 +34,14 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
 #[test]
 fn names_have_the_keys_of_the_vectors() {
     for vector in vectors(include_str!("../../docs/vectors/keys.json")) {
-        let kind = if vector["kind"] == "once" { Kind::Once } else { Kind::Lock };
         let prefix = Path::parse(text(&vector["prefix"])).unwrap();
         let name = text(&vector["name"]);
 
-        match key_of(kind, &prefix, name) {
+        match key_of(Kind::Lock, &prefix, name) {
             Ok(key) => {
                 assert_eq!(vector["key"], key.as_ref(), "{vector}");
-                assert_eq!(record_name(kind, &prefix, &key).as_deref(), Some(name));
-                if kind == Kind::Lock {
-                    assert_eq!(vector["queue"], format!("{}/", ticket_folder(&prefix, &key)));
-                }
+                assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some(name));
+                assert_eq!(vector["queue"], format!("{}/", ticket_folder(&prefix, &key)));
             }
             Err(error) => {
                 let refused = if error.kind() == ErrorKind::InvalidUrl { "prefix" } else { "name" };

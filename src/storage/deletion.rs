@@ -161,7 +161,7 @@ mod tests {
     #[tokio::test]
     async fn record_cannot_be_deleted_without_a_condition() {
         let (store, _) = open::url("memory:///locks", Default::default()).unwrap();
-        for key in ["locks/x.lock", "locks/.leaselock-x/y.once", "other/.leaselock/x"] {
+        for key in ["locks/x.lock", "locks/.leaselock-x/y.lock", "other/.leaselock/x"] {
             let error = store.delete_own_object(&Path::from(key)).await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Internal);
         }

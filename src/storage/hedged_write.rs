@@ -154,7 +154,6 @@ mod tests {
     fn only_records_that_stay_get_a_copy() {
         let store = store(true);
         assert_eq!(hedge(&store, "x.lock"), Some(Hedge::Copy));
-        assert_eq!(hedge(&store, "x.once"), Some(Hedge::Copy));
         assert_eq!(hedge(&store, ".leaselock/sessions/1.session"), Some(Hedge::Read));
         assert_eq!(hedge(&store, ".leaselock/check-1/x.lock"), None);
     }

@@ -17,8 +17,6 @@ use crate::types::time::WallTime;
 #[derive(Clone, Debug)]
 pub(crate) struct ListedRecord {
     pub(crate) name: String,
-    /// [`Kind::Once`], or [`Kind::Lock`] for all kinds that share the keys of locks.
-    pub(crate) kind: Kind,
     pub(crate) object: ObjectMeta,
 }
 
@@ -48,13 +46,8 @@ pub(super) fn list(
 
     let prefix = prefix.to_owned();
     let records = objects.try_filter_map(move |object| {
-        let kind = key::kind_of(&object.location);
-        let name = match kind {
-            Kind::Session => None,
-            _ => key::record_name(kind, &root, &object.location),
-        };
-        let record = match name {
-            Some(name) if name.starts_with(&prefix) => Some(ListedRecord { name, kind, object }),
+        let record = match key::record_name(Kind::Lock, &root, &object.location) {
+            Some(name) if name.starts_with(&prefix) => Some(ListedRecord { name, object }),
             _ => None,
         };
         ready(Ok(record))

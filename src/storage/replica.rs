@@ -52,8 +52,7 @@ impl ReplicaWatch {
         }
         let began = transport.now();
         let is_record = |listed: &ObjectMeta| {
-            let name = |kind| key::record_name(kind, transport.prefix(), &listed.location);
-            name(Kind::Lock).or_else(|| name(Kind::Once)).is_some()
+            key::record_name(Kind::Lock, transport.prefix(), &listed.location).is_some()
         };
         let listing = transport.list(transport.prefix()).take(MAX_LISTED);
         let records = listing.filter_map(|listed| future::ready(listed.ok().filter(is_record)));

@@ -47,7 +47,6 @@ use tokio::task::AbortHandle;
 use crate::admin::break_lease::Break;
 use crate::driver::client::{Client, Features};
 use crate::lease::guard::{GuardCommand, LeaseOp, LockGuard};
-use crate::record::Kind;
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;
 use crate::runtime::tasks::{Spawn, TaskRuntime};
@@ -157,7 +156,7 @@ impl FakeStore {
         &self.world.other_process
     }
 
-    /// Makes the lock `name` busy: the [other process](Self::other_process) acquires it, and holds
+    /// Makes the lock or key `name` busy: the [other process](Self::other_process) acquires it, and holds
     /// it until you release or drop the returned guard.
     ///
     /// # Errors
@@ -192,16 +191,11 @@ impl FakeStore {
         }
 
         let order = Break::force().now().by("the test");
-        if leases.iter().any(|(kind, _)| *kind == Kind::Once) {
-            self.other_process().once(name).break_lease(order.clone()).await?;
-        }
-        if leases.iter().any(|(kind, _)| *kind != Kind::Once) {
-            self.other_process().lock(name).break_lease(order).await?;
-        }
+        self.other_process().lock(name).break_lease(order).await?;
 
         // A holder would only notice at its next renewal, so we let it look now. We do not wait for
         // its reply, which may take long in an outage.
-        for (_, backend) in leases {
+        for backend in leases {
             let (reply_to, _reply) = oneshot::channel();
             backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
         }

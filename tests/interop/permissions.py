@@ -176,7 +176,7 @@ def observe(observer):
         assert "app/" in observer.run("ls", *options)
     assert observer.show("app/crowd")["state"] == "free"
     assert observer.show("app/never-used")["state"] == "absent"
-    observer.run("show", "--once", "app/once")
+    observer.run("show", "app/once")
     observer.run("history", "app/fair")
     observer.run("check", "app/fair", "--succeeded-within", "1h")
     assert "app/nightly" in observer.run("history", "--since", "1h")

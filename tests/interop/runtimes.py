@@ -293,7 +293,7 @@ class DaskEach(Batch):
         self.expect_loopback_only()
 
         # Dask replaces the process, and starts its three tasks again.
-        shown = self.second.run("leaselock", "show", "--once", "--json", f"orders/{self.runs()[0]}")
+        shown = self.second.run("leaselock", "show", "--json", f"orders/{self.runs()[0]}")
         psutil.Process(json.loads(shown)["holders"][0]["owner"]["pid"]).kill()
         (self.folder / "hold").unlink()
 

@@ -201,8 +201,8 @@ pub(crate) struct RunArgs {
 
     /// Skip CMD if it has succeeded before, on any host
     ///
-    /// LOCK is then a key, which names one piece of work, such as payments/42. A key and a lock of
-    /// the same name do not affect each other.
+    /// LOCK is then a key, which names one piece of work, such as payments/42. A plain `run` or
+    /// `acquire` of the same name waits for that work and holds it back, but is no success.
     // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     #[arg(help_heading = help::ONCE)]

@@ -40,7 +40,7 @@ pub(crate) struct LsArgs {
     /// Print only the names, in use or not (fastest)
     ///
     /// This reads no lock, and one request yields about 1,000 names.
-    #[arg(long, conflicts_with_all = ["stale", "holder", "watch"])]
+    #[arg(long, conflicts_with_all = ["once", "stale", "holder", "watch"])]
     pub(crate) names: bool,
     /// List who waits for whom, and name deadlocks
     ///
@@ -52,7 +52,7 @@ pub(crate) struct LsArgs {
     /// Print a line of JSON for each lock, free ones too
     ///
     /// Keys are included while their work is running. With --names, a line has only the fields
-    /// name, once and last_modified. With --waiters, the output is one object.
+    /// name and last_modified. With --waiters, the output is one object.
     #[arg(long)]
     pub(crate) json: bool,
     /// Refresh the table until you press Ctrl-C
@@ -68,12 +68,9 @@ pub(crate) struct LsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowArgs {
-    /// The name of the lock
+    /// The name of the lock or key
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
-    /// Take LOCK as a key, even if a lock has the same name
-    #[arg(long)]
-    pub(crate) once: bool,
     /// Print one JSON object
     #[arg(long)]
     pub(crate) json: bool,
@@ -81,7 +78,7 @@ pub(crate) struct ShowArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// The name of the lock, or with --since a prefix such as etl/
+    /// The lock or key, or with --since a prefix such as etl/
     #[arg(value_name = "LOCK", required_unless_present = "since")]
     pub(crate) lock: Option<String>,
     /// List what has run within DUR, such as 12h
@@ -91,11 +88,6 @@ pub(crate) struct HistoryArgs {
     /// lock for which that does not reach back far enough.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
-    /// Take LOCK as a key, even if a lock has the same name
-    ///
-    /// With --since, list only keys.
-    #[arg(long)]
-    pub(crate) once: bool,
     /// Print one JSON object
     ///
     /// Its fields are name, state, history and holders, or with --since they are since, ended,
@@ -114,11 +106,6 @@ pub(crate) struct CheckArgs {
     /// Allow for the job's period and for how much its length varies, such as 26h for a daily job.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) succeeded_within: Duration,
-    /// Take NAME as a key, and not as a lock
-    ///
-    /// Without this option, whichever of the two was used last counts.
-    #[arg(long)]
-    pub(crate) once: bool,
     /// Print one JSON object, with the verdict in `ok`
     #[arg(long)]
     pub(crate) json: bool,
@@ -127,14 +114,9 @@ pub(crate) struct CheckArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
 pub(crate) struct BreakArgs {
-    /// The name of the lock
+    /// The name of the lock or key
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
-    /// Stop the running work of a key of `run --once`
-    ///
-    /// This never erases a success. `leaselock forget` does that.
-    #[arg(long)]
-    pub(crate) once: bool,
     /// Break only the holder with this token, from `show`
     ///
     /// Threads of one process can pass a lease on without telling the store, so this can still hit
@@ -164,7 +146,7 @@ pub(crate) struct ForgetArgs {
     /// A key of `run --once` or `hold --once`
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
-    /// Erase only the run with this token, from `show --once`
+    /// Erase only the run with this token, from `show`
     ///
     /// If a later run has succeeded by now, nothing changes. For a key that has failed, pass the
     /// token of its last failure.

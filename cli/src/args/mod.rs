@@ -314,8 +314,7 @@ pub(crate) enum Command {
     Ls(LsArgs),
     /// Show one lock: its holders, waiters, payload and history
     ///
-    /// If no lock has this name, `show` looks for a key of `run --once`, and shows the result of
-    /// its work.
+    /// Of a key of `run --once`, it also shows the result, the failed attempts and the period.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -324,15 +323,16 @@ pub(crate) enum Command {
     /// Fail if a job has not succeeded recently, or has never started
     ///
     /// The check only reads, so any host can run it. With --metrics, it also writes the time of the
-    /// last success. If the clock of the job's host is ahead, a success counts for that much
-    /// longer, unless its record reveals the error.
+    /// last success, which is dated by the store's clock. For a key of --once or --once-per, a
+    /// plain `run` of its name is no success.
     #[command(after_help = help::short!("check"), after_long_help = help::long!("check"))]
     Check(CheckArgs),
     /// Take a lock away from its holder, such as a job that hangs
     ///
     /// The holder notices at its next renewal, and stops. To keep the next job from starting beside
     /// it, the lock stays busy until it has stopped or its lease expires. But a lock from `acquire`
-    /// that was never renewed is free at once, and nothing stops its holder's work.
+    /// that was never renewed is free at once, and nothing stops its holder's work. A break never
+    /// erases the success of a key: `leaselock forget` does that.
     ///
     /// In a terminal, `break` asks you to confirm. A script needs --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
@@ -340,7 +340,7 @@ pub(crate) enum Command {
     /// Erase a success or the failures of --once, so that it runs again
     ///
     /// The history then shows `forgotten` for a success, or `reset` for failed attempts. Work that
-    /// is still running is left alone: `break --once` stops it. With --once-per, the period is
+    /// is still running is left alone: `break` stops it. With --once-per, the period is
     /// erased too, so the next run does not warn of missed ones.
     ///
     /// In a terminal, `forget` asks you to confirm. A script needs --expect-token or --force.

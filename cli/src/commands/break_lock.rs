@@ -8,11 +8,10 @@
 //! of `--expect-token`, or the one that the user has seen and confirmed. If the lock has changed
 //! hands in the meantime, its new holder is left alone.
 
-use leaselock::inspect::{HolderInfo, LockState};
+use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState};
 use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, Store};
 
 use crate::args::{BreakArgs, GlobalArgs};
-use crate::commands::lookup::{self, Namespace};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -24,7 +23,7 @@ use crate::output::stdout;
 const WITHOUT_RENEWALS: &str =
     "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop.";
 
-/// Breaks the lock, or with `--once` the run of a key, and says what has happened. It asks first,
+/// Breaks the lock or the run of a key, and says what has happened. It asks first,
 /// unless `--expect-token` or `--force` has already said whom to break. It does not wait for the
 /// holder to stop, so the exit code 0 does not mean that the lock is free.
 pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<u8, CliError> {
@@ -46,21 +45,15 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
         request = request.now();
     }
 
-    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand. A
-    // key has only one holder. The number is only for our message, so `--quiet` saves the read, and
-    // an error does not matter.
-    let holders_before = if args.force && !args.once && !global.quiet {
+    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand. The
+    // number is only for our message, so `--quiet` saves the read, and an error does not matter.
+    let holders_before = if args.force && !global.quiet {
         store.lock(&args.lock).inspect().await.map_or(0, |info| info.holders.len())
     } else {
         0
     };
 
-    let result = if args.once {
-        store.once(&args.lock).break_lease(request).await
-    } else {
-        store.lock(&args.lock).break_lease(request).await
-    };
-    let outcome = match result {
+    let outcome = match store.lock(&args.lock).break_lease(request).await {
         Ok(outcome) => outcome,
         Err(error) => return Err(explain_failure(error, &store, args).await),
     };
@@ -83,30 +76,23 @@ async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArg
         ErrorKind::UnreadableRecord if args.force && !has_own_hint => {
             failure.hint("nothing was changed")
         }
-        // The break has not found its holder. Locks and keys are stored apart, so the user may have
-        // looked in the wrong place.
-        ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. } => {
-            add_hint_if_key(failure, store, args).await
+        ErrorKind::NotHeld => {
+            // This read only chooses the hint, so its failure must not hide the refusal.
+            let info = store.lock(&args.lock).inspect().await.unwrap_or_default();
+            add_hint_if_done(failure, &info)
         }
         _ => failure,
     }
 }
 
-/// If the name is a key of `--once`, says what the user probably wanted instead of this break.
-async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> CliError {
-    // This read only chooses the hint, so its failure must not hide the refusal.
-    let key = store.once(&args.lock).inspect().await.unwrap_or_default();
-    // A break never touches a success, so adding `--once` would not help here.
-    if key.state == LockState::Done {
-        return refusal.hint(
-            "the run of this key has finished, and its success stays; `leaselock forget KEY` erases it",
-        );
+/// If the name is a key that is done, says what the user probably wanted instead of this break.
+fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
+    if info.state != LockState::Done {
+        return refusal;
     }
-    // We have tried the lock of this name, while it is the key that has a run.
-    if !args.once && !key.holders.is_empty() {
-        return refusal.hint("this is a key of `run --once`: add --once to stop its run");
-    }
-    refusal
+    refusal.hint(
+        "the run of this key has finished, and its success stays; `leaselock forget KEY` erases it",
+    )
 }
 
 /// Shows the holder on the terminal and asks. Returns the holder's token after a yes, and `None`
@@ -114,8 +100,7 @@ async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> 
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
     // In a script we would hang, or take a line of its input for the answer.
     question::require_terminal()?;
-    let namespace = Namespace::from_once_option(args.once);
-    let info = lookup::inspect(store, &args.lock, namespace).await?;
+    let info = store.lock(&args.lock).inspect().await?;
     let holder = match info.holders.as_slice() {
         [holder] => holder,
         // We see no holder in an unreadable record, but it counts as held, so "not held" would be
@@ -130,7 +115,7 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
             if !info.waiters.is_empty() {
                 return Err(refusal.hint("if a waiter has died, --force empties the queue"));
             }
-            return Err(add_hint_if_key(refusal, store, args).await);
+            return Err(add_hint_if_done(refusal, &info));
         }
         _ => {
             // A yes stands for one token, and we must not guess whose.
@@ -140,10 +125,10 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     };
 
     // A long queue or history pushes the holder off the screen, so the question names it again.
-    let action = if args.once { "Stop the run" } else { "Break the lock" };
+    let action = if holder.is_run { "Stop the run" } else { "Break the lock" };
     let owner = format::owner(&holder.owner);
     let question = format!("{}\n{action} of {owner}?", consequence(holder, args));
-    let is_confirmed = question::ask(&show::lines(&info, namespace), &question)?;
+    let is_confirmed = question::ask(&show::lines(&info), &question)?;
     Ok(is_confirmed.then_some(holder.token))
 }
 
@@ -164,14 +149,12 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
 /// Says what the lock is like after the break. We have to read it, because it need not be free:
 /// there may be other holders, or a waiter that was next in the queue.
 async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
-    if args.once {
-        // A key has neither a second holder nor a queue, so we need no read. `describe_outcome`
-        // leaves this text out while the run has yet to stop.
-        return "it may be run again".to_owned();
-    }
     match store.lock(&args.lock).inspect().await {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
-        // That includes holders that have expired, since anyone may take over from them.
+        // These include holders that have expired, since anyone may take over from them.
+        Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
+            "it may be run again".to_owned()
+        }
         Ok(_) => "the lock is free".to_owned(),
         Err(_) => "the store does not say who holds it now".to_owned(),
     }

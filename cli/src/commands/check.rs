@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use leaselock::check::Verdict;
-use leaselock::inspect::LockState;
+use leaselock::inspect::{Kind, LockState};
 
 use crate::args::{CheckArgs, GlobalArgs};
 use crate::config::open;
@@ -17,9 +17,7 @@ pub(crate) async fn check(global: &GlobalArgs, args: &CheckArgs) -> Result<u8, C
     metrics::set(metrics::SUCCESS_LIMIT, args.succeeded_within.as_secs_f64());
 
     let store = open::open(global).await?;
-    let check = store.check(&args.name);
-    let check = if args.once { check.only_once() } else { check };
-    let verdict = check.succeeded_within(args.succeeded_within).await?;
+    let verdict = store.check(&args.name).succeeded_within(args.succeeded_within).await?;
 
     let timestamp = verdict.succeeded_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     metrics::set(metrics::LAST_SUCCESS, timestamp.unwrap_or_default().as_secs_f64());
@@ -68,9 +66,17 @@ fn describe(verdict: &Verdict, store: &str) -> String {
             format::ending(failure)
         );
     }
-    match verdict.state {
-        LockState::Held => text += "\nit is running now",
-        LockState::Expired => {
+    let is_key = verdict.kind == Some(Kind::Once);
+    let plain_holder = verdict.holders.iter().find(|holder| is_key && !holder.is_run);
+    match (verdict.state, plain_holder) {
+        (LockState::Held, Some(holder)) => {
+            text += &format!("\nit is held back by {}", format::owner(&holder.owner));
+            if let Some(note) = &holder.owner.note {
+                text += &format!(": {}", format::printable(note));
+            }
+        }
+        (LockState::Held, None) => text += "\nit is running now",
+        (LockState::Expired, None) => {
             text += "\nits last run has stopped renewing its lease, as after a crash"
         }
         _ => {}

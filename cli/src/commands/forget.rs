@@ -11,7 +11,6 @@ use leaselock::once::{Forget, Once};
 use leaselock::{ErrorKind, FencingToken};
 
 use crate::args::{ForgetArgs, GlobalArgs};
-use crate::commands::lookup::Namespace;
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -71,16 +70,19 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
 async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
-    if info.state == LockState::Failed
+    // The state would not do, because a plain holder makes it `held` and is not in our way.
+    let is_running = info.holders.iter().any(|holder| holder.is_run);
+    if !is_running
+        && info.attempts > 0
         && let Some(failure) = info.last_failure()
     {
         let question = "The next caller will begin with attempt 1.\nForget the failed attempts?";
-        let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+        let is_confirmed = question::ask(&show::lines(&info), question)?;
         return Ok(is_confirmed.then_some(failure.token));
     }
-    if info.state == LockState::Free && info.period.is_some() {
+    if !is_running && info.done.is_none() && info.period.is_some() {
         let question = "The next caller will begin the current period anew.\nForget this period?";
-        let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+        let is_confirmed = question::ask(&show::lines(&info), question)?;
         return Ok(if is_confirmed { info.token } else { None });
     }
     let Some(done) = &info.done else {
@@ -95,7 +97,7 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     };
 
     let question = "The next caller will do the work again.\nForget this success?";
-    let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+    let is_confirmed = question::ask(&show::lines(&info), question)?;
     Ok(is_confirmed.then_some(done.token))
 }
 
@@ -104,12 +106,12 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
     match info.state {
         // The work is running now, so the operator probably wants to stop it, which `forget` never
         // does.
-        LockState::Held => {
-            "nothing was changed; `leaselock break --once KEY` stops a run that hangs"
+        LockState::Held if info.holders.iter().any(|holder| holder.is_run) => {
+            "nothing was changed; `leaselock break KEY` stops a run that hangs"
         }
         // `forget` cannot edit a record that it cannot parse.
-        LockState::Unreadable => "`leaselock break --once KEY --force` replaces the record",
-        // The key is absent, free or expired, so its name may be mistyped.
+        LockState::Unreadable => "`leaselock break KEY --force` replaces the record",
+        // The key has never had a success or a failure, so its name may be mistyped.
         _ => "`leaselock ls --once` lists the keys",
     }
 }

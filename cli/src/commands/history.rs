@@ -6,20 +6,18 @@
 use std::time::{Duration, SystemTime};
 
 use leaselock::history::{Gap, History};
-use leaselock::inspect::{LockInfo, LockState, Owner, PastHolder};
+use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState, Owner, PastHolder};
 use leaselock::{FencingToken, Store};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
 use crate::clock;
-use crate::commands::lookup::{self, Namespace};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout;
 
-/// Prints the history of a lock. If there is no lock of this name but a key of `--once`,
-/// `lookup::find` returns that key instead.
+/// Prints the history of a lock or key.
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let name = args.lock.as_deref().unwrap_or_default();
@@ -27,8 +25,7 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         return print_merged(global, args, &store, name, age).await;
     }
 
-    let namespace = Namespace::from_once_option(args.once);
-    let info = lookup::find(global, &store, name, namespace).await?;
+    let info = store.lock(name).inspect().await?;
     let name = format::printable(&info.name);
 
     // An unreadable record must not look like a lock that nobody has ever held.
@@ -57,18 +54,20 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
 /// The past holders, the oldest first, and then the current ones.
 fn table(info: &LockInfo) -> String {
     let mut lines = vec![columns(["FROM", "HELD", "END", "TOKEN", "HOLDER"])];
+    let kind = info.kind.unwrap_or(Kind::Lock);
     for past in &info.history {
         // The two times may come from the clocks of different hosts, so the end can precede the
         // start.
         let held = past.to.duration_since(past.from).unwrap_or_default();
-        lines.push(row(past.from, held, past.ended.as_str(), past.token, &past_holder(past)));
+        let holder = past_holder(past, kind);
+        lines.push(row(past.from, held, past.ended.as_str(), past.token, &holder));
     }
 
     // A current holder has no end yet, so that column shows the state of the lock.
     let state = info.state.to_string();
     for current in &info.holders {
         let from = current.acquired_at;
-        let holder = holder(&current.owner, current.owner.note.as_deref().unwrap_or_default());
+        let holder = current_holder(current, kind);
         lines.push(row(from, clock::age(from), state.as_str(), current.token, &holder));
     }
     lines.join("\n")
@@ -82,8 +81,7 @@ async fn print_merged(
     prefix: &str,
     age: Duration,
 ) -> Result<u8, CliError> {
-    let listing = store.listing(prefix).since(age);
-    let history = if args.once { listing.only_once() } else { listing }.history().await?;
+    let history = store.listing(prefix).since(age).history().await?;
     if args.json {
         stdout::print_json_line(&history)?;
         return Ok(0);
@@ -122,12 +120,12 @@ fn merged_table(history: &History) -> String {
         let past = &ended.hold;
         let held = format::duration(past.to.duration_since(past.from).unwrap_or_default());
         let end = past.ended.to_string();
-        rows.push([start(past.from), held, end, ended.name.clone(), past_holder(past)]);
+        rows.push([start(past.from), held, end, ended.name.clone(), past_holder(past, ended.kind)]);
     }
     for current in &history.current {
-        let (from, owner) = (current.holder.acquired_at, &current.holder.owner);
+        let from = current.holder.acquired_at;
         let held = format::duration(clock::age(from));
-        let holder = holder(owner, owner.note.as_deref().unwrap_or_default());
+        let holder = current_holder(&current.holder, current.kind);
         rows.push([start(from), held, current.state.to_string(), current.name.clone(), holder]);
     }
     format::table(&rows)
@@ -157,16 +155,24 @@ fn describe_gap(gap: &Gap) -> String {
 }
 
 /// The last column for a hold that has ended.
-fn past_holder(past: &PastHolder) -> String {
-    let by = past.by.iter().map(|by| format!("by {by}"));
-    let details = format::shards(past).into_iter().chain(by).chain(past.reason.clone());
-    holder(&past.owner, &details.collect::<Vec<_>>().join(": "))
+fn past_holder(past: &PastHolder, kind: Kind) -> String {
+    let plain = format::plain_hold(kind, past.is_run);
+    let by = past.by.as_ref().map(|by| format!("by {by}"));
+    holder(&past.owner, &[plain, format::shards(past), by, past.reason.clone()])
 }
 
-/// The last column: the owner, and in parentheses `details`, which are a current holder's note, or
+/// The last column for a hold that goes on.
+fn current_holder(current: &HolderInfo, kind: Kind) -> String {
+    let plain = format::plain_hold(kind, current.is_run);
+    holder(&current.owner, &[plain, current.owner.note.clone()])
+}
+
+/// The owner, and in parentheses those `details` that there are, such as a current holder's note, or
 /// who has ended a past hold and why. Without any, we leave out the empty `()`.
-fn holder(owner: &Owner, details: &str) -> String {
+fn holder(owner: &Owner, details: &[Option<String>]) -> String {
     let owner = format::owner(owner);
+    let details: Vec<&str> = details.iter().flatten().map(String::as_str).collect();
+    let details = details.join(": ");
     if details.is_empty() { owner } else { format!("{owner} ({details})") }
 }
 

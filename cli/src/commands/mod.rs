@@ -16,7 +16,6 @@ pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod init;
 pub(crate) mod latch;
-mod lookup;
 pub(crate) mod ls;
 pub(crate) mod manual;
 pub(crate) mod prune;

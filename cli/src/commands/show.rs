@@ -9,23 +9,20 @@ use leaselock::inspect::{
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::clock;
-use crate::commands::lookup::{self, Namespace};
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
 use crate::output::stdout;
 
-/// Prints the record. If there is no lock of this name but a key of `--once`, `lookup::find`
-/// returns that key instead. A lock that is absent or unreadable is shown as such, and the exit
-/// code is still 0.
+/// Prints the record. A lock that is absent or unreadable is shown as such, and the exit code is
+/// still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let namespace = Namespace::from_once_option(args.once);
-    let info = lookup::find(global, &store, &args.lock, namespace).await?;
+    let info = store.lock(&args.lock).inspect().await?;
     if args.json {
         stdout::print_json(&info)?;
     } else {
-        stdout::print(&lines(&info, namespace).join("\n"))?;
+        stdout::print(&lines(&info).join("\n"))?;
     }
     Ok(0)
 }
@@ -33,12 +30,9 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
 /// The whole record, for people. A part that the record lacks gets no line, or a simple lock would
 /// be shown with a screen of empty fields. `problem` says why a record is unreadable, and `done` is
 /// the success of a key.
-pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
-    // A record that is absent or unreadable has no kind, so we name the one that was asked for.
-    let kind = info.kind.unwrap_or(match namespace {
-        Namespace::Locks => Kind::Lock,
-        Namespace::Keys => Kind::Once,
-    });
+pub(super) fn lines(info: &LockInfo) -> Vec<String> {
+    // A record that is absent or unreadable has no kind.
+    let kind = info.kind.unwrap_or(Kind::Lock);
 
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
     let usage = format::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
@@ -76,7 +70,7 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
     }
     if !info.history.is_empty() {
         lines.push("history".to_owned());
-        lines.extend(info.history.iter().map(past_holder_line));
+        lines.extend(info.history.iter().map(|past| past_holder_line(past, kind)));
     }
     lines
 }
@@ -182,7 +176,7 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
 /// One line of the history: when the hold began, its token, its owner, its length and how it ended.
 /// `by` names someone else who has ended it, as with a break, and `reason` is the text that they or
 /// the holder gave. A plain release has neither.
-fn past_holder_line(past: &PastHolder) -> String {
+fn past_holder_line(past: &PastHolder, kind: Kind) -> String {
     let mut text = format!(
         "  {}  {}  {} for {}, {}",
         humantime::format_rfc3339_seconds(past.from),
@@ -193,6 +187,9 @@ fn past_holder_line(past: &PastHolder) -> String {
         format::duration(past.to.duration_since(past.from).unwrap_or_default()),
         format::printable(past.ended.as_str()),
     );
+    if let Some(plain) = format::plain_hold(kind, past.is_run) {
+        text.push_str(&format!(" ({plain})"));
+    }
     if let Some(shards) = format::shards(past) {
         text.push_str(&format!(" on {shards}"));
     }

@@ -116,7 +116,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         }
         // `break` or `forget` has found another token than expected, or nothing to act on.
         ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
-            (REFUSED, Some("`leaselock show [--once] LOCK` shows the current holder"))
+            (REFUSED, Some("`leaselock show LOCK` shows the current holder"))
         }
         // The name is in use by another primitive, or with another `--limit`, `--needed` or
         // `--parties`. The way out depends on the primitive, so the library names it.
@@ -154,9 +154,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         // would not help.
         ErrorKind::UnreadableRecord => (
             CONFIGURATION,
-            Some(
-                "nothing was changed; `leaselock break LOCK --force` replaces the record (--once: of a key)",
-            ),
+            Some("nothing was changed; `leaselock break LOCK --force` replaces the record"),
         ),
         // A symbolic link leads out of the directory of a `file://` store.
         ErrorKind::OutsideRoot => {

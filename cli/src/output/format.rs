@@ -184,8 +184,14 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     }
 }
 
-/// How much of a semaphore is held, or in which mode a read-write lock is held. `None` if there is
-/// nothing to add to the lock's state.
+/// The mark of a hold that is on a key but runs none of its work. Without it, a paused job would look
+/// as if it were running.
+pub(crate) fn plain_hold(kind: Kind, is_run: bool) -> Option<String> {
+    if kind == Kind::Once && !is_run { Some("plain hold".to_owned()) } else { None }
+}
+
+/// How much of a semaphore is held, or in which way a read-write lock or a key is held. `None` if
+/// there is nothing to add to the lock's state.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
     // There is no kind without a readable record.
     match (info.kind?, info.limit, info.holders.as_slice()) {
@@ -196,7 +202,8 @@ pub(crate) fn usage(info: &LockInfo) -> Option<String> {
         // An exclusive holder is alone, so the first holder tells the mode of all.
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),
-        // A plain lock or a key of `--once`, or a read-write lock that nobody holds.
+        (Kind::Once, _, [holder]) => plain_hold(Kind::Once, holder.is_run),
+        // A plain lock, or a key or a read-write lock that nobody holds.
         _ => None,
     }
 }

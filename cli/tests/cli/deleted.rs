@@ -32,11 +32,6 @@ fn assert_noticed(sandbox: &Sandbox, kind: &[&str], corrupt: impl FnOnce()) {
     });
 }
 
-/// The key of the record that `run` uses for the name `a`.
-fn key(kind: &[&str]) -> &'static str {
-    if kind == ["--once"] { "a.once" } else { "a.lock" }
-}
-
 /// Runs the checks at the same time, because each waits for a renewal.
 fn for_each_kind(check: fn(&[&str])) {
     thread::scope(|scope| {
@@ -51,7 +46,7 @@ fn run_notices_a_deleted_record() {
     for_each_kind(|kind| {
         let sandbox = Sandbox::new();
         let run = start(&sandbox, "run", kind, JOB);
-        assert_noticed(&sandbox, kind, || sandbox.object(key(kind)).remove());
+        assert_noticed(&sandbox, kind, || sandbox.record("a").remove());
 
         let output = run.output();
         assert_code(&output, 120);
@@ -64,10 +59,10 @@ fn run_notices_a_record_that_another_one_has_replaced() {
     for_each_kind(|kind| {
         let (sandbox, other) = (Sandbox::new(), Sandbox::new());
         assert_code(&start(&other, "run", kind, "true").output(), 0);
-        let foreign = other.object(key(kind)).text();
+        let foreign = other.record("a").text();
 
         let run = start(&sandbox, "run", kind, JOB);
-        assert_noticed(&sandbox, kind, || sandbox.object(key(kind)).write(foreign));
+        assert_noticed(&sandbox, kind, || sandbox.record("a").write(foreign));
         assert_code(&run.output(), 120);
     });
 }

@@ -319,7 +319,7 @@ fn any_text_is_an_item() {
         "$(touch evil)",
         "'\"\\",
         "\x1b[2J",
-        "a.once",
+        "a.lock",
         &long,
     ];
     let input = format!("{}\0\0a\0", items.join("\0"));

@@ -302,7 +302,7 @@ fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
         waiter.input = None;
         assert_eq!(waiter.code(), 75);
 
-        sandbox.object(if kind == ONCE { "a.once" } else { "a.lock" }).remove();
+        sandbox.record("a").remove();
         assert_eq!(hold.expect("lost")["reason"], "record_deleted", "{kind:?}");
     };
     thread::scope(|scope| {
@@ -423,7 +423,7 @@ fn result_that_cannot_be_stored_still_records_the_success() {
         assert_eq!(first.code(), 0);
 
         assert_eq!(done(&sandbox)["result_missing"], true);
-        let shown = sandbox.output(&["show", "--once", "a"]);
+        let shown = sandbox.output(&["show", "a"]);
         assert!(stdout(&shown).contains("result    missing"), "{}", stdout(&shown));
         Schema::read().check("lock", &sandbox.show("a"));
     }
@@ -469,7 +469,7 @@ fn duplicate_that_gives_up_leaves_the_work_running() {
 fn broken_run_is_reported_unasked_and_freed_by_its_failure() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &["--once", "--ttl", &format!("{PATIENT_TTL:?}")]);
-    assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0);
+    assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
     assert_eq!(hold.expect("lost")["reason"], "broken");
 
     hold.write("fail the lease was lost\n");
@@ -494,8 +494,8 @@ fn success_after_a_loss_is_recorded_if_the_key_is_still_free() {
         let sandbox = Sandbox::new();
         let mut hold = Hold::held(&sandbox, ONCE);
         match cause {
-            "broken" => assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0),
-            _ => sandbox.object("a.once").remove(),
+            "broken" => assert_code(&sandbox.output(&["break", "--force", "a"]), 0),
+            _ => sandbox.record("a").remove(),
         }
         hold.write("confirm\n");
         assert_eq!(hold.expect("lost")["reason"], cause);
@@ -511,7 +511,7 @@ fn success_after_a_loss_is_recorded_if_the_key_is_still_free() {
 fn late_success_does_not_replace_that_of_another_run() {
     let sandbox = Sandbox::new();
     let mut late = Hold::held(&sandbox, ONCE);
-    assert_code(&sandbox.output(&["break", "--once", "--now", "--force", "a"]), 0);
+    assert_code(&sandbox.output(&["break", "--now", "--force", "a"]), 0);
     let mut next = Hold::held(&sandbox, ONCE);
     next.write("finish 2\n");
     assert_eq!(next.code(), 0);

@@ -190,7 +190,6 @@ fn names_are_those_of_all_locks_and_keys() {
     let names = |options: &[&str]| sandbox.output(&[&["ls", "--names"], options].concat());
     assert_eq!(stdout(&names(&[])), "odd\npay/1\npay/19\n");
     assert_eq!(stdout(&names(&["pay/1", "--since", "1d"])), "pay/1\npay/19\n");
-    assert_eq!(stdout(&names(&["--once"])), "pay/19\n");
     assert_eq!(listed(&sandbox, &["--names"]), ["odd", "pay/1", "pay/19"]);
 
     let none = names(&["pay/2"]);
@@ -198,6 +197,7 @@ fn names_are_those_of_all_locks_and_keys() {
     assert!(stderr(&none).contains("there are no locks with the prefix"), "{}", stderr(&none));
     // These need the state of each lock.
     assert_code(&names(&["--stale"]), 64);
+    assert_code(&names(&["--once"]), 64);
     assert_code(&names(&["--holder", "ana"]), 64);
 
     let _outage = sandbox.outage();

@@ -65,6 +65,7 @@ mod nested;
 mod on_call;
 mod once;
 mod one_host;
+mod one_name;
 mod outcomes;
 mod pause;
 mod periods;

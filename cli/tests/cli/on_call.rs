@@ -117,8 +117,6 @@ fn history_and_ls_show_the_failures_of_the_night() {
         ["ended", "current", "incomplete"].map(|it| all[it].as_array().unwrap().len()),
         [20, 1, 1]
     );
-    let keys = json(&sandbox, "histories", &["history", "--since", "12h", "--once"]);
-    assert_eq!(keys["ended"].as_array().unwrap().len(), 1);
     assert_code(&sandbox.output(&["history"]), 64);
 
     let table = stdout(&sandbox.output(&["ls", "--since", "12h", "etl/"]));

@@ -49,7 +49,7 @@ fn successful_command_is_not_run_again() {
     assert_code(&quiet, 0);
     assert_eq!(stderr(&quiet), "");
     assert_eq!(runs(&sandbox), 1);
-    let record = sandbox.object("a.once").text();
+    let record = sandbox.object("a.lock").text();
     assert!(record.contains("\"result\":{\"exit_code\":0}"), "{record}");
     // The lock of the same name is independent.
     assert_eq!(stdout(&sandbox.output(&["ls", "--json"])), "");
@@ -132,7 +132,7 @@ fn job_that_finishes_in_spite_of_a_break_can_say_so() {
     let script = job_that_handles_signals(&format!("{SAY_DONE}; exit 0"));
     let running = once(&sandbox, &["--ttl", BEYOND_STALL_ARG], &script);
     line_of(&sandbox.file("runs"));
-    assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0);
+    assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
 
     assert_ended(&running.output(), "completed", 0);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
@@ -360,7 +360,7 @@ fn command_runs_again_after_its_retention() {
     for arguments in [
         &["run", "--retention", "1h", "a", "--", "true"][..],
         &["run", "--once", "--retention", "10ms", "a", "--", "true"],
-        &["run", "--once", "b.once/a", "--", "true"],
+        &["run", "--once", "b.lock/a", "--", "true"],
     ] {
         assert_code(&sandbox.output(arguments), 64);
     }
@@ -371,11 +371,11 @@ fn success_can_be_shown_and_forgotten() {
     let sandbox = Sandbox::new();
     let options = ["--owner", "payroll", "--retention", "30days"];
     assert_ended(&run_once(&sandbox, &options, JOB), "completed", 0);
-    let text = stdout(&sandbox.output(&["show", "--once", "a"]));
+    let text = stdout(&sandbox.output(&["show", "a"]));
     for part in ["done", "payroll", "{\"exit_code\":0}", "  kept      30days", "finished"] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
-    let shown = sandbox.output(&["show", "--once", "a", "--json"]);
+    let shown = sandbox.output(&["show", "a", "--json"]);
     let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["state"], "done");
     assert_eq!(shown["done"]["result"]["exit_code"], 0);
@@ -475,14 +475,14 @@ fn go(sandbox: &Sandbox) {
 fn break_that_comes_too_late_keeps_the_success() {
     let sandbox = Sandbox::new();
     let running = hanging(&sandbox);
-    let shown = sandbox.output(&["show", "--once", "--json", "a"]);
+    let shown = sandbox.output(&["show", "--json", "a"]);
     let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
     let token = shown["holders"][0]["token"].to_string();
     go(&sandbox);
     assert_ended(&running.output(), "completed", 0);
 
     for sure in [&["--expect-token", &token][..], &["--force"], &["--force", "--now"]] {
-        let refused = sandbox.output(&[&["break", "--once", "a"], sure].concat());
+        let refused = sandbox.output(&[&["break", "a"], sure].concat());
         assert_code(&refused, 1);
         assert!(stderr(&refused).contains("`leaselock forget"), "{}", stderr(&refused));
     }
@@ -495,7 +495,7 @@ fn forget_does_not_stop_a_run() {
     let running = hanging(&sandbox);
     let refused = sandbox.output(&["forget", "a", "--force"]);
     assert_code(&refused, 1);
-    assert!(stderr(&refused).contains("`leaselock break --once"), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("`leaselock break KEY"), "{}", stderr(&refused));
     go(&sandbox);
     assert_ended(&running.output(), "completed", 0);
 }
@@ -506,7 +506,7 @@ fn job_that_succeeds_before_it_hears_of_its_loss_is_done() {
         let sandbox = Sandbox::new();
         let running = hanging(&sandbox);
         if cause == "deletion" {
-            sandbox.object("a.once").remove();
+            sandbox.object("a.lock").remove();
         } else {
             let words: Vec<_> = cause.split(' ').chain(["--once", "--force", "a"]).collect();
             assert_code(&sandbox.output(&words), 0);
@@ -582,7 +582,7 @@ fn history_says_why_a_run_failed() {
     run_once(&sandbox, &[], "kill -9 $$");
     sandbox.output(&["run", "--once", "a", "--", "no-such-command-anywhere"]);
 
-    let text = stdout(&sandbox.output(&["history", "--once", "a"]));
+    let text = stdout(&sandbox.output(&["history", "a"]));
     let rows: Vec<_> = text.lines().skip(1).collect();
     assert_eq!(rows.len(), 3, "{text}");
     for (row, reason) in rows.iter().zip(["exit 3", "SIGKILL", "exit 127"]) {

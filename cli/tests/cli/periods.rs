@@ -49,7 +49,7 @@ fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     let sandbox = Sandbox::new();
     assert_code(&run(&sandbox, &[DECADE], "exit 3"), 3);
     // As if the failure had been in another schedule's period, which ended in 1970.
-    let record = sandbox.object("a.once");
+    let record = sandbox.object("a.lock");
     let mut json: Value = serde_json::from_str(&record.text()).unwrap();
     json["period"]["start"] = "1970-01-01T00:00:00Z".into();
     json["period"]["end"] = "1970-01-02T00:00:00Z".into();

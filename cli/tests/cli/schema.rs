@@ -107,9 +107,7 @@ fn locks_match_the_document() {
     schema.prints("history", &sandbox, &["history", "--json", "a"]);
     let once = ["run", "--once", "--retention", "1h", "k", "--", "true"];
     assert_code(&sandbox.output(&once), 0);
-    assert!(
-        schema.prints("lock", &sandbox, &["show", "--once", "--json", "k"])["done"].is_object()
-    );
+    assert!(schema.prints("lock", &sandbox, &["show", "--json", "k"])["done"].is_object());
     sandbox.record("broken").write("{");
     let broken = schema.prints("lock", &sandbox, &["show", "--json", "broken"]);
     assert_eq!(broken["state"], "unreadable");

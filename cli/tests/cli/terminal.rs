@@ -91,7 +91,7 @@ fn break_without_a_terminal_is_64() {
 fn forget_asks_at_a_terminal_and_break_does_not_offer_it() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "--once", "--owner", "payroll", "a", "--", "true"]), 0);
-    let (refusing, mut terminal) = at_terminal(&sandbox, &["break", "--once", "a"]);
+    let (refusing, mut terminal) = at_terminal(&sandbox, &["break", "a"]);
     // If it asks, the answer erases the success and ends the output, so the test fails instead of hanging.
     terminal.write_all(b"y\n").unwrap();
     shown(&mut terminal, "`leaselock forget");

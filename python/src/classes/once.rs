@@ -146,7 +146,7 @@ impl NativeOnce {
 
     /// Reads from the store whether the work is running or done, and the
     /// history of its runs. Returns a dict with the same fields that the
-    /// command `leaselock show --once --json` prints.
+    /// command `leaselock show --json` prints.
     fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
         let once = self.build(py)?;
         Ok(Call::new(async move { once.inspect().await }, values::to_python))

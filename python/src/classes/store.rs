@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{join_all, ready};
+use futures::{StreamExt, TryStreamExt};
 use leaselock::Listing;
+use leaselock::inspect::Kind;
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -393,26 +394,19 @@ impl Store {
         Objects::new(Arc::clone(&self.shared))
     }
 
-    /// Iterates over the names of all locks that start with `prefix`, in a
-    /// `for` or `async for` loop. Unlike `list`, it does not read the state of
-    /// each lock, so one request yields about 1,000 names. With `once=True`,
-    /// you get the keys of `Store.once` instead. `since` works as in `list`.
-    #[pyo3(signature = (prefix = "", *, since = None, once = false))]
-    fn names(
-        &self,
-        py: Python<'_>,
-        prefix: &str,
-        since: Option<Seconds>,
-        once: bool,
-    ) -> PyResult<Items> {
+    /// Iterates over the names of all locks and keys that start with `prefix`,
+    /// in a `for` or `async for` loop. Unlike `list`, it does not read the
+    /// state of each, so one request yields about 1,000 names. `since` works as
+    /// in `list`.
+    #[pyo3(signature = (prefix = "", *, since = None))]
+    fn names(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
         let listing = self.listing(py, prefix, since)?;
-        let listing = if once { listing.only_once() } else { listing.only_locks() };
         Ok(Items::new(listing.names().boxed(), |_, listed| Ok(listed.name)))
     }
 
-    /// Iterates over all locks whose name starts with `prefix`, in a `for` or
-    /// `async for` loop. Each item is a dict as `Lock.inspect` returns it. Keys
-    /// of `Store.once` are left out: use `list_once` for those.
+    /// Iterates over all locks and keys whose name starts with `prefix`, in a
+    /// `for` or `async for` loop. Each item is a dict as `Lock.inspect` returns
+    /// it.
     ///
     /// Each lock costs a request. With `since`, a number of seconds or a
     /// `timedelta`, only the locks that were acquired, renewed or released
@@ -420,16 +414,17 @@ impl Store {
     /// has been held for longer, for example under a session.
     #[pyo3(signature = (prefix = "", *, since = None))]
     fn list(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
-        let locks = self.listing(py, prefix, since)?.only_locks().records();
+        let locks = self.listing(py, prefix, since)?.records();
         Ok(Items::new(locks.boxed(), values::to_python))
     }
 
-    /// Iterates over all keys of `Store.once` that start with `prefix`, in a
-    /// `for` or `async for` loop. Each item is a dict as `Once.inspect` returns
-    /// it. `since` works as in `list`.
+    /// As `list`, but leaves out all that is not a key of `Store.once`. Each
+    /// lock still costs a request, because only its record tells what it is.
     #[pyo3(signature = (prefix = "", *, since = None))]
     fn list_once(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
-        let keys = self.listing(py, prefix, since)?.only_once().records();
+        let records = self.listing(py, prefix, since)?.records();
+        // An unreadable record has no kind, and may be a key.
+        let keys = records.try_filter(|info| ready(matches!(info.kind, Some(Kind::Once) | None)));
         Ok(Items::new(keys.boxed(), values::to_python))
     }
 
@@ -439,24 +434,12 @@ impl Store {
     ///     if not store.check("nightly", succeeded_within=timedelta(hours=26)):
     ///         alert()
     ///
-    /// `name` is a lock, or a key of `Store.once` or `Store.once_per`. If both
-    /// exist, the one that was used last counts, unless `once` is True or
-    /// False. The result is a dict with the fields of `leaselock check --json`,
-    /// such as "ok", "succeeded_at" and "last_failure".
-    #[pyo3(signature = (name, *, succeeded_within, once = None))]
-    fn check(
-        &self,
-        py: Python<'_>,
-        name: String,
-        succeeded_within: Seconds,
-        once: Option<bool>,
-    ) -> PyResult<Call> {
+    /// `name` is a lock, or a key of `Store.once` or `Store.once_per`. The
+    /// result is a dict with the fields of `leaselock check --json`, such as
+    /// "ok", "succeeded_at" and "last_failure".
+    #[pyo3(signature = (name, *, succeeded_within))]
+    fn check(&self, py: Python<'_>, name: String, succeeded_within: Seconds) -> PyResult<Call> {
         let check = self.shared.get_or_reopen(py)?.check(name);
-        let check = match once {
-            Some(true) => check.only_once(),
-            Some(false) => check.only_lock(),
-            None => check,
-        };
         let work = async move { check.succeeded_within(succeeded_within.into()).await };
         Ok(Call::new(work, |py, verdict| {
             let class = py.import("leaselock._verdict")?.getattr("Verdict")?;

@@ -502,7 +502,9 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
 fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
     // The run that the operator wanted to stop has just succeeded. A break never touches a result,
     // or the work would run again (hazard H55).
-    if let Some(done) = &record.done {
+    if let Some(done) = &record.done
+        && record.holders.is_empty()
+    {
         let why = format!("its run with token {} has finished", done.token);
         return Err(not_held(name, &why).with_hint(
             "nothing was changed; `forget` erases the result, so that the work runs again",

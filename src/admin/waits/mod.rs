@@ -71,9 +71,6 @@ pub struct ContendedLock {
     pub waiters: Vec<Waiter>,
 }
 
-/// A name, and whether it is the key of work that runs once.
-type RecordName = (String, bool);
-
 /// Finds the waiters of the names that start with `prefix`.
 pub(crate) async fn find(client: &Client, prefix: &str) -> Result<Waits> {
     // A deadlock may lead through any other name, so the prefix only applies to the result.
@@ -95,9 +92,9 @@ pub(crate) async fn find(client: &Client, prefix: &str) -> Result<Waits> {
 
 /// Reads the records that a notice or a ticket names, and no others.
 async fn read_wanted_locks(store: Arc<RecordStore>) -> Result<Vec<WantedLock>> {
-    let mut wanted: BTreeMap<RecordName, Vec<Notice>> = BTreeMap::new();
+    let mut wanted: BTreeMap<String, Vec<Notice>> = BTreeMap::new();
     for notice in store.live_notices(DEFAULT_REQUEST_TIMEOUT).await.map_err(explain_denial)? {
-        wanted.entry((notice.name.clone(), notice.kind == Kind::Once)).or_default().push(notice);
+        wanted.entry(notice.name.clone()).or_default().push(notice);
     }
 
     let mut tickets = store.list(&key::queues_root(&store.prefix));
@@ -106,15 +103,14 @@ async fn read_wanted_locks(store: Arc<RecordStore>) -> Result<Vec<WantedLock>> {
             key::own_object(&store.prefix, &listed.location)
             && let Some(name) = key::record_name(Kind::Lock, &store.prefix, &lock)
         {
-            wanted.entry((name, false)).or_default();
+            wanted.entry(name).or_default();
         }
     }
 
     let mut reads = Vec::new();
-    for ((name, is_once), notices) in wanted {
-        let kind = if is_once { Kind::Once } else { Kind::Lock };
+    for (name, notices) in wanted {
         // Any client of the store can write a notice, and a wrong one must not hide the others.
-        let Ok(key) = key::key_of(kind, &store.prefix, &name) else { continue };
+        let Ok(key) = key::key_of(Kind::Lock, &store.prefix, &name) else { continue };
         let info = list::read(Arc::clone(&store), name, key);
         reads.push(async move { info.await.map(|info| with_waiters(info, notices)) });
     }

@@ -409,7 +409,7 @@ impl PendingAcquire {
         // the next expiry, which a quorum needs.
         let has_nothing_to_report = |record: &Record| {
             self.is_as_expected(record)
-                && record.done.is_none()
+                && !(self.request.is_run() && record.done.is_some())
                 && record.entry(self.id()).is_none()
         };
         if self.is_beaten
@@ -429,7 +429,7 @@ impl PendingAcquire {
     /// Whether `record` is of the kind that the caller has asked for, and accepts its limit.
     fn is_as_expected(&self, record: &Record) -> bool {
         let access = &self.request.access;
-        record.kind == self.request.kind && record.accepts_limit(access.limit, access.permits)
+        self.request.may_hold(record.kind) && record.accepts_limit(access.limit, access.permits)
     }
 
     /// Our `entry` in `record`, with the time from which its lease is measured. `None` while it is
@@ -566,8 +566,13 @@ impl PendingAcquire {
             lease.enable_handoff(own.record, own.entry.token, cx);
         }
 
-        let grant = lease.grant(self.request, own.entry.token, own.record.previous().cloned());
-        let grant = Grant { failed_attempts: own.record.attempts, ..grant };
+        let grant = if own.entry.is_run {
+            let previous = own.record.previous_run().cloned();
+            let grant = lease.grant(self.request, own.entry.token, previous);
+            Grant { failed_attempts: own.record.attempts, ..grant }
+        } else {
+            lease.grant(self.request, own.entry.token, own.record.previous().cloned())
+        };
         outbox.reply(self.op, Ok(Reply::Granted(grant)));
 
         // Others can admit a ticket, and an operator can break that entry, before we even know that

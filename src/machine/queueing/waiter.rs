@@ -60,7 +60,7 @@ impl Waiter {
     /// A quorum's member may not, because whoever admitted it would choose its token. A caller that
     /// does not wait would only have to delete its ticket again.
     pub(in crate::machine) fn join(&mut self, request: &AcquireRequest) -> bool {
-        let may_join = request.kind.has_queue()
+        let may_join = request.is_for_queue()
             && request.config.may_queue
             && request.role == Role::Single
             && request.wait != Wait::Try;

@@ -320,7 +320,7 @@ impl Batch {
     /// Whether a worker without a limit tries an item whose last attempt has gone wrong.
     fn deserves_attempt(&self, index: usize, info: &LockInfo) -> bool {
         // Another attempt is under way. A higher limit lets us wait for it, or find its lease expired.
-        if !info.holders.is_empty() {
+        if info.holders.iter().any(|holder| holder.is_run) {
             return true;
         }
         // This compares the clocks of two hosts. If they differ, the item gets one attempt more or
@@ -366,10 +366,8 @@ impl Batch {
             let mut records = store.list_records(&folder);
             let mut writes = HashMap::new();
             while let Some(record) = records.try_next().await? {
-                if record.kind == Kind::Once {
-                    let written_at = record.last_modified();
-                    writes.insert(record.name, (record.object.e_tag, written_at));
-                }
+                let written_at = record.last_modified();
+                writes.insert(record.name, (record.object.e_tag, written_at));
             }
             Ok(writes)
         };

@@ -180,8 +180,8 @@ impl Survey {
 /// some stores it cannot see that a retention has ended. But that takes our own clock's consent too.
 fn is_certainly_done(info: &LockInfo, now: WallTime) -> bool {
     let retention = info.done.as_ref().and_then(|done| done.retention);
-    let may_have_expired = match (info.last_modified, retention) {
-        (Some(written), Some(retention)) => now.since(written.into()) >= retention,
+    let may_have_expired = match (info.last_success(), retention) {
+        (Some(success), Some(retention)) => now.since(success.ended_at()) >= retention,
         _ => false,
     };
     info.state == LockState::Done && !may_have_expired

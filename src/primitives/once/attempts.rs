@@ -108,7 +108,8 @@ impl AttemptLimits {
             return true;
         }
         // Only the age of the failure that we have seen is known to be enough.
-        let previous_then = seen.and_then(Snapshot::record).and_then(|record| record.previous());
+        let previous_then =
+            seen.and_then(Snapshot::record).and_then(|record| record.previous_run());
         previous_then.map(|hold| hold.id) == guard.state.previous().map(|hold| hold.id)
     }
 
@@ -175,20 +176,16 @@ fn age_of_failure(
     now: ClockReading,
     margin: Option<Duration>,
 ) -> Option<Duration> {
-    let record = snapshot.record()?;
-    let failure = record.last_failure()?;
+    let failure = snapshot.record()?.last_failure()?;
     let mut age = now.wall.since(failure.to);
 
-    if let (Some(written), Some(margin)) = (snapshot.last_modified(), margin) {
+    if let (Some(written), Some(margin)) = (failure.stamped_at, margin) {
         let (earliest, latest) = match snapshot.store_time() {
             Some(time) => (time.at_least, time.at_most.plus(now.boot.since(time.at))),
             None => (now.wall, now.wall),
         };
-        // The failure is at least as old as the last write, and no older if it came with that.
         age = age.max(earliest.since(written).saturating_sub(margin));
-        if record.holders.is_empty() && record.history.last() == Some(failure) {
-            age = age.min(latest.since(written).saturating_add(margin));
-        }
+        age = age.min(latest.since(written).saturating_add(margin));
     }
     Some(age.max(now.boot.since(snapshot.first_seen())))
 }

@@ -4,6 +4,7 @@
 //! result, in the same write that releases the lock. From then on, callers get that result instead
 //! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
 //! The record counts such failures, and `attempts` applies the caller's limits to them.
+//! A plain lock of the same name holds the same record. It excludes runs, but is none itself.
 //! With a schedule, all of this holds for each period, and `periods` moves from one to the next.
 
 mod attempts;
@@ -61,6 +62,10 @@ use crate::types::holder::HolderId;
 /// lock can close this gap. For a payment, close it at the provider: send the *key* as the
 /// idempotency key, so that the provider recognises the second attempt. The fencing token is of no
 /// use there, because every attempt gets a new one.
+///
+/// **One name is one job.** A [lock](crate::Store::lock) with the name of the key waits for its work,
+/// and keeps it from starting. Such a *plain hold* is neither an attempt nor a success, and callers
+/// get a stored result without waiting for it.
 ///
 /// **Commit inside the work.** The success is recorded as soon as the work returns. If the work
 /// wrote into a database transaction that is rolled back afterwards, its writes are gone, but the
@@ -275,8 +280,8 @@ impl Once {
         self
     }
 
-    /// For how long a success is tried again if the store fails or refuses it: one TTL from the end
-    /// of the work, and then this long. Default: 5 minutes.
+    /// For how long a success is tried again if the store fails or refuses it, or if somebody else has
+    /// taken the key over: one TTL from the end of the work, and then this long. Default: 5 minutes.
     ///
     /// After that, the call fails with [`Unconfirmed`](ErrorKind::Unconfirmed). To stop waiting
     /// sooner, drop the call instead of lowering this: the attempts then go on in the background.
@@ -413,7 +418,7 @@ impl Once {
     ///
     /// Once the work has begun:
     /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it has
-    ///   returned and its success is not in the record, because another run came first.
+    ///   returned and its success is not in the record, because another run has succeeded first.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the work was done, but the store has not confirmed
     ///   its success within the [`record_timeout`](Self::record_timeout). The [`Store`](crate::Store)
     ///   keeps the result in memory. Call the key again through it or a clone: that records the
@@ -621,7 +626,7 @@ impl Once {
         self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
     }
 
-    /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during a run,
+    /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during any hold,
     /// [`Done`](crate::inspect::LockState::Done) with a result,
     /// [`Failed`](crate::inspect::LockState::Failed) after a failure, and
     /// [`Free`](crate::inspect::LockState::Free) at the end of the retention.
@@ -696,8 +701,9 @@ impl Once {
     /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
     ///
     /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
-    /// counter stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease)
-    /// stops one. Work with a schedule also loses its period, and its count of missed periods.
+    /// counter stays, and so does a plain holder. A run that is in progress is never touched:
+    /// [`break_lease`](Self::break_lease) stops one. Work with a schedule also loses its period, and
+    /// its count of missed periods.
     ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): the work is running, or has neither a result nor failed

@@ -2,7 +2,7 @@
 //! there.
 //!
 //! A call chooses its period when it begins, and keeps it however long it waits. Before each
-//! acquisition it moves the record on to that period, if no holder is in the way. The record may
+//! acquisition it moves the record on to that period, if no run is in the way. The record may
 //! move further while the call waits, so what counts is the period beside the call's own entry.
 //! [`protocol::period`](crate::protocol::period) has the rules.
 
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use crate::driver::{LockTarget, initial_token};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::machine::{Snapshot, Update, Wait};
+use crate::machine::{Snapshot, Update, Wait, wrong_kind};
 use crate::primitives::once::attempts::{look, retrying};
 use crate::protocol::period::{self, Position};
 use crate::record::{Kind, OnceResult, PeriodEntry, Record};
@@ -99,7 +99,7 @@ impl<'a> PeriodCall<'a> {
         Ok(call)
     }
 
-    /// Finds out where the record stands. If it is behind and has no holder, `may_advance` lets us
+    /// Finds out where the record stands. If it is behind and has no run, `may_advance` lets us
     /// move it on to the call's period.
     ///
     /// # Errors
@@ -112,6 +112,10 @@ impl<'a> PeriodCall<'a> {
             };
 
             if let Some(record) = snapshot.readable(&self.target.name)? {
+                // Our write would turn a semaphore into a key.
+                if !record.kind.accepts(Kind::Once) {
+                    return Err(wrong_kind(&self.target.name, Kind::Once, record.kind));
+                }
                 self.refuse_future(record)?;
                 if let Some(done) = period::success_in(record, &self.span()) {
                     return Ok(Entered::Done(Box::new(done.clone())));
@@ -120,7 +124,7 @@ impl<'a> PeriodCall<'a> {
                     Position::Current(_) => return Ok(Entered::Current(Box::new(snapshot))),
                     Position::Ahead(later) => return Err(self.overtaken_error(later)),
                     Position::Unscheduled => return Err(self.unscheduled_error()),
-                    Position::Behind if record.holders.is_empty() => {}
+                    Position::Behind if record.run().is_none() => {}
                     Position::Behind => return Ok(Entered::Behind),
                 }
             }
@@ -202,7 +206,7 @@ impl<'a> PeriodCall<'a> {
         self.period.start().into()..self.period.end().into()
     }
 
-    /// Writes the call's period over `snapshot`, which is absent, or behind and without a holder. It
+    /// Writes the call's period over `snapshot`, which is absent, or behind and without a run. It
     /// does nothing if the record has another version by now.
     async fn advance(&self, snapshot: &Snapshot) -> Result<()> {
         let client = &self.target.client;
@@ -233,7 +237,7 @@ impl<'a> PeriodCall<'a> {
         };
         let text = self.schedule.to_string();
         let next = period::advance(&current, &self.span(), text, count_since)
-            .expect("the record is behind and has no holder");
+            .expect("the record is behind and has no run");
         let schedule_of = |record: &Record| record.period.as_ref().map(|it| it.schedule.clone());
         let change = schedule_of(&current).zip(schedule_of(&next)).filter(|(old, new)| old != new);
 

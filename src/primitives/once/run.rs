@@ -69,8 +69,8 @@ impl Run {
 
     /// Records the result and releases the lease, with one write. The guard is invalid at once.
     ///
-    /// That write needs no lease, so it is made even after a loss, unless another run came first.
-    /// If the store fails or refuses it, the library tries again until the
+    /// That write needs no lease, so it is made even after a loss, unless another run has succeeded.
+    /// If the store fails, or somebody else holds the key by now, the library tries again until the
     /// [`record_timeout`](crate::once::Once::record_timeout).
     ///
     /// # Errors

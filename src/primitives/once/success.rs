@@ -9,6 +9,10 @@
 //! that has waited through an outage. It finds the success among the [`UnrecordedSuccesses`], and
 //! gives its entry to that instead of running the work. A success that we have given up on stays
 //! there, so that calling again records it.
+//!
+//! If another process holds the key, we wait until it has a result or is free. That holder may not be
+//! working at all: it may be a plain one, or a caller whose limits tell it to give the key back
+//! (hazard H76).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -76,12 +80,12 @@ pub struct Recording {
     pub loss: Option<Error>,
 }
 
-/// What an attempt has achieved, unless the store has failed.
+/// What an attempt has achieved, unless the store has failed or the key is busy.
 enum Progress {
     Recorded,
     /// The success has a new entry to replace.
     Reacquired,
-    /// Another run has the key, or has recorded its own result.
+    /// Another run has recorded its own result, or the record has left our period.
     Overtaken,
 }
 
@@ -189,7 +193,7 @@ impl UnrecordedSuccesses {
 }
 
 impl Success {
-    /// Tries to record this success until that is done, another run has the key, or the patience
+    /// Tries to record this success until that is done, another run has a result, or the patience
     /// is used up.
     async fn record(
         self: Arc<Self>,
@@ -289,6 +293,9 @@ impl Success {
             }
             // The run in our way is a caller of this process that has given its entry to us.
             _ if self.entry() != entry => Ok(Progress::Reacquired),
+            AcquireOutcome::Busy(snapshot, _) if !self.is_superseded(target) => {
+                Err(Error::busy(*snapshot.info(&target.name)))
+            }
             AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => Ok(Progress::Overtaken),
         }
     }
@@ -309,8 +316,8 @@ impl Success {
         self.completion.retention.is_some_and(|retention| age >= retention)
     }
 
-    /// Asks [`once::is_superseded`] about the record in which this process has just acquired the
-    /// key. A success is also superseded once the record has left its period (hazard H74).
+    /// Asks [`once::is_superseded`] about the record that this process has just tried to
+    /// acquire. A success is also superseded once the record has left its period (hazard H74).
     fn is_superseded(&self, target: &LockTarget) -> bool {
         let record = target.record().ok().and_then(|handle| handle.last_seen());
         record.is_some_and(|record| {

@@ -161,6 +161,7 @@ impl Acquisition {
                 // The delay is random, so that one of the contenders comes first next time.
                 Ok(now.plus(self.retrying.next()))
             }
+            RoundFailure::WrongKind(error) => Err(error),
             RoundFailure::Unreachable { answered, failures } => {
                 let error = no_majority(answered, self.context.members.len(), failures);
                 match self.outage.on_failure(&error, now, self.wait) {

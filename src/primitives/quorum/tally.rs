@@ -37,6 +37,9 @@ pub(super) enum RoundFailure {
     Overtaken { info: Option<Box<LockInfo>> },
     /// Fewer than a majority answered.
     Unreachable { answered: usize, failures: Vec<Error> },
+    /// A store uses the name for something else, such as a key. A majority of the others would not
+    /// keep out those who use it so.
+    WrongKind(Error),
 }
 
 impl Tally {
@@ -77,6 +80,9 @@ impl Tally {
 
     /// Whether we would have a majority if all free and pending members voted for us.
     pub(super) fn can_be_won(&self) -> bool {
+        if self.wrong_kind().is_some() {
+            return false;
+        }
         let pending = self.reports.iter().filter(|report| report.is_none()).count();
         self.guards().count() + self.count_free() + pending >= self.majority
     }
@@ -118,6 +124,10 @@ impl Tally {
     /// Empties the tally of a round that was lost in this `phase`. Returns the guards to release,
     /// and the reason.
     pub(super) fn take_failure(&mut self, phase: Phase) -> (Vec<LockGuard>, RoundFailure) {
+        if let Some(error) = self.wrong_kind().cloned() {
+            return (self.take_guards(), RoundFailure::WrongKind(error));
+        }
+
         // If errors alone have ruled out a majority, we did not wait for the pending members.
         // Counting those as timed out would hide that all real errors are alike, such as denied.
         let is_decided_by_errors = self.count_failed() > self.reports.len() - self.majority;
@@ -166,6 +176,15 @@ impl Tally {
             (_, info) => RoundFailure::Overtaken { info },
         };
         (guards, failure)
+    }
+
+    fn wrong_kind(&self) -> Option<&Error> {
+        self.reports.iter().find_map(|report| match report {
+            Some(MemberReport::Failed(error)) if error.kind() == ErrorKind::WrongKind => {
+                Some(error)
+            }
+            _ => None,
+        })
     }
 
     fn count_free(&self) -> usize {

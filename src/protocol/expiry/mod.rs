@@ -271,15 +271,14 @@ pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
 
 /// Whether the result of work that runs once is certainly older than its retention.
 ///
-/// Only the store-clock rule applies, since no caller watches a result for days. A record with a
-/// result is not written again, so its `Last-Modified` time is that of the result. Without the
+/// Only the store-clock rule applies, since no caller watches a result for days. Without the
 /// store's time the result stays valid, because a wrong "yes" would run the work a second time.
 pub fn is_result_expired(done: &OnceResult, store: Option<StoreTime>) -> bool {
     let Some(retention) = done.retention else { return false };
     let Some(store) = store else { return false };
 
     // The end is `store.at` exactly if no time was left at that moment.
-    let end = store.when_older_than(retention, store.last_modified, done.at);
+    let end = store.when_older_than(retention, done.written_by_store(store.last_modified), done.at);
     end == Some(store.at)
 }
 

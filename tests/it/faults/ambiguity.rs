@@ -360,7 +360,7 @@ async fn missing_record_that_minio_lists_is_not_created_again() {
     });
     let store = proxied.open().await;
     assert!(store.lock("new").try_acquire().await.acquired().is_some());
-    let denied = store.listing("").only_locks().records().try_next().await.expect_err("is denied");
+    let denied = store.listing("").records().try_next().await.expect_err("is denied");
     assert_eq!(denied.kind(), ErrorKind::PermissionDenied, "{denied:?}");
 }
 

@@ -48,8 +48,7 @@ async fn read_whose_body_was_cut_is_repeated(test_store: &TestStore) {
         2 => Fault::Pass,
         _ => Fault::CommitThenHalfBody,
     });
-    let locks: Vec<_> =
-        store.listing("").only_locks().records().try_collect().await.expect("lists and reads");
+    let locks: Vec<_> = store.listing("").records().try_collect().await.expect("lists and reads");
     assert_eq!(locks.len(), 1);
 }
 

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::FutureExt;
 use leaselock::inspect::LockState;
 use leaselock::once::{Forget, Once, Outcome, Start};
 use leaselock::{Break, ErrorKind, LockOptions, Store};
@@ -170,6 +171,48 @@ async fn unrecorded_success_outlasts_the_failed_run_of_another_process() {
     let rival = world.clock.passing(start_run(&world.once().await)).await;
     rival.fail("the provider has seen this key").await.expect("ends");
 
+    assert_not_repeated(&world.call(&once).await);
+}
+
+/// The holder may be an operator, or a caller that takes the key over only to find it too early.
+#[tokio::test]
+async fn success_without_its_entry_waits_for_a_holder_that_does_not_work() {
+    for is_plain in [true, false] {
+        let world = World::new();
+        let run = start_run(&world.once().await).await;
+        let other = world.process().await;
+        other.lock("x").break_lease(Break::force().now()).await.expect("breaks");
+        let give_back = if is_plain {
+            let guard = other.lock("x").acquire().await.expect("is free");
+            async move { guard.release().await }.boxed()
+        } else {
+            let unused = start_run(&other.once("x")).await;
+            async move { unused.release_unused().await }.boxed()
+        };
+
+        let recording = tokio::spawn(async move { run.finish(&1).await });
+        world.clock.pass(MINUTE).await;
+        assert!(!recording.is_finished());
+        world.clock.passing(give_back).await.expect("releases");
+
+        world.clock.passing(recording).await.expect("no panic").expect("records");
+        assert_not_repeated(&world.call(&world.once().await).await);
+    }
+}
+
+#[tokio::test]
+async fn success_that_has_waited_in_vain_is_recorded_by_the_next_call() {
+    let world = World::new();
+    let once = world.once().await.record_timeout(MINUTE);
+    let run = start_run(&once).await;
+    let lock = world.process().await.lock("x");
+    lock.break_lease(Break::force().now()).await.expect("breaks");
+    let guard = lock.acquire().await.expect("is free");
+
+    let error = world.clock.passing(run.finish(&1)).await.expect_err("is held back");
+    assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
+
+    world.clock.passing(guard.release()).await.expect("releases");
     assert_not_repeated(&world.call(&once).await);
 }
 

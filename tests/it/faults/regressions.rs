@@ -94,7 +94,7 @@ async fn shutdown_does_not_wait_for_an_unread_listing() {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");
         assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     }
-    let listing = store.listing("").only_locks().records();
+    let listing = store.listing("").records();
     tokio::time::timeout(LONG, store.shutdown()).await.expect("ends");
     drop(listing);
 }

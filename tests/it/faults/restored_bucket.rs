@@ -36,7 +36,6 @@ async fn restored_record_repeats_tokens_and_a_deleted_one_does_not() {
         .open()
         .await
         .listing("")
-        .only_locks()
         .names()
         .map_ok(|listed| listed.name)
         .try_collect()

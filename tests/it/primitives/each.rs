@@ -484,7 +484,7 @@ async fn survey_of_a_killed_worker_is_made_again() {
     let first = world.process().await;
     let connection = first.connection.clone();
     first.connection.on_request(move |request| {
-        if request.key.as_ref() == "job/f0030.once" {
+        if request.key.as_ref() == "job/f0030.lock" {
             connection.set_line(Line::Down);
         }
         Fate::Plain
@@ -502,7 +502,7 @@ async fn survey_of_a_killed_worker_is_made_again() {
 async fn unreadable_records_cost_only_their_own_item() {
     let world = World::new();
     let items = files(60);
-    for key in ["job/f0003.once", "job/=survey.lock"] {
+    for key in ["job/f0003.lock", "job/=survey.lock"] {
         world.bucket.put(&key.into(), "garbage".into()).await.expect("writes");
     }
     for report in world.workers(3, |each| each, &items, |_| End::Succeeds).await {
@@ -546,7 +546,7 @@ async fn bad_input_is_refused_before_any_work() {
     let empty = store.each("job").start(["a", ""]).expect_err("has an empty item");
     assert_eq!(empty.to_string(), "item 2 of the batch \"job\" is empty");
 
-    for prefix in ["", "/", "import/", "import/None", "a//b", "job.once"] {
+    for prefix in ["", "/", "import/", "import/None", "a//b", "job.lock"] {
         let error = store.each(prefix).start(["a"]).expect_err(prefix);
         assert_eq!(error.kind(), ErrorKind::InvalidName, "{prefix}");
     }

@@ -264,7 +264,7 @@ async fn unfenced_changes_cause_a_conflict(test_store: TestStore) {
 async fn keys_of_locks_are_refused(test_store: TestStore) {
     let store = test_store.open().await;
     let generations = Generations::on(&store, store.objects()).await;
-    for key in ["writers.lock", "runs.once", ".leaselock/check-1"] {
+    for key in ["writers.lock", ".leaselock/check-1"] {
         let path = Path::from(key);
         for error in [
             generations.new.claim(path.clone()).await.expect_err("is refused"),

@@ -74,7 +74,7 @@ async fn check_fails_before_the_first_success_and_when_the_last_is_too_old() {
 }
 
 #[tokio::test]
-async fn record_that_was_used_last_counts_and_a_forgotten_success_does_not() {
+async fn neither_a_plain_hold_of_a_key_nor_a_forgotten_success_counts() {
     let (clock, bucket, store) = world().await;
     run(&store, "job", None).await;
     clock.advance(HOUR);
@@ -82,7 +82,6 @@ async fn record_that_was_used_last_counts_and_a_forgotten_success_does_not() {
     drop(once.run(async |_| Err::<(), _>("no")).await.expect("runs"));
     let verdict = check(&store, "job").await;
     assert_eq!((verdict.is_ok, verdict.kind), (false, Some(Kind::Once)));
-    assert!(store.check("job").only_lock().succeeded_within(2 * HOUR).await.expect("reads").is_ok);
 
     drop(clock.passing(once.run(async |_| Ok::<_, ()>(()))).await.expect("runs"));
     assert!(check(&store, "job").await.is_ok);
@@ -91,9 +90,9 @@ async fn record_that_was_used_last_counts_and_a_forgotten_success_does_not() {
 
     clock.advance(HOUR);
     clock.passing(run(&store, "job", None)).await;
-    assert_eq!(check(&store, "job").await.kind, Some(Kind::Lock));
+    assert!(!check(&store, "job").await.is_ok);
 
-    bucket.put(&"job.once".into(), "{".into()).await.expect("writes");
+    bucket.put(&"job.lock".into(), "{".into()).await.expect("writes");
     let error = store.check("job").succeeded_within(HOUR).await.expect_err("is unreadable");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
@@ -114,6 +113,51 @@ async fn success_from_a_clock_that_is_a_year_ahead_ages_like_any_other() {
     // A failure makes the record look fresh.
     clock.passing(run(&store, "job", Some("exit 3"))).await;
     assert!(!check(&store, "job").await.is_ok);
+}
+
+/// Pods have a new host name for each run, and a clock can be mended, so later runs reveal nothing.
+#[tokio::test]
+async fn success_is_dated_by_the_store_whatever_follows_it() {
+    for hours_off in [24, -24] {
+        for is_key in [false, true] {
+            let (clock, bucket, store) = world().await;
+            let wrong_clock = ManualClock::new();
+            wrong_clock.move_wall(hours_off * 3600 * 1_000_000);
+            let wrong = wrong_clock.process(bucket.as_store()).open().await.expect("opens");
+            let job = async |store: &Store, failure: Option<&str>| {
+                if is_key {
+                    let once = store.once("job").retention(Duration::from_secs(1));
+                    drop(once.run(async |_| failure.map_or(Ok(()), Err)).await.expect("runs"));
+                } else {
+                    run(store, "job", failure).await;
+                }
+            };
+            wrong_clock.passing(job(&wrong, None)).await;
+            assert!(check(&store, "job").await.is_ok);
+
+            clock.advance(47 * HOUR);
+            clock.passing(job(&store, Some("exit 3"))).await;
+
+            let verdict = check(&store, "job").await;
+            assert!(verdict.last_failure.is_some() && verdict.warning.is_some(), "{verdict:?}");
+            assert_eq!(verdict.age.expect("has succeeded").as_secs() / 3600, 47);
+        }
+    }
+}
+
+/// A process that acquires again right after its release reads nothing in between.
+#[tokio::test]
+async fn success_keeps_its_date_while_its_process_holds_the_lock_again() {
+    let (clock, _, store) = world().await;
+    run(&store, "job", None).await;
+    let guard = store.lock("job").ttl(HOUR).acquire().await.expect("is free");
+
+    for _ in 0..27 * 6 {
+        clock.advance(HOUR / 6);
+        clock.passing(guard.renew()).await.expect("renews");
+    }
+
+    assert_eq!(check(&store, "job").await.age.expect("has succeeded").as_secs() / 3600, 27);
 }
 
 #[tokio::test]
@@ -175,7 +219,7 @@ async fn history_has_the_holds_of_the_night_and_names_the_records_that_lack_some
     assert!(odd.name == "etl/odd" && odd.problem.is_some());
     assert_eq!(
         (often.name.as_str(), often.complete_since),
-        ("etl/often", Some(night.ended[1].hold.to))
+        ("etl/often", night.ended[1].hold.to_by_store)
     );
 
     let hour = store.listing("etl/often").since(HOUR + HOUR / 12).history().await.expect("lists");

@@ -198,8 +198,7 @@ async fn latches_and_barriers_are_listed_and_cannot_be_broken(test_store: TestSt
     let store = test_store.open().await;
     store.latch("a/latch", 2).arrive("x").await.expect("arrives");
     store.barrier("a/b", 2).round(0).arrive("x").await.expect("arrives");
-    let mut infos: Vec<_> =
-        store.listing("a/").only_locks().records().try_collect().await.expect("lists");
+    let mut infos: Vec<_> = store.listing("a/").records().try_collect().await.expect("lists");
     infos.sort_by(|one, other| one.name.cmp(&other.name));
     let listed: Vec<_> = infos.iter().map(|info| (info.name.as_str(), info.state)).collect();
     assert_eq!(listed, [("a/b/0", LockState::Free), ("a/latch", LockState::Free)]);

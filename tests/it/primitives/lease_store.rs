@@ -262,7 +262,6 @@ async fn whole_library_works_on_a_conditional_store() {
     let guard = store.lock("a/b").fair().acquire().await.expect("is free");
     let names: Vec<_> = store
         .listing("a/")
-        .only_locks()
         .names()
         .map_ok(|listed| listed.name)
         .try_collect()

@@ -18,13 +18,10 @@ use object_store::path::Path;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// The sorted names, with a mark on the keys of work that runs once.
+/// The sorted names.
 async fn names(listing: Listing) -> Vec<String> {
-    let marked = listing.names().map_ok(|listed| match listed.is_once {
-        true => format!("{} (once)", listed.name),
-        false => listed.name,
-    });
-    let mut names: Vec<_> = marked.try_collect().await.expect("lists");
+    let names = listing.names().map_ok(|listed| listed.name);
+    let mut names: Vec<_> = names.try_collect().await.expect("lists");
     names.sort();
     names
 }
@@ -51,19 +48,17 @@ mod selection {
     on_every_store!(any_text_is_a_prefix);
 
     async fn any_text_is_a_prefix(test_store: TestStore) {
-        let keys = ["pay/18.lock", "pay/19.lock", "pay/19.once", "pay/19/a.lock", "pay/199.lock"];
+        let keys = ["pay/18.lock", "pay/19.lock", "pay/19/a.lock", "pay/199.lock"];
         for key in keys.into_iter().chain(["pay/19.txt", "pay/2.lock", "pay/ö.lock", "pay.lock"]) {
             test_store.put(key, b"{}").await;
         }
         let store = test_store.open().await;
 
-        let all = ["pay/19", "pay/19 (once)", "pay/19/a", "pay/199"];
+        let all = ["pay/19", "pay/19/a", "pay/199"];
         assert_eq!(names(store.listing("pay/19")).await, all);
         assert_eq!(names(store.listing("pay/19").since(24 * HOUR)).await, all);
-        assert_eq!(names(store.listing("pay/19").only_once()).await, ["pay/19 (once)"]);
-        assert_eq!(names(store.listing("pay/19").only_locks()).await.len(), 3);
         assert_eq!(names(store.listing("pay/ö")).await, ["pay/ö"]);
-        assert_eq!(names(store.listing("pa")).await.len(), 8);
+        assert_eq!(names(store.listing("pa")).await.len(), 7);
         // The suffix of a key is no part of its name, and no name has these parts.
         for nothing in ["pay/19.", "pay/19.lock", "pay/.", "pay/..", "pay//1", "/pay", "pay/3"] {
             assert_eq!(names(store.listing(nothing)).await, [""; 0], "{nothing}");
@@ -77,11 +72,11 @@ mod requests {
     on_every_http_store!(test_store => test_store; store_is_asked_for_the_partial_prefix);
 
     async fn store_is_asked_for_the_partial_prefix(test_store: TestStore) {
-        for key in ["pay/1.lock", "pay/19.lock", "pay/19.once", "pay/2.lock"] {
+        for key in ["pay/1.lock", "pay/19.lock", "pay/2.lock"] {
             test_store.put(key, b"{}").await;
         }
         let (_proxy, store, queries) = watched(&test_store).await;
-        assert_eq!(names(store.listing("pay/19")).await, ["pay/19", "pay/19 (once)"]);
+        assert_eq!(names(store.listing("pay/19")).await, ["pay/19"]);
 
         let queries = queries.lock().expect("is not poisoned");
         assert_eq!(queries.len(), 1, "{queries:?}");
@@ -125,8 +120,7 @@ async fn directory_bucket_is_asked_for_the_whole_folder() {
     // The emulator has no such bucket, so the proxy's answer tells which prefix it has seen.
     let url = url.replacen("s3://locks", "s3://locks--use1-az4--x-s3", 1);
     let store = Store::builder(url).open().await.expect("opens");
-    let error =
-        store.listing("pay/19").only_locks().names().try_next().await.expect_err("is refused");
+    let error = store.listing("pay/19").names().try_next().await.expect_err("is refused");
     assert_eq!(error.kind(), leaselock::ErrorKind::PermissionDenied, "{error:?}");
 }
 
@@ -139,11 +133,11 @@ async fn since_reads_only_the_recent_records() {
     let write = async |key: &str| {
         objects.as_store().put(&Path::from(key), "{}".into()).await.expect("is written");
     };
-    for key in ["old.lock", "old.once", "again.lock"] {
+    for key in ["old.lock", "again.lock"] {
         write(key).await;
     }
     clock.advance(25 * HOUR);
-    for key in ["again.lock", "new.once"] {
+    for key in ["again.lock", "new.lock"] {
         write(key).await;
     }
     let written = clock.now().wall;
@@ -172,13 +166,8 @@ async fn record_that_is_deleted_during_a_listing_is_left_out() {
     objects.freeze_listings().await;
     objects.as_store().delete(&Path::from("gone.lock")).await.expect("deletes");
 
-    assert_eq!(
-        store.listing("").only_locks().names().count().await,
-        2,
-        "the listing is out of date"
-    );
-    let records: Vec<_> =
-        store.listing("").only_locks().records().try_collect().await.expect("lists");
+    assert_eq!(store.listing("").names().count().await, 2, "the listing is out of date");
+    let records: Vec<_> = store.listing("").records().try_collect().await.expect("lists");
     let found: Vec<_> = records.iter().map(|info| (info.name.as_str(), info.state)).collect();
     assert_eq!(found, [("kept", LockState::Free)]);
 }

@@ -25,6 +25,7 @@ mod one_process;
 mod options;
 mod outcomes;
 mod periods;
+mod plain_holds;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;

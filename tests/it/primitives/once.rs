@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures::{FutureExt, TryStreamExt};
+use futures::FutureExt;
 use leaselock::inspect::{Completed, LockState};
 use leaselock::once::{Bytes, Forget, Once, Outcome, Run, Start};
 use leaselock::{Break, ErrorKind, LockOptions, LossReason, ReleaseOutcome, Store};
@@ -35,8 +35,7 @@ on_every_store!(
     expired_run_is_taken_over_and_cannot_record_its_result,
     work_is_done_even_if_its_result_is_too_large,
     large_results_and_bytes_are_stored,
-    lock_and_once_records_are_not_interchangeable,
-    once_keys_are_not_listed_as_locks,
+    lock_and_key_of_one_name_exclude_each_other,
     expired_result_allows_another_run,
     break_stops_only_a_run_and_forget_erases_only_a_result,
 );
@@ -265,46 +264,21 @@ async fn large_results_and_bytes_are_stored(test_store: TestStore) {
     assert!(matches!(outcome, Outcome::AlreadyDone(stored) if stored == bytes));
 }
 
-async fn lock_and_once_records_are_not_interchangeable(test_store: TestStore) {
-    let store = test_store.open().await;
-    let guard = store.lock("x").acquire().await.expect("acquires");
-    // A lock and a run of the same name are independent.
-    let outcome = run_work(&store.once("x"), 1).await;
-    assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
-    assert!(guard.is_held());
-    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    let (lock, run) = (test_store.get("x.lock").await, test_store.get("x.once").await);
-    test_store.put("y.once", &lock).await;
-    test_store.put("y.lock", &run).await;
-    let other = test_store.open().await;
-    let error = other.once("y").start().await.expect_err("a lock's record");
-    assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    assert!(format!("{error:?}").contains("this is a \"lock\""), "{error:?}");
-    let error = other.lock("y").acquire().await.expect_err("no lock's record");
-    assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    assert!(format!("{error:?}").contains("this is a \"once\""), "{error:?}");
-    assert_eq!(state(&other.once("y")).await, LockState::Unreadable);
-    assert_eq!(
-        (test_store.get("y.once").await, test_store.get("y.lock").await),
-        (lock, run),
-        "untouched"
-    );
-}
+async fn lock_and_key_of_one_name_exclude_each_other(test_store: TestStore) {
+    let (lock, key) = (test_store.open().await.lock("x"), once(&test_store, "x").await);
 
-async fn once_keys_are_not_listed_as_locks(test_store: TestStore) {
-    let store = test_store.open().await;
-    let guard = store.lock("a/lock").acquire().await.expect("acquires");
+    let guard = lock.acquire().await.expect("acquires");
+    assert_eq!(key.try_start().await.expect_err("is held back").kind(), ErrorKind::Busy);
+    guard.release().await.expect("releases");
+
+    let run = start_run(&key).await;
+    assert_eq!(lock.try_acquire().await.expect_err("is running").kind(), ErrorKind::Busy);
+    run.finish(&receipt(1)).await.expect("records");
+
+    let guard = lock.acquire().await.expect("acquires");
+    assert!(matches!(run_work(&key, 2).await, Outcome::AlreadyDone(first) if first == receipt(1)));
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    drop(run_work(&store.once("a/once"), 1).await);
-    let names: Vec<_> = store
-        .listing("")
-        .only_locks()
-        .records()
-        .map_ok(|info| info.name)
-        .try_collect()
-        .await
-        .expect("lists");
-    assert_eq!(names, ["a/lock"]);
+    assert_eq!(state(&key).await, LockState::Done);
 }
 
 async fn expired_result_allows_another_run(test_store: TestStore) {
@@ -382,7 +356,7 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     assert!(start_run(&once).await.guard().token() > token);
 
     // Only `Break::force` replaces an unreadable record.
-    test_store.put("y.once", b"nonsense").await;
+    test_store.put("y.lock", b"nonsense").await;
     let corrupt = test_store.open().await.once("y");
     let error = corrupt.forget(Forget::force()).await.expect_err("cannot read it");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);

@@ -94,6 +94,38 @@ async fn call_that_is_seconds_early_waits_for_the_coming_period() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn periods_of_a_paused_job_count_as_missed_and_its_last_result_is_not_reused() {
+    let world = world();
+    outcome(&world.job(NIGHTLY).await).await;
+    let operator = world.process(0).await;
+    let pause = operator.store.lock("job").ttl(DAY).acquire().await.expect("is free");
+    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+
+    for _ in 0..2 {
+        pass(DAY).await;
+        let error = world.job(NIGHTLY).await.try_start().await.expect_err("is paused");
+        assert_eq!(error.holder().map(|holder| holder.id), Some(pause.id()));
+    }
+    pause.release().await.expect("is still held");
+
+    let run = run_of(world.job(NIGHTLY).await.try_start().await);
+    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-12T01:30", 1));
+    assert_eq!(run.guard().missed_periods(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_is_refused_on_the_name_of_a_semaphore() {
+    let process = world().process(0).await;
+    let permit = process.store.semaphore("job", 2).permits(1).acquire().await.expect("is free");
+    permit.release().await.expect("releases");
+
+    let error = process.job(NIGHTLY).start().await.expect_err("is no key");
+
+    assert_eq!(error.kind(), ErrorKind::WrongKind);
+    assert!(process.store.semaphore("job", 2).permits(1).try_acquire().await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
 async fn early_start_is_at_most_a_tenth_of_a_short_period() {
     let world = world();
     pass(52 * SECOND).await;

@@ -113,10 +113,10 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
     let left = [
         ".leaselock/checked-1",
         "Cargo.lock",
-        "forever.once",
+        "forever.lock",
         "long-lease.lock",
         "recent.lock",
-        "retained.once",
+        "retained.lock",
         "table.csv",
     ];
     assert_eq!(world.keys(), left);

@@ -312,15 +312,8 @@ async fn locks_are_listed_by_prefix(test_store: TestStore) {
     let held = acquire(&store, "etl/held").await;
     test_store.put("not-a-lock.txt", b"hello").await;
     let listed = async |prefix: &str| {
-        let infos: Vec<_> = test_store
-            .open()
-            .await
-            .listing(prefix)
-            .only_locks()
-            .records()
-            .try_collect()
-            .await
-            .expect("lists");
+        let infos: Vec<_> =
+            test_store.open().await.listing(prefix).records().try_collect().await.expect("lists");
         let mut names: Vec<_> = infos.into_iter().map(|info| info.name).collect();
         names.sort();
         names

@@ -72,7 +72,7 @@ fn with_longest_ticket(store: &Store, name: &str) -> Lock {
 }
 
 async fn listed(store: &Store, start: &str) -> Result<Vec<String>, Error> {
-    store.listing(start).only_locks().names().map_ok(|listed| listed.name).try_collect().await
+    store.listing(start).names().map_ok(|listed| listed.name).try_collect().await
 }
 
 /// Uses `name` in all the ways that make keys. Returns false if the prefix or the name is refused.

@@ -105,15 +105,10 @@ async fn work_as_waiter(objects: &Bucket) -> leaselock::Result<()> {
 
 /// The requests of `ls`, `show`, `history` and `check`.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
-    let locks: Vec<_> = store.listing("").only_locks().records().try_collect().await?;
+    let locks: Vec<_> = store.listing("").records().try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
-    let below: Vec<_> = store
-        .listing("APP/")
-        .only_locks()
-        .names()
-        .map_ok(|listed| listed.name)
-        .try_collect()
-        .await?;
+    let below: Vec<_> =
+        store.listing("APP/").names().map_ok(|listed| listed.name).try_collect().await?;
     assert_eq!(below.len(), locks.len());
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
@@ -125,7 +120,7 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `break`, `break --once` and `doctor`.
+/// The requests of `break` and `doctor`.
 async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()> {
     work_as_observer(store).await?;
     let held = holder.lock("APP/nightly").acquire().await?;
@@ -310,7 +305,7 @@ async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
     let policy = Policy::new(Cloud::S3, &[ADMINISTRATOR.to_owned(), shipped("aws/bucket.json")]);
     let (bucket, _) = bucket_with_locks().await;
     let objects = policy.connect(&bucket);
-    for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.once"] {
+    for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.lock"] {
         let key = object_store::path::Path::from(key);
         assert!(objects.get(&key).await.is_ok(), "{key} is there");
         assert!(objects.delete(&key).await.is_err(), "{key} was deleted");
@@ -336,7 +331,7 @@ fn only_the_pruner_deletes_records_and_only_on_a_condition() {
     ];
 
     for (role, policy, may_prune) in roles {
-        for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.once"] {
+        for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.lock"] {
             assert_eq!(policy.permits(Operation::DeleteIf, key), may_prune, "{role}: {key}");
             for plain in [Operation::Delete, Operation::DeleteAnyVersion, Operation::DeleteVersion]
             {

@@ -111,13 +111,7 @@ async fn listing_of_a_missing_bucket_is_an_error() {
     let bucket = start.trim_start_matches("s3://").split('/').next().expect("has a bucket");
     let url = format!("{}?{options}", start.replace(bucket, "missing-bucket"));
     let store = Store::builder(url).open().await.expect("opens");
-    let error = store
-        .listing("")
-        .only_locks()
-        .records()
-        .next()
-        .await
-        .expect("has an item")
-        .expect_err("is missing");
+    let error =
+        store.listing("").records().next().await.expect("has an item").expect_err("is missing");
     assert_eq!(error.kind(), ErrorKind::StoreAbsent, "{error:?}");
 }

@@ -128,12 +128,7 @@ async fn listing_returns_the_locks_below_a_prefix() {
         assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     }
     let listed = |prefix: &str| {
-        store
-            .listing(prefix)
-            .only_locks()
-            .records()
-            .map_ok(|info| info.name)
-            .try_collect::<Vec<_>>()
+        store.listing(prefix).records().map_ok(|info| info.name).try_collect::<Vec<_>>()
     };
     let mut all = listed("").await.expect("lists");
     all.sort();
@@ -145,7 +140,6 @@ async fn listing_returns_the_locks_below_a_prefix() {
     let before = objects.counts().reads();
     let mut alone: Vec<_> = store
         .listing("etl/")
-        .only_locks()
         .names()
         .map_ok(|listed| listed.name)
         .try_collect()
@@ -306,12 +300,10 @@ async fn listing_that_hangs_or_panics_ends_with_an_error() {
             let guard = store.lock(name).acquire().await.expect("acquires");
             guard.release().await.expect("releases");
         }
-        let names = clock
-            .passing(store.listing("").only_locks().names().map(error_kind).collect::<Vec<_>>())
-            .await;
-        let infos = clock
-            .passing(store.listing("").only_locks().records().map(error_kind).collect::<Vec<_>>())
-            .await;
+        let names =
+            clock.passing(store.listing("").names().map(error_kind).collect::<Vec<_>>()).await;
+        let infos =
+            clock.passing(store.listing("").records().map(error_kind).collect::<Vec<_>>()).await;
         assert_eq!(names.last(), Some(&Some(kind)), "{quirk:?}: {names:?}");
         assert_eq!(infos.last(), Some(&Some(kind)), "{quirk:?}: {infos:?}");
     }
@@ -323,10 +315,10 @@ async fn shutdown_ends_a_listing_with_an_error() {
     let store = quirky(Quirk::HangsWhileListing, &clock).await;
     let guard = store.lock("a").acquire().await.expect("acquires");
     guard.release().await.expect("releases");
-    let mut names = store.listing("").only_locks().names();
+    let mut names = store.listing("").names();
     assert_eq!(names.next().await.expect("an item").expect("a name").name, "a");
     store.shutdown().await;
-    let mut later = store.listing("").only_locks().records();
+    let mut later = store.listing("").records();
     for error in [names.next().await.map(error_kind), later.next().await.map(error_kind)] {
         assert_eq!(error, Some(Some(ErrorKind::ShutDown)));
     }
@@ -387,7 +379,7 @@ async fn listing_continues_after_a_pause_of_its_reader() {
         let guard = store.lock(format!("n/{number}")).acquire().await.expect("acquires");
         guard.release().await.expect("releases");
     }
-    let mut listing = store.listing("").only_locks().records();
+    let mut listing = store.listing("").records();
     assert!(listing.next().await.expect("an item").is_ok());
     clock.advance(60 * SECOND);
     assert_eq!(listing.try_collect::<Vec<_>>().await.expect("lists").len(), 59);

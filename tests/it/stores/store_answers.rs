@@ -256,8 +256,7 @@ async fn redirect_names_the_region_of_the_bucket() {
     let store = s3_at(&stub(|_| "301\r\nx-amz-bucket-region: eu-west-1\r\n\r\n")).await;
 
     let of_read = store.lock("x").acquire().await.expect_err("is elsewhere");
-    let of_listing =
-        store.listing("").only_locks().records().try_next().await.expect_err("is elsewhere");
+    let of_listing = store.listing("").records().try_next().await.expect_err("is elsewhere");
 
     for error in [of_read, of_listing] {
         assert_says(&error, ErrorKind::InvalidUrl, &["AWS_REGION=eu-west-1"]);
@@ -287,7 +286,7 @@ async fn redirect_is_not_followed() {
 
         let of_read = store.lock("x").try_acquire().await.expect_err("is elsewhere");
         assert!(elsewhere.accept().is_err(), "{status} was followed");
-        let mut records = store.listing("").only_locks().records();
+        let mut records = store.listing("").records();
         let of_listing = records.try_next().await.expect_err("is elsewhere");
         assert!(elsewhere.accept().is_err(), "{status} was followed");
 
@@ -411,8 +410,7 @@ async fn missing_bucket_is_named_with_its_endpoint() {
     let store = s3_at(&endpoint).await;
 
     let of_read = store.lock("x").acquire().await.expect_err("is missing");
-    let of_listing =
-        store.listing("").only_locks().records().try_next().await.expect_err("is missing");
+    let of_listing = store.listing("").records().try_next().await.expect_err("is missing");
 
     for error in [of_read, of_listing] {
         assert_says(&error, ErrorKind::StoreAbsent, &[&format!("({endpoint}/lake)")]);

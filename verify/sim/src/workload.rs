@@ -490,7 +490,7 @@ impl User {
     /// Reads that decide nothing.
     async fn inspect_locks(&self) {
         let found = if self.plan.locks > 1 {
-            let mut infos = self.store.listing("").only_locks().records();
+            let mut infos = self.store.listing("").records();
             let mut worst = None;
             while let Some(info) = infos.next().await {
                 worst = worst.or(info.err());

@@ -30,13 +30,9 @@ const RECORDS_PER_BATCH: usize = 500;
 /// After this many reads, we point out the faster ways.
 const MANY_RECORDS: u64 = 10_000;
 
-/// The records that PREFIX, `--once`, `--failed` and `--since` choose. A running key is work in progress just
-/// like a held lock, so one listing of the store has both.
+/// The records that PREFIX and `--since` choose.
 pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
     let mut listing = store.listing(&args.prefix);
-    if args.once || args.failed {
-        listing = listing.only_once();
-    }
     if let Some(age) = args.since {
         listing = listing.since(age);
     }
@@ -158,6 +154,10 @@ impl<'a> Listing<'a> {
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
         if self.args.once || self.args.failed {
+            // An unreadable record has no kind, and may be a key.
+            if info.kind.is_some_and(|kind| kind != Kind::Once) {
+                return None;
+            }
             *self.keys_by_state.entry(info.state.as_str()).or_default() += 1;
         }
         // What fails the filters is not counted, because `--all` would not show it.
@@ -188,7 +188,10 @@ impl<'a> Listing<'a> {
         let mut notes = Vec::new();
         // After an error we do not know that there is nothing.
         if !self.has_found && self.last_error.is_none() {
-            notes.push(nothing_found(self.args, self.store, self.records_read));
+            let is_about_keys = self.args.once || self.args.failed;
+            let is_empty =
+                if is_about_keys { self.keys_by_state.is_empty() } else { self.records_read == 0 };
+            notes.push(nothing_found(self.args, self.store, is_empty));
         }
         if let Some(hidden) = self.hidden.describe() {
             notes.push(format!("not shown: {hidden} (add --all)"));
@@ -225,10 +228,10 @@ impl<'a> Listing<'a> {
 }
 
 /// Explains an empty answer. It names the store and the prefix, because a mistake in either looks
-/// just like a store in which nothing is held.
-pub(super) fn nothing_found(args: &LsArgs, store: &Store, records_read: u64) -> String {
+/// just like a store in which nothing is held. `is_empty` says that there was not even an idle record.
+pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> String {
     let what = if args.once || args.failed { "keys of --once" } else { "locks" };
-    let finding = if records_read == 0 {
+    let finding = if is_empty {
         match args.since {
             Some(age) => format!("no {what} were used within {}", format::exact_duration(age)),
             None => format!("there are no {what}"),
@@ -304,7 +307,9 @@ fn is_idle(info: &LockInfo) -> bool {
 /// locks whose leases have expired without a release, as after a crash. `--holder` looks for its
 /// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
 fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
-    if args.failed && info.state != LockState::Failed {
+    // A plain holder makes the state `held`, and must not hide that the key has failed.
+    let has_failed = info.attempts > 0 && !info.holders.iter().any(|holder| holder.is_run);
+    if args.failed && !has_failed {
         return false;
     }
     if args.stale && info.state != LockState::Expired {

@@ -33,7 +33,7 @@ pub(super) async fn print(
     }
 
     if !has_found && !args.json && !global.quiet {
-        format::print_status(&nothing_found(args, store, 0));
+        format::print_status(&nothing_found(args, store, true));
     }
     Ok(0)
 }

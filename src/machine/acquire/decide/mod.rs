@@ -38,7 +38,7 @@ use crate::machine::snapshot::{NOT_PROVEN_OLD, Snapshot};
 use crate::protocol::admission::quorum::{is_vote, join};
 use crate::protocol::expiry::ExpiryRule;
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams};
-use crate::record::{Kind, Record};
+use crate::record::{Kind, OnceResult, Record};
 use crate::types::error::Result;
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
@@ -235,6 +235,12 @@ impl Decider<'_> {
         }
 
         let current = self.batch.current(snapshot);
+        if let Some(record) = current
+            && !request.may_hold(record.kind)
+        {
+            return AcquireDecision::WrongKind(record.kind);
+        }
+
         let params = self.params();
         match request.role {
             // A majority of the quorum has issued this token already, and our entry must carry the
@@ -416,6 +422,13 @@ impl Decider<'_> {
         let creates_record = snapshot.record().is_none();
         if creates_record && !snapshot.has_initial_token() && request.kind != Kind::Session {
             return Some(self.query(Query::InitialToken(snapshot.store_time())));
+        }
+
+        // Our write would replace the `Last-Modified` time from which a retention counts, and only
+        // a read saves that time in the record.
+        let result = snapshot.record().and_then(|record| record.done.as_deref());
+        if snapshot.is_written_by_us() && result.is_some_and(OnceResult::needs_last_modified) {
+            return Some(Next::Read(ReadMode::Full));
         }
 
         // A pre-vote only wanted to know that it could write, and above which token. It must not

@@ -54,11 +54,11 @@ impl Decider<'_> {
         // If the record is not what we ask for, or has our entry, the protocol has the answer.
         let request = self.acquire.request();
         let is_settled = |record: &Record| {
-            record.kind != request.kind
+            !request.may_hold(record.kind)
                 || !record.accepts_limit(request.access.limit, request.access.permits)
                 || (self.acquire.may_be_in_record() && record.entry(request.id).is_some())
         };
-        if !request.kind.has_queue()
+        if !request.is_for_queue()
             || self.replaces_holder()
             || self.batch.current(self.view.snapshot).is_some_and(is_settled)
         {
@@ -446,7 +446,7 @@ impl Decider<'_> {
     /// is quiet now, or if this acquisition has no queue to list.
     fn unlisted_turns(&self, cx: &Context<'_>) -> Option<u32> {
         let request = self.acquire.request();
-        if !request.kind.has_queue() || request.role != Role::Single {
+        if !request.is_for_queue() || request.role != Role::Single {
             return None;
         }
 
