@@ -14,9 +14,7 @@ use url::Url;
 /// Decodes the input as a record. A record that is accepted must be plausible, and must survive
 /// rewrites.
 pub fn record_decode(input: &[u8]) {
-    for (kind, limit) in
-        [(Kind::Lock, 1024 * 1024), (Kind::Once, 128 * 1024), (Kind::Session, 64 * 1024)]
-    {
+    for (kind, limit) in [(Kind::Lock, 1024 * 1024), (Kind::Session, 64 * 1024)] {
         check_record(kind, limit, input);
     }
 }
@@ -41,7 +39,7 @@ pub fn assert_plausible(record: &Record) {
     assert!(record.token.get() <= LARGEST_TOKEN);
     assert!(record.holders.len() <= 1024 && record.history.len() <= 16);
     if let Some(done) = &record.done {
-        assert!(record.kind == Kind::Once && record.holders.is_empty());
+        assert!(record.kind == Kind::Once && record.run().is_none());
         assert!(done.token <= record.token);
         let retention = done.retention.map(|time| time.as_millis());
         assert!(retention.is_none_or(|time| (1000..=3_155_760_000_000).contains(&time)));

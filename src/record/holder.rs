@@ -293,7 +293,7 @@ impl HolderEntry {
             token: fields.token_up_to("token", counter)?,
             mode,
             permits,
-            is_run: fields.lenient("run", Value::as_bool).unwrap_or(false),
+            is_run: fields.lenient("run", Value::as_bool) == Some(true) && kind == Kind::Once,
             session,
             ticket,
             ttl: fields.ttl("ttl_ms")?,

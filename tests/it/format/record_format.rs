@@ -18,10 +18,6 @@ fn decode(text: &str) -> Result<Record, RecordError> {
     Record::decode(text.as_bytes())
 }
 
-fn decode_once(text: &str) -> Result<Record, RecordError> {
-    Record::decode_of(Kind::Once, text.as_bytes())
-}
-
 fn value(text: &str) -> serde_json::Value {
     serde_json::from_str(text).expect("is JSON")
 }
@@ -40,20 +36,20 @@ fn golden_files_survive_a_rewrite() {
 #[test]
 fn golden_once_files_survive_a_rewrite() {
     for text in [ONCE_RUNNING, ONCE_DONE] {
-        let record = decode_once(text).expect("is a record");
+        let record = decode(text).expect("is a record");
         let written = String::from_utf8(record.encode().expect("is small")).expect("is text");
         assert_eq!(value(&written), value(text));
-        assert_eq!(decode_once(&written).expect("is a record"), record);
+        assert_eq!(decode(&written).expect("is a record"), record);
     }
-    let done = decode_once(ONCE_DONE).expect("is a record").done.expect("is done");
+    let done = decode(ONCE_DONE).expect("is a record").done.expect("is done");
     assert_eq!(
         done.result.value().expect("is stored").to_json(),
         "{\"cents\":129900,\"receipt\":\"A-17\"}"
     );
     assert_eq!(done.token.get(), 1_795_227_959_644_001);
     assert_eq!(done.retention.expect("is kept for 30 days").as_secs(), 30 * 24 * 60 * 60);
-    assert_eq!(decode_once(ONCE_RUNNING).expect("is a record").done, None);
-    assert_eq!(decode_once(ONCE_RUNNING).expect("is a record").attempts, 2);
+    assert_eq!(decode(ONCE_RUNNING).expect("is a record").done, None);
+    assert_eq!(decode(ONCE_RUNNING).expect("is a record").attempts, 2);
 }
 
 #[test]
@@ -79,7 +75,7 @@ fn golden_files_of_shared_locks_are_read_correctly() {
 
     let session = Record::decode_of(Kind::Session, SESSION.as_bytes()).expect("is a record");
     assert_eq!((session.kind, session.holders[0].renewals), (Kind::Session, 12));
-    assert!(decode(SESSION).is_err() && decode_once(SEMAPHORE).is_err());
+    assert!(decode(SESSION).is_err());
 }
 
 #[test]
@@ -138,7 +134,7 @@ fn invalid_latches_are_refused_with_the_path() {
             "arrived[1].member: expected another member, found \"shard-07\" again",
         ),
         (LATCH, "/holders", "[1]", "holders: 1 is out of range (no holders)"),
-        (LATCH, "/kind", "\"once\"", "kind: this is a \"once\", not a lock"),
+        (LATCH, "/kind", "\"session\"", "kind: this is a \"session\", not a lock"),
     ];
     for (text, place, wrong, message) in faults {
         let mut document = value(text);
@@ -193,14 +189,7 @@ fn invalid_holders_and_tickets_are_refused_with_the_path() {
 }
 
 #[test]
-fn record_of_another_kind_is_refused() {
-    let other = |error: RecordError| (error.path.clone(), error.to_string());
-    let lock = other(decode_once(HELD).expect_err("a lock's"));
-    assert_eq!(lock.1, "kind: this is a \"lock\", not work that is run once");
-    for text in [ONCE_RUNNING, ONCE_DONE] {
-        let once = other(decode(text).expect_err("no lock's"));
-        assert_eq!(once, ("kind".to_owned(), "kind: this is a \"once\", not a lock".to_owned()));
-    }
+fn lock_has_no_result() {
     // A lock's record has no result. A field of that name is an unknown one, which stays.
     let mut strange = value(HELD);
     strange["done"] = "strange".into();
@@ -220,27 +209,26 @@ fn invalid_results_are_refused_with_the_path() {
         ("/done/owner/label", "null", "done.owner.label: expected a text, found null"),
         ("/done/retention_ms", "999", "done.retention_ms: 999 is out of range (1000 to"),
         ("/done/retention_ms", "3155760000001", "done.retention_ms: 3155760000001 is out of"),
-        ("/kind", "\"lock\"", "kind: this is a \"lock\", not work"),
     ];
     for (pointer, new, message) in cases {
         let mut document = value(ONCE_DONE);
         *document.pointer_mut(pointer).expect("is there") = value(new);
-        let error = decode_once(&document.to_string()).expect_err(pointer).to_string();
+        let error = decode(&document.to_string()).expect_err(pointer).to_string();
         assert!(error.contains(message), "{pointer} = {new}: {error}");
     }
     for key in ["result", "at", "token", "owner"] {
         let mut document = value(ONCE_DONE);
         document["done"].as_object_mut().expect("is an object").remove(key).expect("was there");
-        let error = decode_once(&document.to_string()).expect_err(key);
+        let error = decode(&document.to_string()).expect_err(key);
         assert_eq!(error.to_string(), format!("done.{key}: missing"));
     }
     let mut both = value(ONCE_RUNNING);
     both["done"] = value(ONCE_DONE)["done"].clone();
-    let error = decode_once(&both.to_string()).expect_err("both").to_string();
+    let error = decode(&both.to_string()).expect_err("both").to_string();
     assert!(error.starts_with("done: expected nothing while the work runs"), "{error}");
     let mut nothing = value(ONCE_DONE);
     nothing["done"]["result"] = serde_json::Value::Null;
-    let done = decode_once(&nothing.to_string()).expect("is a record").done.expect("is done");
+    let done = decode(&nothing.to_string()).expect("is a record").done.expect("is done");
     assert_eq!(
         done.result.value().expect("is stored").to_json(),
         "null",
@@ -249,16 +237,13 @@ fn invalid_results_are_refused_with_the_path() {
 }
 
 #[test]
-fn once_record_is_limited_to_128_kib() {
+fn record_has_room_for_the_largest_result() {
     let mut document = value(ONCE_DONE);
     document["done"]["result"] = "r".repeat(65_534).into();
-    let record = decode_once(&document.to_string()).expect("is a record");
+    let record = decode(&document.to_string()).expect("is a record");
     let written = record.encode().expect("fits");
     assert!(written.len() > 65_536);
     assert_eq!(Record::decode_of(Kind::Once, &written).expect("is a record"), record);
-    let huge = format!("{ONCE_DONE}{}", " ".repeat(131_072));
-    let error = decode_once(&huge).expect_err("huge");
-    assert!(error.fault.ends_with("more than the 131072 allowed"), "{error}");
 }
 
 #[test]

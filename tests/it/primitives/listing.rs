@@ -153,7 +153,7 @@ async fn since_reads_only_the_recent_records() {
     assert_eq!(first.last_modified, Some(written.into()));
     assert_eq!(objects.counts().reads(), 2, "names need no reads");
     assert_eq!(names(store.listing("").since(HOUR)).await, [""; 0]);
-    assert_eq!(names(store.listing("").since(Duration::MAX)).await.len(), 4);
+    assert_eq!(names(store.listing("").since(Duration::MAX)).await.len(), 3);
 }
 
 #[tokio::test]

@@ -325,13 +325,13 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     let broken = operator.break_lease(order).await.expect("ends it");
     assert_eq!(broken.holder.expect("who").token, first);
     let second = start_run(&once).await;
-    let error = run.finish(&1).await.expect_err("was ended");
-    assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
 
     // The operator has read the token, and the run finishes before the break arrives.
     let token = second.guard().token();
     second.finish(&2).await.expect("records");
+    let error = run.finish(&1).await.expect_err("was ended");
+    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
     for order in [Break::expecting(token), Break::force(), Break::force().now()] {
         let late = operator.break_lease(order).await.expect_err("has finished");
         assert_eq!(late.kind(), ErrorKind::NotHeld);
@@ -543,11 +543,14 @@ async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
     let Start::Run(second) = overtaking else { panic!("{overtaking:?}") };
     assert!(run.guard().is_held(), "it cannot know");
     let token = second.guard().token();
-    let error = run.finish(&1).await.expect_err("was overtaken");
-    assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains(&format!("taken over by token {token}")), "{error}");
+    let late = tokio::spawn(async move { run.finish(&1).await });
+    here.pass(SECOND).await;
     assert_eq!(state(&other).await, LockState::Held);
     second.finish(&2).await.expect("records");
+
+    let error = here.passing(late).await.expect("no panic").expect_err("was overtaken");
+    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert!(error.to_string().contains(&format!("taken over by token {token}")), "{error}");
     let done = other.inspect().await.expect("reads").done.expect("is done");
     assert_eq!((stored(&done), done.token), ("2".to_owned(), token));
 }
@@ -778,7 +781,7 @@ async fn invalid_retentions_and_keys_are_refused() {
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.to_string().contains("the retention") && error.to_string().contains(reason));
     }
-    let error = store.once("a.once/b").try_start().await.expect_err("a folder");
+    let error = store.once("a.lock/b").try_start().await.expect_err("a folder");
     assert_eq!(error.kind(), ErrorKind::InvalidName);
     assert!(error.to_string().contains("key of work that is run once"), "{error}");
     assert_eq!(state(&store.once("x")).await, LockState::Absent);

@@ -88,9 +88,7 @@ fn readable_record_can_be_rewritten_by_every_operation() {
 }
 
 fn decoded(bytes: &[u8]) -> Option<Record> {
-    [Kind::Lock, Kind::Once, Kind::Session]
-        .into_iter()
-        .find_map(|kind| Record::decode_of(kind, bytes).ok())
+    [Kind::Lock, Kind::Session].into_iter().find_map(|kind| Record::decode_of(kind, bytes).ok())
 }
 
 /// Checks that the written record can be read again. Only a newcomer may be refused, if no token is
@@ -196,7 +194,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
         ];
         let more = match current.kind {
             Kind::RwLock => Some(("downgrade", downgrade(current, own))),
-            Kind::Once => {
+            Kind::Once if current.run().is_some() => {
                 finish(current, own.id, &result, wall).map(|record| ("finish", Ok(record)))
             }
             _ => None,
