@@ -508,7 +508,7 @@ fn job_that_succeeds_before_it_hears_of_its_loss_is_done() {
         if cause == "deletion" {
             sandbox.object("a.lock").remove();
         } else {
-            let words: Vec<_> = cause.split(' ').chain(["--once", "--force", "a"]).collect();
+            let words: Vec<_> = cause.split(' ').chain(["--force", "a"]).collect();
             assert_code(&sandbox.output(&words), 0);
         }
         go(&sandbox);
@@ -550,18 +550,8 @@ fn all_commands_agree_about_a_running_key() {
     }
 
     let token = shown["holders"][0]["token"].to_string();
-    for has_a_lock in [false, true] {
-        if has_a_lock {
-            assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);
-            let said = stderr(&sandbox.output(&["show", "a"]));
-            assert!(said.contains("add --once"), "{said}");
-        }
-        for sure in [&["--expect-token", &token][..], &["--force"]] {
-            let refused = sandbox.output(&[&["break", "a"], sure].concat());
-            assert_code(&refused, 1);
-            assert!(stderr(&refused).contains("add --once"), "{}", stderr(&refused));
-        }
-    }
+    assert_code(&sandbox.output(&["run", "--no-wait", "a", "--", "true"]), 75);
+    assert_code(&sandbox.output(&["break", "a", "--expect-token", &token]), 0);
 }
 
 #[test]
