@@ -6,8 +6,8 @@ use leaselock::schedule::Schedule;
 use napi::bindgen_prelude::{Either, Uint8ArraySlice};
 use napi_derive::napi;
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::guard::{Guard, Hold};
@@ -137,8 +137,7 @@ impl Once {
 /// Records the success of an attempt, with the result in this JSON text, and ends its lease.
 #[napi(catch_unwind)]
 pub fn record_result(guard: &Guard, result: String) -> napi::Result<Call> {
-    // The work is done, so a result that is unfit must not keep its success out of the record.
-    record(guard, serde_json::from_str(&result).map_err(|error| error.to_string()))
+    record(guard, Ok(result))
 }
 
 /// As `record_result`, for a result that cannot be stored. It fails with `ResultMissing` at best.
@@ -147,12 +146,12 @@ pub fn record_without_result(guard: &Guard, reason: String) -> napi::Result<Call
     record(guard, Err(reason))
 }
 
-fn record(guard: &Guard, result: Result<Value, String>) -> napi::Result<Call> {
+fn record(guard: &Guard, result: Result<String, String>) -> napi::Result<Call> {
     let Hold::Run(run) = guard.take()? else {
         return Err(errors::new(ErrorKind::Internal, "this guard belongs to no attempt"));
     };
     Ok(Call::new(async move {
-        let recording = run.record(result.as_ref().map_err(String::clone)).await;
+        let recording = run.record(result.as_deref().map_err(String::clone)).await;
         recording.outcome.map_err(errors::from_library)
     }))
 }

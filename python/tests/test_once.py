@@ -48,7 +48,7 @@ UNSTORABLE = {
     "bytes": b"x",
     "NaN": float("nan"),
     "too large": "x" * 70_000,
-    "over 64 bits": [2**70],
+    "beyond every float": [10**400],
     "tuple": (1, 2),
     "numbers as keys": {1: "a"},
     "half a character": "\ud800",
@@ -71,13 +71,16 @@ def test_work_is_done_even_if_its_result_cannot_be_stored(store, kind, in_asynci
     assert once.inspect()["state"] == "done" and once.inspect()["done"]["result_missing"]
 
 
-@pytest.mark.parametrize(
-    "value", [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 2**64 - 1, -(2**63), "x" * 60_000, {"b": ["ä"], "a": {}}], ids=type
-)
+STORABLE = [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 5e-324, 2**64 - 1, -(2**63), 2**70 + 1, "x" * 60_000, "ä" * 30_000]
+
+
+@pytest.mark.parametrize("value", [*STORABLE, {"b": [{"z": "\\\" ä\n", "y": 1.0}], "10": {}, "9": 0}], ids=type)
 def test_stored_result_comes_back_equal(store, value):
     assert store.once("x").run(lambda: value) is value
     later = store.once("x").run(never)
-    assert later == value and type(later) is type(value)
+    # Unlike `==`, this tells the order of members, 1 from 1.0, and the sign of zero.
+    assert repr(later) == repr(value)
+    assert repr(store.once("x").inspect()["done"]["result"]) == repr(value)
 
 
 def test_encoder_stores_richer_types(store):

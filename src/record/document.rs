@@ -600,9 +600,7 @@ impl Record {
         if bytes.len() > expected.max_bytes() {
             return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
         }
-        let document = serde_json::from_slice(bytes)
-            .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
-        let mut fields = Fields::new(String::new(), document)?;
+        let mut fields = Fields::parse(bytes)?;
 
         // The format comes first. The other fields of a newer record may follow other rules, and a
         // fault in one of them would make us report a valid record as corrupt.
@@ -647,7 +645,7 @@ impl Record {
             _ => None,
         };
 
-        let payload = fields.optional("payload", Fields::required)?.map(Payload::from_stored);
+        let payload = fields.optional("payload", Fields::payload)?;
         let arrived = match kind {
             Kind::Latch => Arrival::decode_list(&mut fields, limit)?,
             _ => Vec::new(),

@@ -8,16 +8,20 @@
 //! removes its field, so what is left at the end is what this version does not know. The first
 //! fault ends the decoding. A parameter `range` is the allowed range in words, for that message.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::record::error::{RecordError, out_of_range, too_large, unexpected};
 use crate::record::json::UnknownFields;
 use crate::record::limits::{MAX_TEXT, MAX_TTL, MIN_TTL, TOKEN_RANGE};
+use crate::record::payload::Payload;
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -34,13 +38,22 @@ pub(super) struct Fields {
     /// The position of the object in the document. Empty for the document itself.
     path: String,
     unread: UnknownFields,
+    /// The text of the whole document, from which the values of users are taken.
+    document: Rc<[u8]>,
 }
 
 impl Fields {
+    /// Starts to read a document, which must be an object.
+    pub(super) fn parse(document: &[u8]) -> Decoded<Self> {
+        let value = serde_json::from_slice(document)
+            .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
+        Self::new(String::new(), value, document.into())
+    }
+
     /// Starts to read `value`, which stands at `path` and must be an object.
-    pub(super) fn new(path: String, value: Value) -> Decoded<Self> {
+    fn new(path: String, value: Value, document: Rc<[u8]>) -> Decoded<Self> {
         match value {
-            Value::Object(unread) => Ok(Self { path, unread }),
+            Value::Object(unread) => Ok(Self { path, unread, document }),
             other => Err(RecordError::new(path, unexpected("an object", describe(&other)))),
         }
     }
@@ -104,7 +117,15 @@ impl Fields {
 
     /// Takes a nested object.
     pub(super) fn object(&mut self, key: &str) -> Decoded<Self> {
-        Self::new(self.path_of(key), self.required(key)?)
+        Self::new(self.path_of(key), self.required(key)?, Rc::clone(&self.document))
+    }
+
+    /// Takes a value of the user as it is written in the document. It must not be within a list.
+    pub(super) fn payload(&mut self, key: &str) -> Decoded<Payload> {
+        self.required(key)?;
+        let text = text_at(&self.document, &self.path_of(key));
+        let payload = text.and_then(|text| Payload::from_valid_json(text).ok());
+        payload.ok_or_else(|| self.error(key, "not JSON"))
     }
 
     /// Takes a list of at most `max_len` objects, and decodes each with `read`.
@@ -123,7 +144,9 @@ impl Fields {
             Value::Array(values) => values
                 .into_iter()
                 .enumerate()
-                .map(|(index, value)| read(Self::new(format!("{path}[{index}]"), value)?))
+                .map(|(index, value)| {
+                    read(Self::new(format!("{path}[{index}]"), value, Rc::clone(&self.document))?)
+                })
                 .collect(),
             other => Err(self.error(key, unexpected("a list", describe(&other)))),
         }
@@ -246,6 +269,16 @@ fn describe(value: &Value) -> String {
     }
 }
 
+/// The text of the value at a `path` such as `done.result`.
+fn text_at<'a>(document: &'a [u8], path: &str) -> Option<&'a str> {
+    let mut text = str::from_utf8(document).ok()?;
+    for key in path.split('.') {
+        let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).ok()?;
+        text = members.get(key)?.get();
+    }
+    Some(text)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -253,7 +286,7 @@ mod tests {
     use super::*;
 
     fn fields(object: Value) -> Fields {
-        Fields::new(String::new(), object).unwrap()
+        Fields::parse(object.to_string().as_bytes()).unwrap()
     }
 
     #[test]

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     fn found_at_a_locks_key(word: &str) -> Decoded<Kind> {
-        let mut fields = Fields::new(String::new(), serde_json::json!({ "kind": word })).unwrap();
+        let mut fields = Fields::parse(format!(r#"{{"kind":"{word}"}}"#).as_bytes()).unwrap();
         Kind::decode(&mut fields, Kind::Lock)
     }
 

@@ -118,7 +118,7 @@ impl OnceResult {
         let result = match fields.optional("result_missing", Fields::free_text)? {
             Some(reason) => StoredResult::Missing(reason),
             // Null is a result like any other here: it is what work without a value returns.
-            None => StoredResult::Value(Payload::from_stored(fields.required("result")?)),
+            None => StoredResult::Value(fields.payload("result")?),
         };
         Ok(Self {
             result,

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use leaselock::ErrorKind;
 use leaselock::once::{Recording, Run};
-use serde_json::Value;
 
 use crate::clock;
 use crate::output::exit::{self, CliError};
@@ -18,13 +17,13 @@ use crate::sys::signals::{self, Signals};
 /// After this time we tell the user why the command has not ended.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-/// Ends `run` with `result`, or with the reason why there is none, and waits for the store.
+/// Ends `run` with the JSON text `result`, or with the reason why there is none, and waits for the store.
 ///
 /// # Errors
 /// The store has not confirmed the success in time, or the user has insisted on giving up.
 pub(crate) async fn record(
     run: Run,
-    result: Result<&Value, String>,
+    result: Result<&str, String>,
     signals: &mut Signals,
     is_quiet: bool,
 ) -> Result<Recording, CliError> {

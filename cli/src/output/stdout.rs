@@ -44,8 +44,7 @@ pub(crate) fn print_json(result: &impl Serialize) -> Result<Delivery, CliError> 
 
 /// Prints a result of the library as JSON on one line.
 pub(crate) fn print_json_line(result: &impl Serialize) -> Result<Delivery, CliError> {
-    // The detour through a value removes any line breaks from a payload, whose text is kept as it is.
-    print(&serde_json::to_value(result).map_err(not_json)?.to_string())
+    print(&serde_json::to_string(result).map_err(not_json)?)
 }
 
 fn not_json(error: serde_json::Error) -> CliError {

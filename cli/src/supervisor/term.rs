@@ -263,7 +263,7 @@ impl Term<'_> {
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
-        let result = result_of_success();
+        let result = result_of_success().to_string();
         let recording = recording::record(run, Ok(&result), self.signals, self.job.global.quiet);
         let Recording { outcome, loss, .. } = recording.await.map_err(|error| {
             error.hint("to record the success later, repeat this with `true` in place of CMD")

@@ -398,14 +398,28 @@ fn finished_work_gives_its_result_to_later_callers() {
 }
 
 #[test]
+fn result_comes_back_as_it_was_written() {
+    let result = r#"{"rows":7,"bytes":[{"z":-0,"a":1.50}],"id":123456789012345678901234567890}"#;
+    let sandbox = Sandbox::new();
+    let mut first = Hold::held(&sandbox, ONCE);
+    first.write(format!("finish {}\n", result.replace(',', ", ")));
+    assert_eq!(first.expect("finished")["result_missing"], false);
+
+    let mut next = Hold::start(&sandbox, ONCE);
+    let done = next.output.as_mut().unwrap().lines().next().unwrap().unwrap();
+    assert!(done.contains(result), "{done}");
+}
+
+#[test]
 fn result_that_cannot_be_stored_still_records_the_success() {
     let text = |bytes| format!("finish \"{}\"\n", "x".repeat(bytes)).into_bytes();
     let lines = [
         b"finish {\"amount\": NaN}\n".to_vec(),
         b"finish undefined\n".to_vec(),
         b"finish \"\xff\"\n".to_vec(),
-        // A reader would get another number.
-        b"finish [123456789012345678901234567890]\n".to_vec(),
+        // Readers of the record would refuse these.
+        b"finish [1e400]\n".to_vec(),
+        b"finish \"\\ud800\"\n".to_vec(),
         text(70_000),
         text(2_000_000),
         // The program died in the middle of these lines.

@@ -186,7 +186,7 @@ impl Run {
         };
 
         let recording =
-            async move { run.record(storable.as_ref().map_err(String::clone)).await.outcome }
+            async move { run.record(storable.as_deref().map_err(String::clone)).await.outcome }
                 .boxed()
                 .shared();
         // The exit does not wait for a store of `leaselock.testing`.

@@ -9,33 +9,23 @@ use leaselock::inspect::Completed;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict;
-use serde_json::Value;
 
 use crate::convert::options::Options;
 use crate::convert::{errors, values};
 
-/// Returns the JSON to record for `result`.
+/// Returns the JSON text to record for `result`.
 ///
 /// # Errors
 /// Later callers would not get an equal value. For example, JSON has no `Decimal`, and turns a
 /// tuple into a list. An exception of `encode` or `decode` is passed on.
-pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<Value> {
+pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<String> {
     let py = result.py();
     let written = match options.python_object(py, "encode")? {
         Some(encode) => values::to_json(&encode.call1((result,))?)?,
         None => values::to_json(result)?,
     };
-    let value: Value =
-        serde_json::from_str(&written).map_err(|error| PyValueError::new_err(error.to_string()))?;
-    let stored = value.to_string();
 
-    // A record holds integers of up to 64 bits, and reads a larger one as a float. The comparison
-    // below would miss that, because `2**70 == float(2**70)`. So we compare the texts as well.
-    if !canonical_json(py, &written)?.eq(canonical_json(py, &stored)?)? {
-        return Err(PyValueError::new_err("it has an integer of more than 64 bits"));
-    }
-
-    let restored = decode(py, &stored, options)?;
+    let restored = decode(py, &written, options)?;
     match options.python_object(py, "encode")? {
         Some(encode) => check_conversions(&encode, result, &restored, &written)?,
         None if restored.eq(result)? => {}
@@ -46,7 +36,7 @@ pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<V
             ));
         }
     }
-    Ok(value)
+    Ok(written)
 }
 
 /// Checks that the program's `decode` has undone its `encode`, which made `written` of `result`.
@@ -108,8 +98,7 @@ fn decode<'py>(py: Python<'py>, json: &str, options: &Options) -> PyResult<Bound
     }
 }
 
-/// Lets Python write `json` again, so that spacing, the order of keys and the spelling of floats no
-/// longer depend on who wrote it.
+/// Lets Python write `json` again, so that the order of keys no longer matters.
 fn canonical_json<'py>(py: Python<'py>, json: &str) -> PyResult<Bound<'py, PyAny>> {
     let keywords = [("sort_keys", true)].into_py_dict(py)?;
     py.import("json")?.call_method("dumps", (values::from_json(py, json)?,), Some(&keywords))

@@ -84,6 +84,8 @@ pub(crate) fn to_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
     // By default, Python writes `NaN` and `Infinity`, which are not JSON.
     let keywords = PyDict::new(value.py());
     keywords.set_item("allow_nan", false)?;
+    // The text is stored as it is, and escapes would make it up to three times as long.
+    keywords.set_item("ensure_ascii", false)?;
 
     let dumps = value.py().import("json")?.getattr("dumps")?;
     dumps.call((value,), Some(&keywords))?.extract()

@@ -405,7 +405,7 @@ impl Once {
     /// if it has at most 64 KiB as compact JSON, and if reading that JSON gives an equal value,
     /// which is why `T` needs `PartialEq`. Otherwise the outcome is
     /// [`Unstored`](Outcome::Unstored). Serde's attributes choose how richer types are encoded; see
-    /// [`Bytes`] for binary data.
+    /// [`Bytes`] for binary data. The members of a map are stored in the order in which it has them.
     ///
     /// The call costs one read if the work has run, and one read and two writes otherwise.
     ///

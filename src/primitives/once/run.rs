@@ -84,21 +84,25 @@ impl Run {
         self,
         result: &T,
     ) -> Result<()> {
-        self.record(Ok(result)).await.outcome
+        self.record_payload(Payload::result_of(result).map_err(reason_of)).await.outcome
     }
 
     /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
     /// lease.
     ///
-    /// `result` is the value, or else the reason why there is none to store, for example because
-    /// your encoder has failed. Later callers are told that reason, which is cut after 1,024 bytes.
+    /// `result` is JSON text, which later callers get as it is, less its white space. Or else it is
+    /// the reason why there is none to store, for example because your encoder has failed. Later
+    /// callers are told that reason, which is cut after 1,024 bytes. A text that is not JSON, or is
+    /// too large, counts as missing too.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.
-    pub async fn record<T: Serialize + DeserializeOwned + PartialEq>(
-        self,
-        result: Result<&T, String>,
-    ) -> Recording {
+    pub async fn record(self, result: Result<&str, String>) -> Recording {
+        let payload = result.and_then(|json| Payload::result_from_json(json).map_err(reason_of));
+        self.record_payload(payload).await
+    }
+
+    async fn record_payload(self, result: Result<Payload, String>) -> Recording {
         let completion = self.completion(result);
         let Self { guard, settings } = self;
         let missing = match &completion.result {
@@ -175,13 +179,8 @@ impl Run {
 
     /// What to record for a success. A result that cannot be stored is replaced by the reason:
     /// failing instead would make the next caller repeat work that has been done.
-    fn completion<T: Serialize + DeserializeOwned + PartialEq>(
-        &self,
-        result: Result<&T, String>,
-    ) -> Completion {
-        let stored = result
-            .and_then(|value| Payload::result_of(value).map_err(|error| format!("{error:#}")));
-        let result = match stored {
+    fn completion(&self, result: Result<Payload, String>) -> Completion {
+        let result = match result {
             Ok(value) => StoredResult::Value(value),
             Err(why) => StoredResult::Missing(cut_to_fit(why)),
         };
@@ -203,6 +202,11 @@ impl Completed {
         let why = self.result_missing.as_deref().unwrap_or_default();
         self.result.as_ref().ok_or_else(|| result_missing(key, why))
     }
+}
+
+/// What later callers are told about a result that was refused with `error`.
+fn reason_of(error: Error) -> String {
+    format!("{error:#}")
 }
 
 fn result_missing(key: &str, why: &str) -> Error {

@@ -44,12 +44,30 @@ fn golden_once_files_survive_a_rewrite() {
     let done = decode(ONCE_DONE).expect("is a record").done.expect("is done");
     assert_eq!(
         done.result.value().expect("is stored").to_json(),
-        "{\"cents\":129900,\"receipt\":\"A-17\"}"
+        r#"{"receipt":"A-17","cents":129900}"#
     );
     assert_eq!(done.token.get(), 1_795_227_959_644_001);
     assert_eq!(done.retention.expect("is kept for 30 days").as_secs(), 30 * 24 * 60 * 60);
     assert_eq!(decode(ONCE_RUNNING).expect("is a record").done, None);
     assert_eq!(decode(ONCE_RUNNING).expect("is a record").attempts, 2);
+}
+
+#[test]
+fn values_of_users_survive_a_rewrite_as_they_were_written() {
+    let written = r#"{"z":[{"b":1.50,"a":-0}],"id":123456789012345678901234567890}"#;
+    let mut record = value(ONCE_DONE);
+    record["payload"] = "VALUE".into();
+    record["done"]["result"] = "VALUE".into();
+    let start = &record["done"]["at"];
+    record["period"] = serde_json::json!({
+        "start": start, "end": start, "schedule": "1h", "missed": 0,
+        "last_success": { "start": start, "done": record["done"] },
+    });
+    let text = record.to_string().replace(r#""VALUE""#, &written.replace(',', ",\n  "));
+
+    let rewritten = decode_once(&text).expect("is a record").encode().expect("is small");
+
+    assert_eq!(String::from_utf8_lossy(&rewritten).matches(written).count(), 3);
 }
 
 #[test]

@@ -397,9 +397,22 @@ async fn result_that_json_would_change_is_refused_and_the_work_stays_done() {
     assert!(!is_stored(f64::NAN).await);
     assert!(!is_stored(Some(f64::INFINITY)).await);
     assert!(!is_stored(Some(None::<u8>)).await);
-    assert!(!is_stored(1_u128 << 70).await);
+    assert!(is_stored(1_u128 << 70).await);
     assert!(!is_stored(Partial { cents: 5 }).await);
     assert!(!is_stored(std::collections::BTreeMap::from([((1, 2), 3)])).await);
+}
+
+#[tokio::test]
+async fn result_keeps_the_order_of_its_members_for_other_processes() {
+    let test_store = TestStore::on(Backend::Memory);
+    let json = r#"{"rows":7,"bytes":[{"z":-0.0,"a":1.50}],"id":123456789012345678901234567890}"#;
+    let run = start_run(&once(&test_store, "x").await).await;
+    run.record(Ok(json)).await.outcome.expect("is recorded");
+
+    let Ok(Start::Done(done)) = once(&test_store, "x").await.start().await else {
+        panic!("is not done");
+    };
+    assert_eq!(stored(&done), json);
 }
 
 #[tokio::test]

@@ -79,6 +79,22 @@ async fn each_period_succeeds_once_at_the_cost_of_one_more_write() {
     assert_eq!(info.history.len(), 2, "only the two runs: {:?}", info.history);
 }
 
+/// The next period moves the result two levels deeper into the record.
+#[tokio::test(start_paused = true)]
+async fn deepest_result_leaves_the_record_readable_in_the_next_period() {
+    for depth in 120..=128 {
+        let world = world();
+        let nested = format!("{}{}", "[".repeat(depth), "]".repeat(depth));
+        let run = run_of(world.job(NIGHTLY).await.start().await);
+        let recording = run.record(Ok(&nested)).await;
+        assert_eq!(recording.outcome.is_ok(), depth <= 123, "{depth}");
+
+        pass(DAY).await;
+        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
+        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-11T01:30");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn call_that_is_seconds_early_waits_for_the_coming_period() {
     let world = world();

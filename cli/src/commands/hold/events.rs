@@ -5,8 +5,9 @@
 //! the three events with which a wait can end. All later ones, such as `lost`, `renewed` and
 //! `finished`, are built in `mod.rs`, where they are sent.
 
-use leaselock::inspect::{Completed, LockInfo};
-use leaselock::{FencingToken, LeaseStatus};
+use leaselock::inspect::{Completed, LockInfo, Owner};
+use leaselock::{FencingToken, LeaseStatus, Payload};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::acquire::guard::AnyGuard;
@@ -39,22 +40,30 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     event
 }
 
-/// The work of `--once` has succeeded before. A result may be `null`, so a field of its own says
-/// whether there is one.
-pub(super) fn done(done: &Completed) -> Value {
-    let mut event = json!({
-        "event": "done",
-        "token": done.token.get(),
-        "owner": done.owner,
-        "result": done.result,
-        "result_missing": done.result.is_none(),
-    });
-    // The work has succeeded, but its result could not be stored, for example because it was too
-    // large. The message tells the program why it gets none.
-    if let Some(why) = &done.result_missing {
-        event["message"] = why.as_str().into();
+/// The event `done`. It is no `Value`, because that would sort the members of the result.
+#[derive(Serialize)]
+struct Done<'a> {
+    event: &'static str,
+    /// Why the result could not be stored, for example because it was too large.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<&'a str>,
+    owner: &'a Owner,
+    result: Option<&'a Payload>,
+    /// A result may be `null`, so a field of its own says whether there is one.
+    result_missing: bool,
+    token: u64,
+}
+
+/// The work of `--once` has succeeded before.
+pub(super) fn done(done: &Completed) -> impl Serialize {
+    Done {
+        event: "done",
+        message: done.result_missing.as_deref(),
+        owner: &done.owner,
+        result: done.result.as_ref(),
+        result_missing: done.result.is_none(),
+        token: done.token.get(),
     }
-    event
 }
 
 /// The wait has ended without the lock. `owner` is the first holder, or `null` if the record that

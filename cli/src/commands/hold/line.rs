@@ -5,10 +5,8 @@
 //! would be recorded, and the next caller would do the work again. A result that we cannot store is
 //! therefore recorded as missing.
 
-use serde_json::Value;
-
-/// What the work has returned, or why that cannot be stored.
-pub(super) type WorkResult = Result<Value, String>;
+/// The text that the work has returned, or why that cannot be stored.
+pub(super) type WorkResult = Result<String, String>;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Line {
@@ -31,13 +29,13 @@ impl Line {
         match split_word(line) {
             // Work need not have a result. Parsed as JSON, the empty text would count as a
             // malformed one.
-            (b"finish", b"") => Self::Finish(Ok(Value::Null)),
+            (b"finish", b"") => Self::Finish(Ok("null".to_owned())),
             // Without a newline, the program may have died in the middle of the line. Every other
             // JSON value shows where it ends, but 12 may be the beginning of 1200.
             (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
                 Self::Finish(Err("the input ended within the result".to_owned()))
             }
-            (b"finish", json) => Self::Finish(parse_result(json)),
+            (b"finish", json) => Self::Finish(decode_result(json)),
             (b"fail", b"") => Self::Fail(None),
             (b"fail", reason) => Self::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
             (b"interrupt", b"") => Self::Interrupt(None),
@@ -75,30 +73,9 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     (word, rest.trim_ascii())
 }
 
-/// Parses the JSON after `finish`. An error does not undo the success: its text is recorded in
-/// place of the result, which is better than giving later callers a wrong value.
-fn parse_result(json: &[u8]) -> WorkResult {
-    let value =
-        serde_json::from_slice(json).map_err(|error| format!("the result is not JSON: {error}"))?;
-    if has_huge_number(&value) {
-        return Err("the result has a number beyond 64 bits: write it as a string".to_owned());
-    }
-    Ok(value)
-}
-
-/// Whether the parser may have rounded an integer that does not fit into 64 bits. Later callers
-/// would then get another number than the work has returned. Such an integer is parsed as a float,
-/// of at least 2^63 in size. We cannot tell it from one that was written as a float, like `1e30`,
-/// so that is refused too. Smaller floats, exact integers and other values are safe.
-fn has_huge_number(value: &Value) -> bool {
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            number.as_f64().is_some_and(|float| float.abs() >= 2_f64.powi(63))
-        }
-        Value::Array(items) => items.iter().any(has_huge_number),
-        Value::Object(fields) => fields.values().any(has_huge_number),
-        _ => false,
-    }
+/// The text after `finish`. The library checks that it is JSON, and stores it as it is written.
+fn decode_result(json: &[u8]) -> WorkResult {
+    String::from_utf8(json.to_vec()).map_err(|error| format!("the result is not JSON: {error}"))
 }
 
 #[cfg(test)]
@@ -114,10 +91,10 @@ mod tests {
 
     #[test]
     fn finish_is_a_success_whatever_follows() {
-        assert_eq!(Line::parse(b"finish 12\n"), Line::Finish(Ok(12.into())));
+        assert_eq!(Line::parse(b"finish 12\n"), Line::Finish(Ok("12".into())));
 
-        for line in ["finish 12", "finish {\n", "finish [99999999999999999999]\n"] {
-            assert!(matches!(Line::parse(line.as_bytes()), Line::Finish(Err(_))), "{line}");
+        for line in [b"finish 12", b"finish \xff\n"] {
+            assert!(matches!(Line::parse(line), Line::Finish(Err(_))), "{line:?}");
         }
         assert!(matches!(Line::parse_truncated(b"finish true"), Line::Finish(Err(_))));
     }

@@ -385,7 +385,7 @@ impl Holder<'_> {
     /// We try even after a loss, because the library still records the success unless another run
     /// came first, and that keeps the next caller from repeating the work.
     async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, CliError> {
-        let result = result.as_ref().map_err(String::clone);
+        let result = result.as_deref().map_err(String::clone);
         let outcome = match recording::record(run, result, &mut self.signals, self.global.quiet)
             .await
         {

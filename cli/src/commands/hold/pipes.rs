@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::thread;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
@@ -28,7 +28,7 @@ const MAX_QUEUED_LINES: usize = 64;
 pub(super) struct Pipes {
     lines: mpsc::Receiver<Line>,
     /// Unbounded, so that sending an event never waits for the program.
-    events: mpsc::UnboundedSender<Value>,
+    events: mpsc::UnboundedSender<String>,
     /// Completes when the thread that prints the events has ended.
     printer_ended: oneshot::Receiver<()>,
 }
@@ -62,9 +62,10 @@ impl Pipes {
     }
 
     /// Queues an event for the program.
-    pub(super) fn send(&self, event: Value) {
+    pub(super) fn send(&self, event: impl Serialize) {
+        let line = serde_json::to_string(&event).expect("every event can be written as JSON");
         // If stdout has failed, `next_line` reports that.
-        let _ = self.events.send(event);
+        let _ = self.events.send(line);
     }
 
     /// Waits until the queued events are printed, but not for long. The exit would lose them.
@@ -76,13 +77,13 @@ impl Pipes {
 }
 
 /// Prints events until there are no more, or stdout fails.
-fn print_events(events: &mut mpsc::UnboundedReceiver<Value>) {
+fn print_events(events: &mut mpsc::UnboundedReceiver<String>) {
     while let Some(event) = events.blocking_recv() {
         // For a closed pipe, `print` returns `Ok`, and we go on. If we stopped, `next_line` could
         // report the end before the program's last line has been read. `Input` reports it after
         // that line instead. After any other failure we return, which closes the channel, and so
         // tells `next_line` that the program can no longer hear of a loss.
-        if stdout::print(&event.to_string()).is_err() {
+        if stdout::print(&event).is_err() {
             return;
         }
     }
