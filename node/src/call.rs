@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use futures::future::{FutureExt, LocalBoxFuture};
+use futures::future::{FutureExt, LocalBoxFuture, pending, poll_fn};
 use leaselock::ErrorKind;
 use napi::bindgen_prelude::{ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
@@ -17,14 +17,15 @@ use napi::{Env, Status};
 use napi_derive::napi;
 use serde::Serialize;
 
-use crate::errors;
 use crate::thread::{self, Owned};
+use crate::{errors, options};
 
 /// How long an aborted call waits for its cleanup, which goes on in the background after that.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A JavaScript function that any thread may call. Unless it is weak, it keeps the process alive.
-type Listener<const IS_WEAK: bool> = ThreadsafeFunction<(), (), (), Status, false, IS_WEAK>;
+pub(crate) type Listener<const IS_WEAK: bool> =
+    ThreadsafeFunction<(), (), (), Status, false, IS_WEAK>;
 
 /// Makes the JavaScript value of a result.
 type Output = Box<dyn for<'env> FnOnce(&'env Env) -> napi::Result<Unknown<'env>>>;
@@ -113,9 +114,29 @@ impl Call {
     }
 }
 
-type Notifier = Box<dyn Fn() + Send>;
+/// Waits for this long, and in any case until the listener has been called once.
+#[napi(catch_unwind)]
+pub fn sleep(ms: f64) -> Call {
+    let mut has_yielded = false;
+    let next_turn = poll_fn(move |context| {
+        if has_yielded {
+            return Poll::Ready(());
+        }
+        has_yielded = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    });
 
-fn notifier<const IS_WEAK: bool>(listener: Listener<IS_WEAK>) -> Notifier {
+    Call::new(async move {
+        next_turn.await;
+        thread::at_most(options::duration(ms), pending::<()>()).await;
+        Ok(())
+    })
+}
+
+pub(crate) type Notifier = Box<dyn Fn() + Send>;
+
+pub(crate) fn notifier<const IS_WEAK: bool>(listener: Listener<IS_WEAK>) -> Notifier {
     // The call fails only if the JavaScript thread has ended.
     Box::new(move || {
         listener.call((), ThreadsafeFunctionCallMode::NonBlocking);

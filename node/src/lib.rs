@@ -26,6 +26,7 @@ mod options;
 mod store;
 mod testing;
 mod thread;
+mod warnings;
 
 use napi::bindgen_prelude::Uint8ArraySlice;
 use napi_derive::napi;

@@ -20,6 +20,8 @@ use leaselock::clock::{Clock, SystemClock};
 use napi::Env;
 use napi_derive::napi;
 
+use crate::warnings;
+
 /// How long the end of a thread waits for its stores. What is not released by then may expire.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -91,18 +93,21 @@ pub(crate) fn shut_down_at_end(store: &Rc<leaselock::Store>) {
     });
 }
 
-/// Installs the cleanup hook, unless another copy of the JavaScript half has done so.
+/// Installs the cleanup hook and begins to collect warnings, unless another copy of the JavaScript
+/// half has done so.
 #[napi(catch_unwind)]
 pub fn clean_up_with_thread(env: &Env) -> napi::Result<()> {
     if !HAS_HOOK.get() {
         env.add_env_cleanup_hook((), |()| drop(catch_unwind(clean_up)))?;
         HAS_HOOK.set(true);
+        warnings::open_inbox();
     }
     Ok(())
 }
 
 fn clean_up() {
     HAS_HOOK.set(false);
+    warnings::close_inbox();
     for slot in SLOTS.take().values().filter_map(Weak::upgrade) {
         slot.clear();
     }

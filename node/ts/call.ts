@@ -2,7 +2,8 @@
 
 import { addAbortListener } from "node:events";
 import { attempt } from "./errors.js";
-import type { NativeCall } from "./native.js";
+import { type NativeCall, native } from "./native.js";
+import { emitWarnings, listenForWarnings } from "./warnings.js";
 
 interface Waiting {
   /** An abort drops the operation, and rejects with the signal's reason. */
@@ -39,11 +40,20 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
       await new Promise<void>((resolve) => {
         wake = resolve;
       });
+      // Jest would report the listener as an open handle if we added it before the first `await`.
+      listenForWarnings();
     }
   } finally {
     stopListening();
     operation.close();
+    // Node.js prints a warning in the next tick, and the caller may exit before that.
+    if (emitWarnings()) await sleep(0);
   }
+}
+
+/** Waits for this long, and at least for a turn of the event loop. The fake timers of tests do not affect it. */
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  await call(() => native.sleep(ms), { signal });
 }
 
 /** Our listeners of each signal. */

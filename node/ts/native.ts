@@ -112,6 +112,9 @@ export interface NativeFakeStore {
 
 interface Addon {
   cleanUpWithThread(): void;
+  takeWarnings(): { message: string; code: string }[];
+  listenForWarnings(listener: () => void): void;
+  sleep(ms: number): NativeCall<void>;
   escape(text: Uint8Array): string;
   StoreBuilder: new (url: string, options: string) => NativeStoreBuilder;
   Quorum: new (stores: NativeStore[]) => NativeQuorum;

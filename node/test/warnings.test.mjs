@@ -1,0 +1,71 @@
+// The library's warnings. hazards/runtimes.test.mjs has those of workers, and of a program that exits.
+import assert from "node:assert/strict";
+import { once as event } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { createRequire } from "node:module";
+import { test } from "node:test";
+import { Worker } from "node:worker_threads";
+import { open } from "leaselock";
+import { fakeStore, until } from "./support.mjs";
+
+const DAY = 86_400_000;
+
+function collectWarnings(t) {
+  const warnings = [];
+  const listener = ({ name, code, message }) => warnings.push(`${name} ${code}: ${message}`);
+  process.on("warning", listener);
+  t.after(() => process.off("warning", listener));
+  return warnings;
+}
+
+test("missed periods are reported before the work begins, and a loss only by its guard", async (t) => {
+  const warnings = collectWarnings(t);
+  const fake = fakeStore(t);
+  const job = fake.store.oncePer("job", "3650d", { zone: "UTC" });
+
+  await job.run(() => {});
+  await fake.store.lock("a").acquire();
+  await fake.loseLease("a");
+  await fake.advance(3 * 3650 * DAY);
+
+  assert.equal(await job.run(() => warnings.length), 1);
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_SCHEDULE: job: no success in the 2 periods before/);
+});
+
+test("a warning of the library's own thread arrives without a further call", async (t) => {
+  const replica = createServer((_, response) => {
+    const headers = { "x-amz-replication-status": "REPLICA", etag: '"1"', "last-modified": new Date().toUTCString() };
+    response.writeHead(200, { ...headers, "x-amz-request-id": "1", "content-length": 2 }).end("{}");
+  });
+  await event(replica.listen(0, "127.0.0.1"), "listening");
+  t.after(() => replica.close().closeAllConnections());
+  const env = {
+    AWS_ENDPOINT_URL: `http://127.0.0.1:${replica.address().port}`,
+    AWS_ALLOW_HTTP: "true",
+    AWS_REGION: "us-east-1",
+    AWS_ACCESS_KEY_ID: "key",
+    AWS_SECRET_ACCESS_KEY: "secret",
+  };
+  const warnings = collectWarnings(t);
+  await open("memory:///")
+    .lock("a")
+    .run(() => {});
+
+  // A worker causes the warning, so that this thread has no call in progress.
+  const program = `
+    const { path, env } = require("node:worker_threads").workerData;
+    require(path).open("s3://bucket/locks", { env, check: false }).lock("a").inspect().catch(() => {});
+  `;
+  const path = createRequire(import.meta.url).resolve("leaselock");
+  await event(new Worker(program, { eval: true, workerData: { path, env } }), "exit");
+
+  await until(() => warnings.length > 0);
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_STORE_CHECK: .* is a replica from another bucket/);
+});
+
+test("the warnings are those that the command prints with -q", () => {
+  const targetsIn = (path) => readFileSync(new URL(path, import.meta.url), "utf8").match(/"leaselock::\w+"/g);
+
+  assert.deepEqual(targetsIn("../src/warnings.rs").toSorted(), targetsIn("../../cli/src/config/log.rs").toSorted());
+});

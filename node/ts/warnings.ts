@@ -1,0 +1,23 @@
+// Passes the library's warnings on to `process.emitWarning`. src/warnings.rs collects them.
+
+import { native } from "./native.js";
+
+let isListening = false;
+
+export function warn(message: string, code: string): void {
+  process.emitWarning(message, { type: "LeaselockWarning", code });
+}
+
+/** Emits the warnings that have come since the last call, and returns whether there were any. */
+export function emitWarnings(): boolean {
+  const warnings = native.takeWarnings();
+  for (const { message, code } of warnings) warn(message, code);
+  return warnings.length > 0;
+}
+
+/** From now on, also emits the warnings that come between two calls, as from a check of the store in the background. */
+export function listenForWarnings(): void {
+  if (isListening) return;
+  isListening = true;
+  native.listenForWarnings(emitWarnings);
+}
