@@ -1,0 +1,58 @@
+// Recognises the objects that stand for work in progress, such as a child process that is still running.
+//
+// We go by their properties and not by their classes, because loading those modules would slow a cold start down, and
+// because packages such as readable-stream have classes of their own. A mistake in the other direction repeats finished
+// work, so something that is merely open, such as a file, a connection or the unread body of a response, is a result.
+
+import { isGeneratorObject } from "node:util/types";
+
+type Members = Record<string, unknown>;
+
+/** Says what `value` is and what to do about it, if it shows that a part of the work is yet to happen. */
+export function describeUnfinished(value: object): string | undefined {
+  const members = value as Members;
+  if (isGeneratorObject(value)) {
+    return "a generator, whose code has not run yet: run it to its end in the work";
+  }
+  if (Object.prototype.toString.call(value) === "[object Iterator Helper]") {
+    return "an iterator, whose callbacks have not run yet: call its toArray() in the work";
+  }
+  // A worker of node:cluster has its child in `process`.
+  if (isRunningChild(members) || (typeof members.isDead === "function" && isRunningChild(Object(members.process)))) {
+    return "a child process that has not run to its end: await its end in the work, as with promisify(execFile)";
+  }
+  if (typeof members.terminate === "function" && typeof members.threadId === "number" && members.threadId !== -1) {
+    return 'a worker thread that is still running: await its event "exit" in the work';
+  }
+  if (typeof members.hasRef === "function" && members._destroyed === false) {
+    return "a timer that is still set: use node:timers/promises, and await it in the work";
+  }
+  if (typeof members.reusedSocket === "boolean" && members.res === null && members.destroyed === false) {
+    return "an HTTP request that has no response yet: await that in the work";
+  }
+  // An interface of node:readline has its stream in `input`.
+  if (isBusyStream(members) || (typeof members.question === "function" && isBusyStream(Object(members.input)))) {
+    return "a stream that has not ended: await pipeline() or finished() of node:stream/promises in the work";
+  }
+  return undefined;
+}
+
+function isRunningChild(child: Members): boolean {
+  if (typeof child.kill !== "function" || child.signalCode !== null) return false;
+  // Without a pid, the program could not be started.
+  return child.exitCode === null || child.pid === undefined;
+}
+
+function isBusyStream(stream: Members): boolean {
+  if (stream.destroyed !== false || typeof stream.listenerCount !== "function") return false;
+
+  if (typeof stream._write === "function" && stream.writableFinished !== true) {
+    // `pipe` and `pipeline` listen for the end of the stream into which they write.
+    return stream.writableEnded === true || Number(stream.writableLength) > 0 || stream.listenerCount("finish") > 0;
+  }
+  if (typeof stream._read === "function" && stream.readableEnded === false) {
+    // A stream of objects, as from `Readable.from` or `map`, runs the program's code only when it is read.
+    return stream.readableFlowing !== null || stream.readableObjectMode === true;
+  }
+  return false;
+}
