@@ -4,13 +4,12 @@
 //   example, charge a card again.
 // - Work that has thrown is not recorded, and its key is free at once.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { checkBoolean, checkCount, checkDuration } from "./arguments.js";
-import { LeaselockError } from "./errors.js";
 import { type Guard, guardOf } from "./guard.js";
 import { fromJson } from "./info.js";
 import { Lease } from "./lease.js";
 import { type NativeAttempt, type NativeStore, native } from "./native.js";
+import { runAsHolder, type Target } from "./nesting.js";
 import { LEASE_OPTIONS, type LeaseOptions } from "./options.js";
 import { finishAttempt } from "./work.js";
 
@@ -73,44 +72,23 @@ export const ATTEMPT_OPTIONS = {
   trustKey: checkBoolean,
 };
 
-/** The attempts whose work has called the current code. */
-const enclosing = new AsyncLocalStorage<readonly Attempt[]>();
-
 /** @internal */
 export class Attempt {
-  readonly #store: NativeStore;
+  readonly #target: Target;
   readonly #lease: Lease;
   readonly #run: Run;
-  #isWorking = false;
 
   constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined) {
     const members = fromJson<Omit<Run, keyof Guard>>(details);
-    this.#store = store;
+    this.#target = { kind: "key", names: new Set([members.key]), stores: [store] };
     this.#lease = new Lease(guard, members.key, [store], signal);
     this.#run = Object.assign(guardOf(this.#lease), members);
   }
 
-  /** The keys of `store` whose work has called the current code, and is still running. */
-  static enclosingKeys(store: NativeStore): string[] {
-    const attempts = Attempt.#stillEnclosing().filter((attempt) => attempt.#store.hasSameRecords(store));
-    return attempts.map((attempt) => attempt.#lease.name);
-  }
-
-  /** A timer inherits the context of the work that has set it, and can outlive that work. */
-  static #stillEnclosing(): Attempt[] {
-    return enclosing.getStore()?.filter((attempt) => attempt.#isWorking) ?? [];
-  }
-
   /** As `Lease.perform`. If it returns, the caller has to record the success. */
   async perform<T>(work: (run: Run) => T | PromiseLike<T>): Promise<T> {
-    return await this.#lease.perform(async () => {
-      this.#isWorking = true;
-      try {
-        return await enclosing.run([...Attempt.#stillEnclosing(), this], () => finishAttempt(work(this.#run)));
-      } finally {
-        this.#isWorking = false;
-      }
-    });
+    const finish = () => finishAttempt(work(this.#run));
+    return await this.#lease.perform(() => runAsHolder(this.#target, this.#lease, finish));
   }
 
   /** Records the success with this JSON text. */
@@ -122,10 +100,4 @@ export class Attempt {
   async recordWithoutResult(reason: string): Promise<void> {
     await this.#lease.end(() => native.recordWithoutResult(this.#lease.native, reason));
   }
-}
-
-/** @internal The error for a call that would wait for the work which has made it. */
-export function deadlock(key: string): LeaselockError {
-  const message = `the work of ${JSON.stringify(key)} calls that key again, and would wait for itself`;
-  return new LeaselockError(`${message} (hint: give the inner work a key of its own)`, "Deadlock");
 }

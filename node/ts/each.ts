@@ -4,12 +4,13 @@
 // time and need not know of each other, so a call with `concurrency` simply has several.
 
 import { type Checked, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
-import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, deadlock, type Run } from "./attempt.js";
-import { call, onAbort } from "./call.js";
+import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
+import { onAbort } from "./call.js";
 import { attempt, LeaselockError, LostError, register } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
 import { fromJson } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
+import { type Target, waitFor } from "./nesting.js";
 import { optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
 
@@ -102,7 +103,8 @@ export class Each {
    * @throws {ItemsFailedError} Some items were given up, and all others are done.
    * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
    * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
-   * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then.
+   * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
+   * if the call comes from work that holds the key of one of the items.
    */
   async run<T extends Item>(
     items: Iterable<T> & object,
@@ -121,9 +123,10 @@ export class Each {
     // Even an empty list gets a worker, which checks the prefix.
     const length = Math.max(1, Math.min(concurrency, texts.length));
     const batches = Array.from({ length }, () => attempt(() => this.#native.start(texts)));
-    this.#refuseNesting(texts);
+    const keys = new Set(texts.map((text) => `${this.prefix}/${escapeItem(text)}`));
+    const target: Target = { kind: "key", names: keys, stores: [this.#store] };
 
-    const team = new Team(this.#store, (text, run) => work(byText.get(text) as T, run), signal);
+    const team = new Team(this.#store, target, (text, run) => work(byText.get(text) as T, run), signal);
     const { failures, ...counts } = await team.run(batches);
     const report = {
       ...counts,
@@ -131,13 +134,6 @@ export class Each {
     };
     if (failures.length > 0) throw this.#itemsFailed(report);
     return report;
-  }
-
-  #refuseNesting(texts: readonly string[]): void {
-    for (const key of Attempt.enclosingKeys(this.#store)) {
-      const isItem = key.startsWith(this.prefix) && texts.some((text) => key === `${this.prefix}/${escapeItem(text)}`);
-      if (isItem) throw deadlock(key);
-    }
   }
 
   #itemsFailed(report: BatchReport): ItemsFailedError {
@@ -176,6 +172,7 @@ function checkItems<T>(items: Iterable<T>): Map<string, T> {
 /** The workers of one call of `Each.run`. */
 class Team {
   readonly #store: NativeStore;
+  readonly #target: Target;
   readonly #work: (item: string, run: Run) => unknown;
   readonly #signal: AbortSignal | undefined;
   /** Aborted by the caller, or by an error of the store. That ends the claims, but only the caller stops the work. */
@@ -183,8 +180,14 @@ class Team {
   /** What the work of each item has thrown last. */
   readonly #errors = new Map<string, unknown>();
 
-  constructor(store: NativeStore, work: (item: string, run: Run) => unknown, signal: AbortSignal | undefined) {
+  constructor(
+    store: NativeStore,
+    target: Target,
+    work: (item: string, run: Run) => unknown,
+    signal: AbortSignal | undefined,
+  ) {
     this.#store = store;
+    this.#target = target;
     this.#work = work;
     this.#signal = signal;
   }
@@ -219,7 +222,7 @@ class Team {
 
   async #runItems(batch: NativeBatch): Promise<BatchReport<string>> {
     for (;;) {
-      const claim = await call(() => batch.claim(), { signal: this.#claiming.signal });
+      const claim = await waitFor(this.#target, () => batch.claim(), { signal: this.#claiming.signal });
       if (typeof claim === "string") return fromJson(claim);
 
       const current = new Attempt(claim.attempt, this.#store, this.#signal);

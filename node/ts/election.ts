@@ -3,13 +3,13 @@
 import { checkOptions, checkSignal } from "./arguments.js";
 import { call } from "./call.js";
 import { attempt } from "./errors.js";
-import { type Guard, guardOf } from "./guard.js";
+import type { Guard } from "./guard.js";
 import { fromJson, type Owner } from "./info.js";
 import type { Lease } from "./lease.js";
 import { Lock, type LockParts } from "./lock.js";
 import type { NativeElection } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
-import { checkWork, finishUnderLock } from "./work.js";
+import { checkWork } from "./work.js";
 
 /** The leader of an election, as the store shows it. */
 export interface Leader {
@@ -68,7 +68,7 @@ export class Election extends Lock {
       try {
         const result = await lease.perform(async () => {
           try {
-            return await finishUnderLock(work(guardOf(lease)));
+            return await this.runWork(lease, work);
           } finally {
             hasEndedAsLeader = lease.isHeld;
           }

@@ -6,21 +6,22 @@ import { BusyError } from "./errors.js";
 import { type Guard, guardOf, type OwnedGuard, ownedGuardOf } from "./guard.js";
 import { fromJson, type LockInfo } from "./info.js";
 import { Lease } from "./lease.js";
-import type { NativeLock, NativeStore } from "./native.js";
+import type { NativeLock } from "./native.js";
+import { runAsHolder, type Target, waitFor } from "./nesting.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
 import { checkWork, finishUnderLock } from "./work.js";
 
 /** @internal */
 export interface LockParts {
-  name: string;
+  target: Target;
   native: NativeLock;
-  stores: readonly NativeStore[];
   timeoutMs: number | undefined;
 }
 
 /**
  * A lock, which a `Store` or a `Quorum` makes. Any number of calls can use it at the same time, and they exclude each
- * other just as other processes do. It is not reentrant: work that asks for its own lock waits for itself.
+ * other just as other processes do. It is not reentrant: if the work of `run` awaits a call that waits for its own name
+ * without a timeout, that call fails with the code "Deadlock". The holder of a guard from `acquire` would wait for itself.
  *
  * Waiting for a lock keeps the process alive, and holding one does not.
  */
@@ -31,7 +32,7 @@ export class Lock {
 
   /** @internal */
   constructor(parts: LockParts) {
-    this.name = parts.name;
+    this.name = [...parts.target.names].join(", ");
     this.#parts = parts;
   }
 
@@ -50,11 +51,13 @@ export class Lock {
    *
    * @throws {BusyError} The timeout has passed, and the work has not run.
    * @throws {LostError} The lease was lost during the work, which may have overlapped with another holder's.
+   * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that would go on without the
+   * lock, such as a child process that is still running.
    */
   async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
     checkWork(work, "the work of run()");
     const lease = await this.acquireLease(checkOptions(options, CALL_OPTIONS, "run()"));
-    const result = await lease.perform(() => finishUnderLock(work(guardOf(lease))));
+    const result = await lease.perform(() => this.runWork(lease, work));
     await lease.release();
     return result;
   }
@@ -94,8 +97,14 @@ export class Lock {
 
   /** @internal */
   protected async acquireLease({ signal, timeoutMs = this.#parts.timeoutMs }: CallOptions): Promise<Lease> {
-    const { name, native, stores } = this.#parts;
-    const guard = await call(() => native.acquire(nativeTimeout(timeoutMs)), { signal });
-    return new Lease(guard, name, stores, signal);
+    const { target, native } = this.#parts;
+    const limitMs = nativeTimeout(timeoutMs);
+    const guard = await waitFor(target, () => native.acquire(limitMs), { signal, timeoutMs: limitMs });
+    return new Lease(guard, this.name, target.stores, signal);
+  }
+
+  /** @internal */
+  protected async runWork<T>(lease: Lease, work: (guard: Guard) => T | PromiseLike<T>): Promise<T> {
+    return await runAsHolder(this.#parts.target, lease, () => finishUnderLock(work(guardOf(lease))));
   }
 }

@@ -2,12 +2,13 @@
 
 import { isAsyncFunction, isUint8Array } from "node:util/types";
 import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
-import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, deadlock, type Run } from "./attempt.js";
+import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
 import { call } from "./call.js";
 import { attempt, LeaselockError, ResultMissingError } from "./errors.js";
 import { fromJson, type LockInfo } from "./info.js";
 import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } from "./json.js";
 import { type NativeOnce, type NativeStore, native } from "./native.js";
+import { type Target, waitFor } from "./nesting.js";
 import { CALL_OPTIONS, type CallOptions, optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
 
@@ -79,7 +80,9 @@ export interface Once {
    * @throws {LostError} The lease was lost. Either the work has stopped, or another attempt has taken its place.
    * @throws {UnconfirmedError} The work is done, but the store has not confirmed that within `recordTimeoutMs`. Call the
    * key again on the same `Store`, which records the result without running the work.
-   * @throws {LeaselockError} With the code "Deadlock" if the call comes from the running work of the same key.
+   * @throws {LeaselockError} With the code "Deadlock" if the call comes from work that holds this name, as a key or a lock.
+   * With "InvalidOptions" if the work returns something that is still in progress, such as a child process or a stream
+   * that is being written. That is a failed attempt.
    */
   run<T>(
     work: ((run: Run) => T | PromiseLike<T>) & ((run: Run) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
@@ -163,9 +166,10 @@ export class AnyOnce implements CodedOnce<unknown> {
   async run(work: (run: Run) => unknown, options?: CallOptions): Promise<unknown> {
     checkWork(work, "the work of run()");
     const { signal, timeoutMs = this.#timeoutMs } = checkOptions(options, CALL_OPTIONS, "run()");
-    if (Attempt.enclosingKeys(this.#store).includes(this.key)) throw deadlock(this.key);
 
-    const started = await call(() => this.#native.start(nativeTimeout(timeoutMs)), { signal });
+    const target: Target = { kind: "key", names: new Set([this.key]), stores: [this.#store] };
+    const limitMs = nativeTimeout(timeoutMs);
+    const started = await waitFor(target, () => this.#native.start(limitMs), { signal, timeoutMs: limitMs });
     if (typeof started === "string") return this.#fromRecord(started);
 
     const current = new Attempt(started, this.#store, signal);

@@ -10,6 +10,7 @@ import { Objects } from "./fence.js";
 import { fromJson, type QuorumInfo } from "./info.js";
 import { Lock, type LockParts } from "./lock.js";
 import { type NativeLock, type NativeQuorum, type NativeStore, native } from "./native.js";
+import type { Target } from "./nesting.js";
 import {
   AnyOnce,
   type Codec,
@@ -22,13 +23,16 @@ import {
 } from "./once.js";
 import { LOCK_OPTIONS, type LockOptions, optionsJson } from "./options.js";
 
+function targetOf(kind: Target["kind"], names: readonly string[], stores: readonly NativeStore[]): Target {
+  return { kind, names: new Set(names), stores };
+}
+
 function lockParts(
-  name: string,
-  stores: readonly NativeStore[],
+  target: Target,
   options: Checked<typeof LOCK_OPTIONS>,
   make: (optionsJson: string) => NativeLock,
 ): LockParts {
-  return { name, stores, timeoutMs: options.timeoutMs, native: attempt(() => make(optionsJson(options))) };
+  return { target, timeoutMs: options.timeoutMs, native: attempt(() => make(optionsJson(options))) };
 }
 
 /**
@@ -75,7 +79,8 @@ export class Store implements AsyncDisposable {
   #single(kind: "plain" | "reader" | "writer", name: string, options: unknown, method: string): Lock {
     checkName(name, `the name of ${method}`);
     const checked = checkOptions(options, LOCK_OPTIONS, method);
-    return new Lock(lockParts(name, [this.#native], checked, (json) => native.Lock[kind](this.#native, name, json)));
+    const make = (json: string) => native.Lock[kind](this.#native, name, json);
+    return new Lock(lockParts(targetOf(kind, [name], [this.#native]), checked, make));
   }
 
   /**
@@ -88,7 +93,7 @@ export class Store implements AsyncDisposable {
     checkCount(limit, "the limit of semaphore()");
     const checked = checkOptions(options, { ...LOCK_OPTIONS, permits: checkCount }, "semaphore()");
     const make = (json: string) => native.Lock.permits(this.#native, name, limit, checked.permits ?? 1, json);
-    return new Lock(lockParts(name, [this.#native], checked, make));
+    return new Lock(lockParts(targetOf("permits", [name], [this.#native]), checked, make));
   }
 
   /**
@@ -100,7 +105,7 @@ export class Store implements AsyncDisposable {
     const all = Array.from(names, (name) => checkName(name, "each name of lockAll()"));
     const checked = checkOptions(options, LOCK_OPTIONS, "lockAll()");
     const make = (json: string) => native.Lock.all(this.#native, all, json);
-    return new Lock(lockParts(all.join(", "), [this.#native], checked, make));
+    return new Lock(lockParts(targetOf("plain", all, [this.#native]), checked, make));
   }
 
   /** An election, which chooses one leader among the processes that take part. */
@@ -108,10 +113,8 @@ export class Store implements AsyncDisposable {
     checkName(name, "the name of election()");
     const checked = checkOptions(options, LOCK_OPTIONS, "election()");
     const election = attempt(() => new native.Election(this.#native, name, optionsJson(checked)));
-    return new Election(
-      { name, stores: [this.#native], timeoutMs: checked.timeoutMs, native: election.lock() },
-      election,
-    );
+    const target = targetOf("plain", [name], [this.#native]);
+    return new Election({ target, timeoutMs: checked.timeoutMs, native: election.lock() }, election);
   }
 
   /**
@@ -190,7 +193,8 @@ export class Quorum {
   lock(name: string, options?: LockOptions): Lock {
     checkName(name, "the name of lock()");
     const checked = checkOptions(options, LOCK_OPTIONS, "lock()");
-    return new Lock(lockParts(name, this.#stores, checked, (json) => native.Lock.onQuorum(this.#native, name, json)));
+    const make = (json: string) => native.Lock.onQuorum(this.#native, name, json);
+    return new Lock(lockParts(targetOf("plain", [name], this.#stores), checked, make));
   }
 
   /**

@@ -22,6 +22,7 @@ test("fake timers neither hold up a lock or a timeout, nor end a lease", async (
     await runner.advanceTimersByTimeAsync(3_600_000);
     expect(signal.aborted).toBe(false);
     await expect(lock.acquire({ timeoutMs: 200 })).rejects.toBeInstanceOf(BusyError);
+    expect(await lock.acquire().catch(({ code }) => code)).toBe("Deadlock");
 
     const caller = new AbortController();
     const waiting = lock.acquire({ signal: caller.signal });

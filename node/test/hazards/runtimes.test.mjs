@@ -116,6 +116,59 @@ hazard(
   },
 );
 
+// --- warnings and nesting
+
+/** A scene that misses two periods. With `input`, it exits as soon as its last call has returned. */
+async function missPeriods({ require, input }) {
+  const fake = new (require("leaselock/testing").FakeStore)();
+  await fake.store.oncePer("job", "3650d", { zone: "UTC" }).run(() => {});
+  await fake.advance(3 * 3650 * 86_400_000);
+  await fake.store.oncePer("job", "3650d", { zone: "UTC" }).run(() => input && process.exit(0));
+  return null;
+}
+
+hazard("a warning is printed once, even if the program exits at its first chance", async ({ start, runtime }) => {
+  // Deno can put the next tick off beyond several callbacks of an addon, so an exit may come before the printing.
+  for (const exits of runtime === "deno" ? [false] : [false, true]) {
+    const scene = start(missPeriods, { input: exits });
+    await scene.ends();
+    assert.equal(scene.output.match(/no success in the 2 periods/g)?.length, 1, scene.output);
+  }
+});
+
+hazard("a worker gets its warnings, and still ends by itself", async ({ start }) => {
+  const scene = start(async ({ inWorker }) => {
+    const worker = inWorker(async ({ require }) => {
+      const codes = [];
+      process.on("warning", ({ code }) => codes.push(code));
+      const fake = new (require("leaselock/testing").FakeStore)();
+      const job = fake.store.oncePer("job", "3650d", { zone: "UTC" });
+      await job.run(() => {});
+      await fake.advance(3 * 3650 * 86_400_000);
+      await job.run(() => {});
+      return codes;
+    });
+    return await new Promise((resolve) => worker.on("exit", resolve));
+  });
+  assert.deepEqual(await scene.hear("worker"), ["LEASELOCK_SCHEDULE"]);
+  assert.equal(await scene.result(), 0);
+});
+
+hazard("work that awaits its own lock gets an error, and its task a turn", async ({ start, runtime }) => {
+  const scene = start(async ({ store, name, outcome }) => {
+    const lock = store.lock(name);
+    const ask = () => outcome(() => lock.run(() => {}));
+    let task;
+    const [awaited] = await lock.run(() => {
+      task = ask();
+      return Promise.all([ask(), lock.inspect()]);
+    });
+    return { awaited, task: await task };
+  });
+  // Bun does not show who awaits a call.
+  assert.deepEqual(await scene.result(), { awaited: "Deadlock", task: runtime === "bun" ? "Deadlock" : "fine" });
+});
+
 // --- credentials
 
 hazard("a provider of the AWS SDK is asked once, so a blocked loop does not stop the renewals", async ({ start }) => {

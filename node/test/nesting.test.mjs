@@ -1,0 +1,145 @@
+// Work that asks for a name which it holds.
+import assert from "node:assert/strict";
+import { once as event } from "node:events";
+import { test } from "node:test";
+import { setImmediate, setTimeout } from "node:timers/promises";
+import { open, Quorum } from "leaselock";
+import { directory, fakeStore, gate, never, twoProcesses, until, withCode } from "./support.mjs";
+
+const isDeadlock = withCode("Deadlock", /"job\/a" asks for that name again.*use another name/);
+
+/** The ways to hold the name "job/a" alone. */
+const exclusive = {
+  lock: (store, work) => store.lock("job/a").run(work),
+  lockAll: (store, work) => store.lockAll(["job/a", "job/b"]).run(work),
+  lead: (store, work) => store.election("job/a").lead(work),
+  once: (store, work) => store.once("job/a").run(work),
+  oncePer: (store, work) => store.oncePer("job/a", "3650d", { zone: "UTC" }).run(work),
+  each: (store, work) => store.each("job").run(["a"], work),
+};
+
+for (const [method, hold] of Object.entries(exclusive)) {
+  test(`the work of ${method} cannot wait for its own name, through any handle of the store`, async (t) => {
+    const [one, other] = twoProcesses(t);
+
+    await hold(one, async () => {
+      for (const store of [one, other]) {
+        for (const ask of Object.values(exclusive)) await assert.rejects(ask(store, never), isDeadlock);
+        await assert.rejects(store.lock("job/a", { timeoutMs: 0 }).acquire({ timeoutMs: Infinity }), isDeadlock);
+      }
+      await one.lock("job/c").run(() => assert.rejects(other.lock("job/a").acquire(), isDeadlock));
+      await hold(open("memory:///"), () => {});
+    });
+  });
+}
+
+test("it does not matter how the work awaits the call", async () => {
+  const lock = open("memory:///").lock("job/a");
+  const ask = () => lock.run(never);
+  const deep = async (levels) => await (levels === 0 ? ask() : deep(levels - 1));
+  const { prepareStackTrace, stackTraceLimit } = Error;
+
+  for (const work of [
+    ask,
+    async () => ask(),
+    () => [ask()],
+    () => deep(2 * stackTraceLimit),
+    () => Promise.all([setImmediate().then(ask), setImmediate()]),
+    () => new Promise((resolve, reject) => globalThis.setTimeout(() => ask().then(resolve, reject))),
+    async () => {
+      const asking = lock.run(never, { signal: new AbortController().signal });
+      await setTimeout(50);
+      await asking;
+    },
+  ]) {
+    await assert.rejects(lock.run(work), isDeadlock);
+  }
+
+  assert.deepEqual([Error.prepareStackTrace, Error.stackTraceLimit], [prepareStackTrace, stackTraceLimit]);
+});
+
+test("a writer excludes its own readers, and a reader its own writer", async () => {
+  const store = open("memory:///");
+  const [reader, writer] = [store.readLock("job/a"), store.writeLock("job/a")];
+
+  for (const [outer, inner] of [
+    [writer, writer],
+    [writer, reader],
+    [reader, writer],
+  ]) {
+    await outer.run(() => assert.rejects(inner.run(never), isDeadlock));
+  }
+  assert.equal(await reader.run(() => reader.run(() => "ran")), "ran");
+  await writer.run(() => assert.rejects(store.lock("job/a").run(never), withCode("WrongKind")));
+});
+
+test("a quorum is refused only if the work holds too many of its stores", async (t) => {
+  const stores = [open(directory(t)), open(directory(t)), open(directory(t))];
+  const lock = new Quorum(stores).lock("job/a");
+
+  await stores[0].lock("job/a").run(async () => {
+    await lock.run(() => assert.rejects(lock.run(never), isDeadlock));
+    await stores[1].lock("job/a").run(() => assert.rejects(lock.run(never), isDeadlock));
+  });
+});
+
+test("a call that cannot wait forever gets its usual answer", async () => {
+  const store = open("memory:///");
+
+  await store.lock("job/a").run(async () => {
+    assert.equal(await store.lock("job/a").tryAcquire(), null);
+    await assert.rejects(store.lock("job/a", { timeoutMs: 10 }).run(never), withCode("Busy"));
+  });
+  await store.once("job/b").run(async () => {
+    await assert.rejects(store.once("job/b").run(never, { timeoutMs: 0 }), withCode("Deadlock"));
+  });
+});
+
+test("permits, the holder of a bare guard, and work that has lost its lock may wait", async (t) => {
+  const fake = fakeStore(t);
+  const permit = fake.store.semaphore("permits", 2);
+  const lock = fake.store.lock("job/a");
+
+  const other = await permit.acquire();
+  await permit.run(() => Promise.all([permit.run(() => {}), other.release()]));
+
+  const guard = await lock.acquire();
+  await Promise.all([lock.run(() => {}), guard.release()]);
+
+  let hasRun = false;
+  const work = async () => {
+    await fake.loseLease("job/a");
+    hasRun = await lock.run(() => true);
+  };
+  await assert.rejects(lock.run(work), withCode("Lost"));
+  assert.ok(hasRun);
+});
+
+test("a task that the work does not await gets its turn, with a warning if that takes long", async (t) => {
+  const [one, other] = twoProcesses(t);
+  const controller = new AbortController();
+  const finished = gate();
+  let early;
+  let late;
+
+  await one.lock("job/a").run(async () => {
+    const warned = event(process, "warning");
+    early = other.lock("job/a", { fair: true }).run(() => "early");
+    late = finished.then(() => one.lock("job/a").run(() => "late"));
+    await until(async () => (await one.lock("job/a").inspect()).waiters.length > 0);
+    const [warning] = await warned;
+    assert.equal(warning.code, "LEASELOCK_NESTING");
+
+    const stopped = gate();
+    one
+      .lock("job/a")
+      .run(never, { signal: controller.signal })
+      .catch((reason) => stopped.open(reason));
+    await setTimeout(20);
+    controller.abort("enough");
+    assert.equal(await stopped, "enough");
+  });
+  finished.open();
+
+  assert.deepEqual(await Promise.all([early, late]), ["early", "late"]);
+});
