@@ -110,6 +110,30 @@ test("a waiter times out or is aborted without running the work", async (t) => {
   assert.equal((await other.once("b").inspect()).state, "absent");
 });
 
+test("a grant that an abort has kept from the work is no attempt", async () => {
+  const store = open("memory:///");
+  const blockLoop = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 50);
+
+  // A call takes a few turns of the event loop. We abort after more and more of them, each time when the store has had
+  // time to answer, until one abort has come between the grant and the work.
+  for (let index = 0, hasMetGrant = false; !hasMetGrant; index++) {
+    assert.ok(index < 500, "no abort has come just after a grant");
+    const once = store.once(`job/${index}`, { maxAttempts: 1 });
+    const controller = new AbortController();
+    const first = once.run(({ attempt }) => attempt, { signal: controller.signal }).catch(() => {});
+    for (let turn = 0; turn < index % 5; turn++) {
+      blockLoop();
+      await setImmediate();
+    }
+    blockLoop();
+    controller.abort();
+    await first;
+
+    assert.equal(await once.run(({ attempt }) => attempt), 1);
+    hasMetGrant = (await ends(once)).includes("abandoned");
+  }
+});
+
 test("after an abort the key stays held until the work has ended, and work that returns is done", async (t) => {
   const [one, other] = twoProcesses(t);
   const controller = new AbortController();
@@ -204,7 +228,7 @@ test("a nested call of the same key is an error, through any handle of the store
 
   const result = await one.once("a").run(async () => {
     await setTimeout(1);
-    await assert.rejects(one.once("a").run(never), withCode("Deadlock", /"a" calls that key again/));
+    await assert.rejects(one.once("a").run(never), withCode("Deadlock", /"a" asks for that name again/));
     await other.once("b").run(() => assert.rejects(other.once("a").run(never), withCode("Deadlock")));
     return await elsewhere.once("a").run(() => "another store");
   });
@@ -246,7 +270,7 @@ test("the work sees its caller's AsyncLocalStorage after a wait", async (t) => {
 
 test("plain data of any realm comes back, without what is undefined", async () => {
   const store = open("memory:///");
-  const numbers = [0, -1.5, 0.1 + 0.2, 1e21, 5e-324, 2 ** 53, 2 ** 63, -(2 ** 63), 2 ** 64, Number.MAX_VALUE];
+  const numbers = [0, -0, -1.5, 0.1 + 0.2, 1e21, 5e-324, 2 ** 53, 2 ** 63, -(2 ** 63), 2 ** 64, Number.MAX_VALUE];
   const cases = [
     [undefined, null],
     [false, false],
@@ -263,6 +287,20 @@ test("plain data of any realm comes back, without what is undefined", async () =
   for (const [index, [result, stored]] of cases.entries()) {
     assert.equal(await store.once(`a/${index}`).run(() => result), result ?? null);
     assert.deepEqual(await store.once(`a/${index}`).run(never), stored);
+  }
+});
+
+test("a result comes back with its members in their order, also from another process", async (t) => {
+  const [one, other] = twoProcesses(t);
+  const result = { rows: 7, bytes: 900, parts: [{ to: "b", from: "a", 10: 1, 9: { z: null, Z: 0.1 } }] };
+  const codec = { encode: (map) => Object.fromEntries(map), decode: (members) => new Map(Object.entries(members)) };
+
+  await one.once("plain").run(() => result);
+  await one.once("coded", codec).run(() => new Map(Object.entries(result)));
+
+  for (const store of [one, other]) {
+    assert.equal(JSON.stringify(await store.once("plain").run(never)), JSON.stringify(result));
+    assert.deepEqual([...(await store.once("coded", codec).run(never))], Object.entries(result));
   }
 });
 

@@ -35,6 +35,20 @@ await once.run(async () => ({ paid: [{ at: new Date() }] }));
 await once.run(() => new Date());
 // @ts-expect-error: a response is not data.
 await once.run(({ signal }) => fetch("http://localhost", { signal }));
+// @ts-expect-error: nor is one that the work has made.
+await once.run(() => Response.json({ paid: true }));
+// @ts-expect-error: an instance would come back without its methods.
+await once.run(async () => ({ link: new URL("http://localhost") }));
+class Secretive {
+  readonly #cents = 5;
+  get cents() {
+    return this.#cents;
+  }
+}
+// @ts-expect-error: or without its private fields.
+await once.run(async () => [new Secretive()]);
+// @ts-expect-error: the same with a schedule.
+await store.oncePer("a", "@daily", { zone: "UTC" }).run(() => new Secretive());
 // @ts-expect-error: JSON has no maps.
 await once.run(async () => new Map<string, number>());
 // @ts-expect-error: nor bigints.

@@ -7,7 +7,8 @@ import { isDate } from "node:util/types";
 
 /**
  * `T` if it is plain data: strings, numbers, booleans, null, and arrays and objects of those. So the compiler refuses work
- * that returns a `Date` or a `Response`, before it has run.
+ * that returns a `Date` or a `Response`, before it has run. It cannot tell a plain object from an `Error`, or from an
+ * instance of a class that has only public fields.
  */
 export type Plain<T> = unknown extends T
   ? T
@@ -18,8 +19,14 @@ export type Plain<T> = unknown extends T
       ? never
       : // Otherwise the compiler would complain about each method of these classes, and not say what to do.
         T extends Date | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | Uint8Array
-        ? { "is not plain data: convert it, or pass encode and decode": never }
-        : { [Key in keyof T]: Plain<T[Key]> };
+        ? NotPlain
+        : // A copy of the public members is no `T` if that is a class with private ones.
+          { [Key in keyof T]: T[Key] } extends T
+          ? { [Key in keyof T]: Plain<T[Key]> }
+          : NotPlain;
+
+/** No value has this type, and the compiler quotes its member. */
+type NotPlain = { "is not plain data: convert it, or pass encode and decode": never };
 
 /** @internal A value that JSON lacks. The message names its place and its kind, but not its content. */
 export class NotJson extends Error {}
@@ -49,6 +56,7 @@ function write(given: unknown, purpose: "result" | "fingerprint", path: (string 
   if (value === null && isDate(given)) return refuse("is an invalid date");
   if (value === null || value === undefined) return "null";
   if (typeof value === "boolean") return String(value);
+  if (Object.is(value, -0) && !isFingerprint) return "-0";
   if (typeof value === "number") return Number.isFinite(value) ? String(value) : refuse(`is ${value}`);
   if (typeof value === "bigint" && isFingerprint) return String(value);
   if (typeof value === "string") {
@@ -64,8 +72,8 @@ function write(given: unknown, purpose: "result" | "fingerprint", path: (string 
   }
 
   const members: string[] = [];
-  // The library sorts too, but not a fingerprint that has no canonical form.
-  for (const name of Object.keys(value).sort()) {
+  // A result keeps its order. The library sorts a fingerprint too, but not one that has no canonical form.
+  for (const name of isFingerprint ? Object.keys(value).sort() : Object.keys(value)) {
     const member = value[name];
     if (member !== undefined) members.push(`${JSON.stringify(name)}:${write(member, purpose, [...path, name])}`);
   }
