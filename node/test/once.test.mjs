@@ -50,7 +50,8 @@ test("a lock on the name of a key holds its work back, and is neither an attempt
   await pause.release();
 
   assert.equal(await store.once("pay/1").run(({ attempt }) => attempt), 1);
-  assert.equal(await store.lock("pay/1").run(() => store.once("pay/1").inspect().then(({ done }) => done.result)), 1);
+  const { done } = await store.lock("pay/1").run(() => store.once("pay/1").inspect());
+  assert.equal(done.result, 1);
   const { history } = await store.once("pay/1").inspect();
   assert.deepEqual(
     history.map(({ run }) => run),

@@ -119,7 +119,7 @@ export class Store implements AsyncDisposable {
 
   /**
    * Work that runs once for `key`, however many processes try it, and whose result all of them get. The key is your name
-   * for that piece of work, such as "payments/42". Keys and locks do not share their names.
+   * for that piece of work, such as "payments/42". A `lock` of that name holds the work back.
    */
   once(key: string, options?: OnceOptions & { encode?: undefined; decode?: undefined }): Once;
   /** The same for a result that is not plain data. */
