@@ -576,7 +576,7 @@ def migrations():
 
     # Only the inner leaselock sees that this migration leaves work behind, and stops it.
     sandbox = Sandbox()
-    sandbox.script("hasty", "setsid sleep 60 >/dev/null 2>&1 &")
+    sandbox.script("hasty", "sleep 60 >/dev/null 2>&1 &")
     sandbox.stub("migrate-schema")
     codes = [sandbox.run([script, "7", job]) for job in ("hasty", "migrate-schema")]
     expect((codes, len(sandbox.lines())), ([122, 0], 1), "an unfinished migration, and the next one")

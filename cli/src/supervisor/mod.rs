@@ -88,7 +88,7 @@ struct Supervisor<'a> {
     stop_reason: Option<StopReason>,
     /// The last signal from outside that has asked the child to stop.
     stop_signal: Option<i32>,
-    /// Whether the child has ended and left processes running.
+    /// Whether the child has ended and left processes in its session.
     left_work_behind: bool,
     /// What the user was first told about the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,

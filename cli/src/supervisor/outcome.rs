@@ -35,7 +35,7 @@ pub(crate) struct ChildEnd {
     pub(crate) stop_reason: Option<StopReason>,
     /// The last signal from outside that we have passed on as a request to stop.
     pub(crate) stop_signal: Option<i32>,
-    /// Whether the child has left processes running, which the watchdog has usually stopped.
+    /// Whether the child has left processes in its session, which the watchdog has usually stopped.
     pub(crate) left_work_behind: bool,
     /// Whether the child of `--once` has created its `LEASELOCK_DONE_FILE`. Its work is then
     /// complete, however it has ended afterwards.

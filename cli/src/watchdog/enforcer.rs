@@ -361,8 +361,8 @@ impl Enforcer {
     ///
     /// The supervisor releases the lock when it learns this. If we answered as soon as the child
     /// has ended, its background processes would work alongside the next holder. With `--on-lost
-    /// warn` we do answer then, because nothing would ever end them, and a daemon would keep the
-    /// lock forever.
+    /// warn` we wait only for the grace period, because nothing would ever end them, and they could
+    /// keep the lock forever.
     pub(super) fn poll_exit(&mut self) -> Option<ChildStatus> {
         // There is no answer while the child itself is alive.
         let exit = self.child_exit?;
@@ -379,10 +379,16 @@ impl Enforcer {
             // The remaining processes are being ended, or soon will be.
             return None;
         } else {
+            let has_work = self.tree.poll_has_work();
+            if has_work && self.is_in_grace(exit.at, Timestamp::now()) {
+                return None;
+            }
             self.warn_with_names(
                 "processes that the command left in the background run on without the lock",
             );
-            self.events.push(FromWatchdog::LeftWorkBehind);
+            if has_work {
+                self.events.push(FromWatchdog::LeftWorkBehind);
+            }
         }
         Some(exit.status)
     }
@@ -523,28 +529,36 @@ impl Enforcer {
     /// Ends the processes that the child has left behind, since they must not work after the
     /// release.
     fn end_leftovers(&mut self, child_ended_at: Timestamp, now: Timestamp) {
-        // With `--on-lost warn` they may run on. `poll_exit` then reports the end without waiting
-        // for them.
+        // With `--on-lost warn` they may run on, and `poll_exit` reports them.
         if !self.policy.stops_child() {
             return;
         }
 
         // If the child was told to end, its leftovers are meant too, and need no warning.
         if self.child_term_at.is_none() {
-            // Otherwise the rest of its process group gets some time first, as far as the lease
-            // allows. In `tee >(gzip > log)`, `gzip` outlives its shell for a moment, and TERM
-            // would truncate the log. Daemons have left the group, and would not end by themselves.
-            let grace_end = child_ended_at.plus(self.policy.grace());
-            let wait_until = self.deadlines.first().earlier(grace_end);
-            if self.tree.poll_group_alive() && !wait_until.reached(now) {
+            // Daemons would not end by themselves, so we wait only for work.
+            let has_work = self.tree.poll_has_work();
+            if has_work && self.is_in_grace(child_ended_at, now) {
                 return;
             }
             self.warn_with_names("stopping processes that the command left in the background");
-            self.events.push(FromWatchdog::LeftWorkBehind);
+            if has_work {
+                self.events.push(FromWatchdog::LeftWorkBehind);
+            }
         }
         // Leftovers get TERM and the grace period even with `--on-lost kill`, which only concerns
         // the end of the lease.
         self.begin_ending(now, now.plus(self.policy.grace()));
+    }
+
+    /// Whether the work that the child has left may still end by itself. It gets the grace period, as
+    /// far as the lease allows, unless the child was told to end.
+    ///
+    /// In `tee >(gzip > log)`, `gzip` outlives its shell for a moment, and TERM would truncate the
+    /// log. And a daemon that has only just been forked has yet to leave the session.
+    fn is_in_grace(&self, child_ended_at: Timestamp, now: Timestamp) -> bool {
+        let grace_end = child_ended_at.plus(self.policy.grace());
+        self.child_term_at.is_none() && !self.deadlines.first().earlier(grace_end).reached(now)
     }
 
     /// Begins to end the tree in the way that `--on-lost` prescribes: with `term`, TERM now and

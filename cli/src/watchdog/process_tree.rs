@@ -8,6 +8,10 @@
 //! The tree is *visible* if we can walk it in `/proc`. Where we cannot, as on macOS, signals go to
 //! the child's process group instead.
 //!
+//! The processes that stay in the child's Unix session are its *work*, such as a job that a script
+//! has started with `&`. The others are daemons, which programs such as git and gpg leave without
+//! the user's knowledge. We stop both, but only work shows that the child has not finished.
+//!
 //! The child may itself call `leaselock run`, so the tree can contain a *nested watchdog*. The
 //! processes below that one depend on a second lease, which only it knows. We pause and kill them
 //! like all others, but leave it to their watchdog to continue them and to send them TERM.
@@ -17,7 +21,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::{Pid, getpid};
+use nix::unistd::{Pid, getpid, getsid};
 
 use crate::clock::Timestamp;
 use crate::sys::process;
@@ -97,8 +101,27 @@ impl ProcessTree {
         }
     }
 
+    /// Returns whether a process is left in the child's session, which is also ours. If the tree is
+    /// not visible we cannot tell, and count every process that we know to be there.
+    pub(super) fn poll_has_work(&mut self) -> bool {
+        if !self.is_visible {
+            return !self.poll_empty();
+        }
+
+        let own_session = getsid(None);
+        let mut has_work = false;
+        self.walk(|process| {
+            // A child of ours that has only just ended may have left us children of its own, which
+            // this walk misses. So it counts until we have reaped it.
+            let may_work = process.is_alive || process.parent == getpid().as_raw();
+            has_work |= may_work && getsid(Some(Pid::from_raw(process.pid))) == own_session;
+            Descend::Yes
+        });
+        has_work
+    }
+
     /// Returns whether the child's process group has members, and forgets the group if it has none.
-    pub(super) fn poll_group_alive(&mut self) -> bool {
+    fn poll_group_alive(&mut self) -> bool {
         // Only ESRCH proves that it is empty. EPERM means that its members belong to another user.
         if let Some(group) = self.group
             && killpg(group, None) == Err(Errno::ESRCH)

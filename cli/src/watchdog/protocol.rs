@@ -68,7 +68,7 @@ pub(crate) enum FromWatchdog {
     Resumed,
     /// The watchdog has begun to end the tree because of the lease. No renewal will change that.
     Stopping,
-    /// The child has ended, and left processes running. The watchdog ends them if it may.
+    /// The child has ended, and left processes in its session. The watchdog ends them if it may.
     LeftWorkBehind,
     /// A message for the user.
     Warning(String),

@@ -109,8 +109,8 @@ fn background_processes_run_on_with_warn() {
     let sandbox = Sandbox::new();
     for starter in ["", "setsid"] {
         let script = format!("{starter} sleep 1000 >/dev/null 2>&1 & echo $! > pid");
-        let output = sandbox.output(&["run", "--on-lost", "warn", "a", "--", "sh", "-c", &script]);
-        assert_code(&output, 0);
+        let run = ["run", "--on-lost=warn", "--kill-grace=100ms", "a", "--", "sh", "-c", &script];
+        assert_code(&sandbox.output(&run), 0);
         let left = pid_in(&sandbox.file("pid"));
         assert!(lives(left));
         nix::sys::signal::kill(left, nix::sys::signal::Signal::SIGKILL).unwrap();

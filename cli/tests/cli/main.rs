@@ -44,6 +44,7 @@ mod children;
 mod config;
 mod container;
 mod credentials;
+mod daemons;
 mod dead_if;
 mod deleted;
 mod doctor;

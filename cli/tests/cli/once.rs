@@ -64,8 +64,10 @@ const SAY_DONE: &str = r#"touch "$LEASELOCK_DONE_FILE""#;
 fn job_that_leaves_work_in_the_background_is_not_done() {
     for (options, background) in [
         (&["--kill-grace", "100ms"][..], "sleep 1000"),
-        (&[], "setsid sleep 1000"),
-        (&["--on-lost", "warn"], "(while [ -e runs ]; do sleep 0.1; done)"),
+        // `timeout` leaves the process group, but stays in the session.
+        (&["--kill-grace", "1s"], "timeout 60 sleep 1000"),
+        (&["--kill-grace", "1s"], "setsid --fork --wait sleep 1000"),
+        (&["--kill-grace", "100ms", "--on-lost", "warn"], "(while [ -e runs ]; do sleep 0.1; done)"),
     ] {
         let sandbox = Sandbox::new();
         let output = run_once(&sandbox, options, &format!("{JOB}; {background} >/dev/null 2>&1 &"));
@@ -75,14 +77,13 @@ fn job_that_leaves_work_in_the_background_is_not_done() {
     }
 }
 
-/// For example, a payment must not be repeated because `gpg` has left its agent running.
 #[test]
 fn background_process_does_not_undo_a_success_that_the_job_has_declared() {
     let sandbox = Sandbox::new();
-    let script = format!("{JOB}; {SAY_DONE}; setsid sleep 1000 >/dev/null 2>&1 &");
-    let output = run_once(&sandbox, &[], &script);
+    let script = format!("{JOB}; {SAY_DONE}; sleep 1000 >/dev/null 2>&1 &");
+    let output = run_once(&sandbox, &["--kill-grace", "100ms"], &script);
     assert_ended(&output, "completed", 0);
-    // The process may still be `sh` or `setsid`.
+    // The process may still be `sh`.
     assert!(stderr(&output).contains("left in the background: s"), "{}", stderr(&output));
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
     assert_eq!(runs(&sandbox), 1);
@@ -191,8 +192,9 @@ fn inner_run_does_not_hide_unfinished_work() {
     let leaselock = env!("CARGO_BIN_EXE_leaselock");
     for (declaration, code, next) in [("true", 122, "completed"), (SAY_DONE, 0, "already_done")] {
         let sandbox = Sandbox::new();
-        let job = format!("{declaration}; setsid sleep 1000 >/dev/null 2>&1 &");
-        let output = run_once(&sandbox, &[], &format!("{leaselock} run inner -- sh -c '{job}'"));
+        let job = format!("{declaration}; sleep 1000 >/dev/null 2>&1 &");
+        let inner = format!("{leaselock} run --kill-grace 100ms inner -- sh -c '{job}'");
+        let output = run_once(&sandbox, &[], &inner);
         assert_code(&output, code);
         assert_ended(&run_once(&sandbox, &[], JOB), next, 0);
     }

@@ -11,13 +11,11 @@ use crate::support::{
     report, require_root, status, stderr, wait_for, wait_until, watchdog_of,
 };
 
-/// Waits for a line in the pipe `go`, without any child. A daemon belongs to it, so under `--once`
-/// it has to say that its work is complete.
+/// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
 const WORK: &str = "\
 mkfifo go; echo $LEASELOCK_STATUS_FILE > status; echo $LEASELOCK_TOKEN > token
 (setsid sleep 600 & echo $! > daemon); trap 'echo > ran' CONT
-exec 3<> go; echo $$ > pid; until read line <&3; do :; done
-[ -z \"$LEASELOCK_DONE_FILE\" ] || : > \"$LEASELOCK_DONE_FILE\"";
+exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
 
 fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
     let all = [&["run", "--json", "--ttl", SHORT_TTL_ARG], options, &["a", "--", "sh", "-c", WORK]]
