@@ -16,6 +16,8 @@ use crate::sys::signals::{self, Signals};
 
 /// After this time we tell the user why the command has not ended.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// The library advises to call again, which only helps a process that remembers its success.
+const UNRECORDED_HINT: &str = "the next call may run the work again";
 
 /// Ends `run` with the JSON text `result`, or with the reason why there is none, and waits for the store.
 ///
@@ -41,7 +43,7 @@ pub(crate) async fn record(
                 let signal = signals::name(signal);
                 if has_had_signal {
                     let message = format!("{key}: {signal}: the success may not have been recorded");
-                    return Err(CliError::new(exit::UNAVAILABLE, message));
+                    return Err(CliError::new(exit::UNAVAILABLE, message).hint(UNRECORDED_HINT));
                 }
                 has_had_signal = true;
                 format::print_status(&format!(
@@ -56,7 +58,9 @@ pub(crate) async fn record(
     };
 
     match recording.outcome {
-        Err(error) if error.kind() == ErrorKind::Unconfirmed => Err(error.into()),
+        Err(error) if error.kind() == ErrorKind::Unconfirmed => {
+            Err(CliError::from(error).hint(UNRECORDED_HINT))
+        }
         _ => Ok(recording),
     }
 }

@@ -197,17 +197,6 @@ impl AcquireRequest {
         Self::with_options(args, options, locks, stores)
     }
 
-    /// This request without what only limits new work: `--max-attempts`, `--retry-after`, and the
-    /// refusal of words such as `null`, which an item of `each` may have.
-    pub(crate) fn for_finished_work(self) -> Self {
-        match self {
-            Self::Once(once) => {
-                Self::Once(once.max_attempts(u32::MAX).retry_after(Duration::ZERO).trust_key(true))
-            }
-            other => other,
-        }
-    }
-
     fn with_options(
         args: &RunArgs,
         options: LockOptions,

@@ -67,17 +67,6 @@ impl StatusDirectory {
         Self { candidates }
     }
 
-    /// Whether the child has created its done file, for the watchdog, which does not know which
-    /// candidate the supervisor has used. Another user may have created any of the others, so only
-    /// a directory of our own counts.
-    pub(crate) fn has_done_file(&self) -> bool {
-        let name = done_file_beside(Path::new(FILE_NAME));
-        self.candidates.iter().filter_map(|path| open_directory(path).ok()).any(|directory| {
-            fstat(&directory).is_ok_and(|stat| stat.st_uid == geteuid().as_raw())
-                && statat(&directory, &name, AtFlags::empty()).is_ok()
-        })
-    }
-
     /// Deletes the files and their directory. We try every candidate, because the watchdog does not
     /// know which one the supervisor has used. The directory goes last, because it has to be empty,
     /// also of a temporary file that an interrupted write has left.

@@ -68,11 +68,6 @@ impl TermEnd {
     }
 }
 
-/// The result that is stored with a success of `--once`.
-pub(crate) fn result_of_success() -> serde_json::Value {
-    serde_json::json!({ "exit_code": 0 })
-}
-
 /// The part of a term in which we have the lock.
 pub(crate) struct Term<'a> {
     pub(crate) job: &'a Job<'a>,
@@ -263,11 +258,9 @@ impl Term<'_> {
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
-        let result = result_of_success().to_string();
+        let result = serde_json::json!({ "exit_code": 0 }).to_string();
         let recording = recording::record(run, Ok(&result), self.signals, self.job.global.quiet);
-        let Recording { outcome, loss, .. } = recording.await.map_err(|error| {
-            error.hint("to record the success later, repeat this with `true` in place of CMD")
-        })?;
+        let Recording { outcome, loss, .. } = recording.await?;
 
         // After a loss, the library still records the success unless another run came first.
         let fate = match outcome {

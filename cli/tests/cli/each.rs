@@ -200,19 +200,18 @@ fn other_worker_finishes_what_a_killed_one_has_begun() {
 }
 
 #[test]
-fn death_of_the_only_worker_is_no_success_but_its_done_file_counts() {
+fn death_of_the_only_worker_is_no_success_in_spite_of_its_done_file() {
     let sandbox = Sandbox::new();
     let script = format!(r#"touch "$LEASELOCK_DONE_FILE"; {WAIT}"#);
-    // The watchdog has to record this key, although `run --once` would refuse it.
-    let parent = Running::start(&mut each(&sandbox, &[], "None\n", &script));
-    child(&sandbox, "None");
+    let parent = Running::start(&mut each(&sandbox, &[], "a\n", &script));
+    child(&sandbox, "a");
     kill(workers(&parent)[0], Signal::SIGKILL).unwrap();
 
     let output = parent.output();
     assert_code(&output, 120);
     assert!(stderr(&output).contains("every worker was killed"), "{output:?}");
-    let again = run_each(&sandbox, &[], "None\n", "exit 1");
-    assert_code(&again, 0);
+    assert_code(&run_each(&sandbox, &[], "a\n", NOTE), 0);
+    assert_eq!(done(&sandbox), ["a"]);
 }
 
 #[test]

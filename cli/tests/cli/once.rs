@@ -154,37 +154,15 @@ fn job_that_said_it_is_done_is_recorded_after_the_death_of_the_watchdog() {
 }
 
 #[test]
-fn watchdog_records_a_job_only_if_it_said_it_is_done() {
-    let options = ["--fingerprint", "10 euros"];
-    // The crash uses up the attempts, which must not keep the success from being recorded.
-    let limited = [&options[..], &["--max-attempts", "1", "--retry-after", "1h"]].concat();
-    for (declaration, next) in [(SAY_DONE, "already_done"), ("true", "completed")] {
-        let sandbox = Sandbox::new();
-        let running = once(&sandbox, &limited, &format!("{declaration}; {JOB}; exec sleep 1000"));
-        line_of(&sandbox.file("runs"));
-        running.signal(Signal::SIGKILL);
-
-        // The watchdog keeps the pipes open until it has ended.
-        running.output();
-        assert_ended(&run_once(&sandbox, &options, JOB), next, 0);
-        assert_code(&run_once(&sandbox, &["--fingerprint", "20 euros"], JOB), 65);
-    }
-}
-
-#[test]
-fn watchdog_does_not_undo_a_forget() {
+fn killed_command_records_nothing_even_if_the_job_said_it_is_done() {
     let sandbox = Sandbox::new();
-    let script = format!("{SAY_DONE}; {JOB}; exec sleep 1000");
-    let running = once(&sandbox, &["--ttl", BEYOND_STALL_ARG], &script);
+    let running = once(&sandbox, &[], &format!("{SAY_DONE}; {JOB}; exec sleep 1000"));
     line_of(&sandbox.file("runs"));
-    running.signal(Signal::SIGSTOP);
-    assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
-    assert_code(&sandbox.output(&["forget", "--force", "a"]), 0);
     running.signal(Signal::SIGKILL);
 
-    let log = stderr(&running.output());
-    assert!(log.contains("its success is not recorded"), "{log}");
-    assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
+    // The watchdog keeps the pipes open until it has freed the key.
+    running.output();
+    assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
 }
 
 #[test]
@@ -263,17 +241,16 @@ fn success_is_recorded_after_an_outage_longer_than_the_lease_and_one_signal() {
 }
 
 #[test]
-fn command_that_cannot_record_a_success_says_how_to_do_that_later() {
+fn command_that_cannot_record_a_success_says_that_the_work_may_be_repeated() {
     let sandbox = Sandbox::new();
     let options = ["--ttl", BEYOND_STALL_ARG, "--max-pause", "1s"];
     let (running, outage) = succeed_during_outage(&sandbox, &options);
     assert_code(&running.output(), 69);
-    wait_for_log(&sandbox, "`true` in place of CMD");
+    wait_for_log(&sandbox, "hint: the next call may run the work again");
     drop(outage);
 
-    assert_code(&sandbox.output(&["run", "--once", "a", "--", "true"]), 0);
-    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
-    assert_eq!(runs(&sandbox), 1);
+    assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
+    assert_eq!(runs(&sandbox), 2);
 }
 
 #[test]

@@ -2,11 +2,13 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Output, Stdio};
+use std::time::SystemTime;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::support::{Sandbox, assert_code, finish, stderr, stdout};
+use crate::support::{Running, Sandbox, assert_code, finish, line_of, stderr, stdout, wait_until};
 
 /// Ten years, so that no period ends during a test.
 const DECADE: &str = "3650d";
@@ -42,6 +44,23 @@ fn job_is_told_its_period_and_runs_once_in_it() {
     let shown = stdout(&sandbox.output(&["show", "a"]));
     assert!(shown.contains("  schedule  3650d (Asia/Kolkata)\n"), "{shown}");
     assert!(shown.contains("for its period"), "{shown}");
+}
+
+#[test]
+fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
+    let sandbox = Sandbox::new();
+    let script = r#"touch "$LEASELOCK_DONE_FILE"; date -d $LEASELOCK_PERIOD_END +%s > end
+        exec sleep 1000"#;
+    let options = ["5s", "--zone", "UTC"];
+    let running = Running::start(&mut sandbox.leaselock(&arguments(&options, script)));
+    let end: u64 = line_of(&sandbox.file("end")).parse().unwrap();
+    wait_until("the next period", || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() > end);
+
+    running.signal(Signal::SIGKILL);
+
+    // The watchdog keeps the pipes open until it has freed the key.
+    running.output();
+    assert_eq!(sandbox.state("a"), "failed");
 }
 
 #[test]

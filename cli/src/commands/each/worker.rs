@@ -257,11 +257,8 @@ impl Worker<'_> {
                 }
                 Ok(())
             }
-            // The advice for `run`, to repeat the line with `true`, would skip all other items.
-            Err(error) if summary.report.outcome() == RunOutcome::Unrecorded => {
-                let line = format!("leaselock run --once --trust-key '{}' -- true", job.name);
-                Err(error.hint(format!("to record the success later, run `{line}`")))
-            }
+            // Further items would be done without a record too, and then be repeated.
+            Err(error) if summary.report.outcome() == RunOutcome::Unrecorded => Err(error),
             Err(error) if job.would_fail_for_every_item(&error) => Err(error),
             Err(error) => {
                 job.inform(&error.message);

@@ -390,10 +390,7 @@ impl Holder<'_> {
             .await
         {
             Ok(recording) => recording.outcome,
-            Err(error) => {
-                let hint = "to record it later, hold the key again and answer `held` with `finish`";
-                return Err(self.report_unrecorded(error.hint(hint)));
-            }
+            Err(error) => return Err(self.report_unrecorded(error)),
         };
 
         match outcome {

@@ -12,19 +12,15 @@
 use std::io;
 use std::time::Duration;
 
-use leaselock::inspect::EndReason;
-use leaselock::{HolderId, Store};
-
-use crate::acquire::guard::AnyGuard;
 use crate::acquire::identity::IdentityLock;
-use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
+use crate::acquire::request;
 use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::{Job, JobKind};
 use crate::supervisor::status_file::StatusDirectory;
-use crate::supervisor::term::{self, Summary};
+use crate::supervisor::term::Summary;
 use crate::sys::runtime::block_on;
 use crate::sys::terminal;
 use crate::watchdog::deadlines::StopPolicy;
@@ -163,7 +159,6 @@ pub(super) async fn run_watchdog(
     let item_job = item.map(|item| job.for_item(&item));
     let job = item_job.as_ref().unwrap_or(job);
 
-    let has_said_done = job.args.once && job.status_directory.has_done_file();
     job.status_directory.remove();
 
     // We let go of the identity before we talk to the store, so that a restarted run does not wait
@@ -177,45 +172,10 @@ pub(super) async fn run_watchdog(
         metrics::count(metrics::LOST);
         let stores = open::open_all(job.global).await?;
         job.free_after_crash(&stores, &holders_to_free).await;
-        if has_said_done {
-            if record_after_crash(job, &stores, &holders_to_free).await? {
-                job.alert("the command had said that it is done: its success is recorded");
-            } else {
-                job.alert("the command had said that it is done, but its success is not recorded");
-            }
-        }
     } else if !tickets.is_empty() {
         job.free_after_crash(&open::open_all(job.global).await?, &tickets).await;
     }
     Ok(0)
-}
-
-/// Records the success of `--once` in place of the dead supervisor, whose `holders` have just been
-/// freed. Returns whether that was possible.
-///
-/// The supervisor's guard has died with it, so we take the key anew. A waiter may come first, and
-/// then repeats the work, as after any other crash.
-async fn record_after_crash(
-    job: &Job<'_>,
-    stores: &[Store],
-    holders: &[HolderId],
-) -> Result<bool, CliError> {
-    // The crash counts as a failed attempt, which must not keep the success out of the record.
-    let request = AcquireRequest::new(job.args, &job.locks, stores)?.for_finished_work();
-
-    // The supervisor may have been frozen for long before it was killed. If the key has been used
-    // since, our success could undo a `forget`.
-    let records = request.records().await?.records;
-    let history = records.first().map(|record| record.history.as_slice()).unwrap_or_default();
-    let last_hold = history.iter().rfind(|past| past.ended != EndReason::Abandoned);
-    if !last_hold.is_some_and(|past| holders.contains(&past.id)) {
-        return Ok(false);
-    }
-
-    let acquired = request.acquire(Some(Duration::ZERO)).await?;
-    let AcquireOutcome::Acquired(AnyGuard::Run(run)) = acquired else { return Ok(false) };
-    run.finish(&term::result_of_success()).await?;
-    Ok(true)
 }
 
 /// The watchdog could not be forked or set up, for example because the host is out of processes or
