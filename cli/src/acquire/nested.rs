@@ -1,5 +1,9 @@
-//! Detects that a nested command would wait for itself.
+//! What a command has to mind if it runs under another one.
 //!
+//! An outer `--once` takes the exit code 0 for a success, so an inner command must not exit with 0
+//! unless its work is done. It recognises such a command by `LEASELOCK_DONE_FILE`.
+//!
+//! It must not wait for itself either.
 //! In `leaselock run a -- leaselock run a -- work`, the *outer* command releases the lock only when
 //! the inner one has ended, so the inner one would wait forever. To let it notice, each `run` lists
 //! its locks in the child's `LEASELOCK_HELD`.
@@ -10,15 +14,20 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
 use leaselock::waits::HeldLock;
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records, Share};
+use crate::output::{exit, format};
 
 /// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
+/// The variable with the file by which the child of `--once` can say that its work is complete. It
+/// is empty if there is no place for such a file.
+pub(crate) const DONE_FILE: &str = "LEASELOCK_DONE_FILE";
 
 /// The value of [`HELD`] for our child: the outer locks, followed by our own. We keep the outer
 /// ones, so that a command that is nested more deeply still notices when it would wait for the
@@ -31,7 +40,30 @@ pub(crate) fn held_with(tokens: &Tokens) -> OsString {
 
 /// The locks of the commands that this process runs under.
 pub(crate) fn outer_locks() -> Vec<HeldLock> {
-    HeldLock::from_lines(&[env::var(HELD).unwrap_or_default(), held_by_ancestors()].join("\n"))
+    let mut values = given_by_ancestors(HELD);
+    values.extend(env::var(HELD));
+    HeldLock::from_lines(&values.join("\n"))
+}
+
+/// Whether this process runs under a `--once` whose work has not been declared complete, and which
+/// may take our exit code 0 for a success.
+pub(crate) fn is_under_outer_once() -> bool {
+    let of_ancestor = || given_by_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
+    let done_file = env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from);
+    done_file.is_some_and(|file| !file.exists())
+}
+
+/// The exit code for the busy lock `name`, if the user has asked for `wanted`.
+///
+/// `--skip-if-busy` and `-E 0` ask for 0, but an outer `--once` would then record work that has
+/// never begun. We refuse that, and say so even with `-q`.
+pub(crate) fn exit_code_if_busy(name: &str, wanted: u8) -> u8 {
+    if wanted != 0 || !is_under_outer_once() {
+        return wanted;
+    }
+    format::print_status(&format!("{name}: busy, which is no success for the outer --once"));
+    format::print_status("hint: wait for the lock, or move --skip-if-busy to the outer command");
+    exit::UNFINISHED
 }
 
 /// What stands between a request and its lock until the outer command ends.
@@ -98,25 +130,26 @@ impl SelfDeadlock {
     }
 }
 
-/// The lines of [`HELD`] that outer commands have given to their children, read from `/proc`.
+/// The values of `variable` that outer commands have given to their children, read from `/proc`. The
+/// nearest command comes first.
 ///
 /// Our own environment is not enough, because `sudo` and `env -i` remove the variable.
 #[cfg(unix)]
-fn held_by_ancestors() -> String {
+fn given_by_ancestors(variable: &str) -> Vec<String> {
     use nix::unistd::getppid;
 
     use crate::sys::procfs::{self, ProcessInfo};
 
-    let mut lines = String::new();
+    let mut values = Vec::new();
 
     // In the `/proc` of another pid namespace, our parent's pid means an unrelated process. We
     // would take the locks of its ancestors for those of ours, and might refuse a wait that can
     // succeed.
     if !procfs::is_proc_of_this_namespace() {
-        return lines;
+        return values;
     }
 
-    let prefix = format!("{HELD}=");
+    let prefix = format!("{variable}=");
     let mut next = ProcessInfo::read(getppid().as_raw());
     while let Some(process) = next {
         next = ProcessInfo::read(process.parent);
@@ -131,16 +164,16 @@ fn held_by_ancestors() -> String {
         let environment =
             procfs::read(&format!("/proc/{}/environ", process.pid)).unwrap_or_default();
         for value in environment.split('\0').filter_map(|entry| entry.strip_prefix(&prefix)) {
-            lines.extend([value, "\n"]);
+            values.push(value.to_owned());
         }
     }
-    lines
+    values
 }
 
 /// Windows has no `run`, so no ancestor can be one.
 #[cfg(windows)]
-fn held_by_ancestors() -> String {
-    String::new()
+fn given_by_ancestors(_variable: &str) -> Vec<String> {
+    Vec::new()
 }
 
 /// How the locks in `held`, those of outer commands, block `request` in the record `info`. `None`
@@ -148,15 +181,14 @@ fn held_by_ancestors() -> String {
 /// can succeed.
 fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) -> Option<Blocker> {
     // An entry that was broken or has expired goes away even if the outer command runs on. Waiting
-    // for such an entry is no deadlock. The state is not `Held` if all entries have expired. The
-    // token tells the outer command's entry from that of a later holder, or of the same name in
-    // another store.
+    // for such an entry is no deadlock. The token tells the outer command's entry from that of a
+    // later holder, or of the same name in another store.
     let is_outer = |holder: &&HolderInfo| {
         !holder.broken
             && held.iter().any(|outer| outer.name == info.name && outer.token == holder.token)
     };
     let outer: Vec<_> = info.holders.iter().filter(is_outer).collect();
-    if info.state != LockState::Held || outer.is_empty() {
+    if info.state == LockState::Expired || outer.is_empty() {
         return None;
     }
 

@@ -114,22 +114,33 @@ async fn acquire_unless_deadlocked(
     // as a reader does behind a writer.
     let held = nested::outer_locks();
     if let Some(deadlock) = SelfDeadlock::find(request, &held).await {
-        let message = deadlock.message();
+        let hint = "remove one of the two, or give the inner one another name";
+        let error = CliError::new(exit::USAGE, deadlock.message()).hint(hint);
+
+        // A stored result needs no wait. Without one, the work could never run, so "busy" would
+        // only make its caller try again for ever, or skip it every time.
+        if let AcquireRequest::Once(_) = request {
+            return match request.acquire(Some(Duration::ZERO)).await? {
+                AcquireOutcome::Busy(_) => Err(error),
+                outcome => Ok(outcome),
+            };
+        }
+
         match (deadlock.blocker(), timeout) {
+            // This can never succeed, and the caller is not prepared for "busy".
+            (Blocker::Holder, None) => return Err(error),
+            // The attempt would end with "busy" anyway. It always will, so even `-q` says why.
+            (Blocker::Holder, Some(_)) => {
+                error.print();
+                return Ok(AcquireOutcome::Busy(deadlock.into_info()));
+            }
             // The waiter may give up, and if it does not, our timeout ends the deadlock.
             (Blocker::Waiter, Some(timeout)) if !timeout.is_zero() => {}
-            // This can never succeed, and the caller is not prepared for "busy".
-            (Blocker::Holder, None) => {
-                let hint = "remove one of the two, or give the inner one another name";
-                return Err(CliError::new(exit::USAGE, message).hint(hint));
-            }
-            // We report "busy" at once in the remaining cases. With a holder and a timeout, or with
-            // a waiter and a timeout of zero, that is what the attempt would end with anyway. With
-            // a waiter and no timeout, the wait might never end, but that depends on who is in the
-            // queue right now, so it is no error of usage.
-            _ => {
+            // Without a timeout the wait might never end, but that depends on who is in the queue
+            // right now, so it is no error of usage.
+            (Blocker::Waiter, _) => {
                 if !quiet {
-                    format::print_status(&message);
+                    format::print_status(&error.message);
                 }
                 return Ok(AcquireOutcome::Busy(deadlock.into_info()));
             }

@@ -16,7 +16,8 @@ pub(crate) const LOST: u8 = 120;
 /// The work ran to its end, but the lease was lost or broken by then, so another holder may have
 /// worked at the same time.
 pub(crate) const OVERRUN: u8 = 121;
-/// The child of `--once` exited with 0, but its work may be unfinished.
+/// The child of `--once` exited with 0, but its work may be unfinished. Or a command under an
+/// outer `--once` would exit with 0 because its lock is busy.
 pub(crate) const UNFINISHED: u8 = 122;
 /// The key of `--once` has failed as often as `--max-attempts` allows, so the child was not run.
 pub(crate) const GAVE_UP: u8 = 123;

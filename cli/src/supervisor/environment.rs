@@ -15,13 +15,7 @@ use crate::args::GlobalArgs;
 use crate::output::format;
 use crate::sys::process::Environment;
 
-const DONE_FILE: &str = "LEASELOCK_DONE_FILE";
 const STORE: &str = "LEASELOCK_STORE";
-
-/// The done file of the `run --once` in whose job this process runs, if there is one.
-pub(super) fn outer_done_file() -> Option<PathBuf> {
-    std::env::var_os(DONE_FILE).filter(|path| !path.is_empty()).map(PathBuf::from)
-}
 
 /// Collects the changes to the child's environment.
 #[derive(Debug, Default)]
@@ -90,8 +84,9 @@ impl ChildEnvironment {
 
     /// Names the file by which the child of `--once` can say that its work is complete. A plain
     /// `run` does not remove the variable, so that work under an inner lock can say that too.
+    /// Without a file it is empty, which still tells an inner command that it is under `--once`.
     pub(super) fn set_done_file(&mut self, path: Option<PathBuf>) {
-        self.set_or_remove(DONE_FILE, path);
+        self.set(nested::DONE_FILE, path.unwrap_or_default());
     }
 
     /// Adds our locks to those of outer runs, so that a `leaselock` in the child can tell when it

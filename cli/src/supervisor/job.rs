@@ -11,13 +11,14 @@ use futures::future::{BoxFuture, join_all};
 use leaselock::{HolderId, LeaseStatus, Store};
 
 use crate::acquire::guard::{AnyGuard, Tokens};
+use crate::acquire::nested;
 use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
-use crate::supervisor::environment::{ChildEnvironment, outer_done_file};
+use crate::supervisor::environment::ChildEnvironment;
 use crate::supervisor::outcome::Outcome;
 use crate::supervisor::status_file::{StatusDirectory, StatusFile};
 use crate::supervisor::{Supervisor, SupervisorConfig};
@@ -108,10 +109,9 @@ impl Job<'_> {
         format::print_status(&format!("{}: {text}", self.name));
     }
 
-    /// Whether a `--once` depends on how the child ends. That is our own, or that of an outer run
-    /// whose work has not been declared complete, and which may take our exit code 0 for a success.
+    /// Whether a `--once` depends on how the child ends. That is our own, or that of an outer run.
     pub(crate) fn is_under_once(&self) -> bool {
-        self.args.once || outer_done_file().is_some_and(|file| !file.exists())
+        self.args.once || nested::is_under_outer_once()
     }
 
     /// Runs the child once under `guard`, and waits for its end. It does not release the lock.

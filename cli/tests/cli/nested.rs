@@ -30,6 +30,14 @@ fn inner_command_for_the_same_lock_is_64() {
         ("--fair x", "run x"),
         ("x y", "run y z"),
         ("--once x", "run --once x"),
+        ("x", "run --once x"),
+        ("x", "run --once-per 1h --zone UTC x"),
+        ("x", "run --once --skip-if-busy x"),
+        ("x", "run --once --wait 1h x"),
+        ("--once x", "run x"),
+        ("--once x", "run x y"),
+        ("--once x", "elect x"),
+        ("--once-per 1h --zone UTC x", "run x"),
         ("--shared x", "run --exclusive x"),
         ("--exclusive x", "run --shared x"),
         ("--exclusive x", "run --exclusive x"),
@@ -40,16 +48,124 @@ fn inner_command_for_the_same_lock_is_64() {
         let output = below(&sandbox, outer, inner);
         assert_code(&output, 64);
         let text = stderr(&output);
-        assert!(text.contains("held by the `leaselock`") && text.contains("itself"), "{text}");
+        assert!(text.contains("wait for itself") && text.contains("another name"), "{text}");
         assert!(!sandbox.file("ran").exists(), "{outer} and {inner}");
     }
+}
+
+/// Runs `script` inside `outer`, with `leaselock` as `$0`.
+fn script_below(sandbox: &Sandbox, outer: &str, script: &str) -> Output {
+    let mut arguments: Vec<_> = outer.split(' ').collect();
+    arguments.extend(["--", "sh", "-c", script, LEASELOCK]);
+    sandbox.output(&arguments)
+}
+
+#[test]
+fn every_command_refuses_a_name_that_is_held_around_it() {
+    for (outer, script) in [
+        ("run --once x", "$0 acquire --ttl 1m x"),
+        // `hold` gives up when its input ends, so it gets a pipe that stays open.
+        ("run --once x", "mkfifo lines; $0 hold x <> lines"),
+        ("run x", "mkfifo lines; $0 hold --once x <> lines"),
+        ("elect x", "$0 run --once x -- true"),
+        ("run job/x", "echo x | $0 each job -- true"),
+    ] {
+        let output = script_below(&Sandbox::new(), outer, script);
+
+        assert_code(&output, 64);
+        let text = stderr(&output);
+        assert!(text.contains("wait for itself") && text.contains("another"), "{script}: {text}");
+    }
+}
+
+#[test]
+fn stored_result_is_no_deadlock() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "--once", "x", "--", "true"]), 0);
+
+    assert_code(&below(&sandbox, "x", "run --once x"), 0);
+    assert_code(&below(&sandbox, "x", "run x"), 64);
+    assert!(!sandbox.file("ran").exists());
+}
+
+/// A store in which another process holds `db`.
+fn with_busy_lock() -> Sandbox {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["acquire", "--ttl", "1h", "db"]), 0);
+    sandbox
+}
+
+#[test]
+fn skipped_inner_command_is_no_success_of_the_outer_key() {
+    let once = "run --once job";
+    let skip = "$0 -q run --skip-if-busy db -- true";
+    for (outer, script) in [
+        (once, skip),
+        ("run --once-per 3650d --zone UTC job", skip),
+        (once, "$0 run -n -E 0 db -- true"),
+        (once, "$0 run -w 100ms -E 0 db other -- true"),
+        (once, "$0 run --skip-if-busy job -- true"),
+        (once, "$0 acquire -n -E 0 --ttl 1m db"),
+        (once, "mkfifo lines; $0 hold -n -E 0 db <> lines"),
+        (once, &format!("$0 run middle -- {skip}")),
+        (once, &format!("$0 elect middle -- {skip}")),
+        (once, &format!("$0 run --once middle -- {skip}")),
+        // `sudo` removes the variable too.
+        (once, &format!("env -u LEASELOCK_DONE_FILE {skip}; exit $?")),
+        // This is what the job gets if no directory is writable.
+        (once, &format!("LEASELOCK_DONE_FILE= {skip}")),
+    ] {
+        let sandbox = with_busy_lock();
+
+        let output = script_below(&sandbox, outer, script);
+
+        assert_code(&output, 122);
+        assert!(stderr(&output).contains("no success for the outer"), "{script}: {output:?}");
+        assert_eq!(sandbox.state("job"), "failed", "{script}");
+    }
+}
+
+#[test]
+fn item_whose_inner_command_was_skipped_is_not_done() {
+    let sandbox = with_busy_lock();
+    let script = "echo 1 | $0 each import -- $0 run --skip-if-busy db -- true";
+
+    assert_code(&script_below(&sandbox, "run batch", script), 123);
+
+    assert_eq!(sandbox.state("import/1"), "failed");
+}
+
+#[test]
+fn key_whose_work_is_running_elsewhere_is_not_done_but_a_finished_one_is() {
+    let sandbox = Sandbox::new();
+    let work = "echo > began; until [ -e go ]; do sleep 0.1; done";
+    let other = Running::start(&mut sandbox.leaselock(&["run", "--once", "db", "--", "sh", "-c", work]));
+    line_of(&sandbox.file("began"));
+    let inner = "$0 run --once --skip-if-busy db -- false";
+
+    assert_code(&script_below(&sandbox, "run --once job", inner), 122);
+
+    std::fs::write(sandbox.file("go"), "").unwrap();
+    assert_code(&other.output(), 0);
+    assert_code(&script_below(&sandbox, "run --once job", inner), 0);
+    assert_eq!(sandbox.state("job"), "done");
+}
+
+#[test]
+fn inner_command_may_be_skipped_if_no_success_depends_on_it() {
+    let sandbox = with_busy_lock();
+    let skip = "$0 run --skip-if-busy db -- false";
+
+    assert_code(&script_below(&sandbox, "run plain", skip), 0);
+    let after_the_work = format!(r#"touch "$LEASELOCK_DONE_FILE"; {skip}"#);
+    assert_code(&script_below(&sandbox, "run --once job", &after_the_work), 0);
 }
 
 #[test]
 fn inner_command_gets_available_locks() {
     for (outer, inner) in [
         ("x", "run y"),
-        ("x", "run --once x"),
+        ("x", "run --once y"),
         ("--shared x", "run --shared x"),
         ("--limit 2 x", "run --limit 2 x"),
     ] {
@@ -88,7 +204,7 @@ fn deadlock_is_noticed_without_environment() {
 #[test]
 fn outer_lock_is_busy_for_a_limited_wait() {
     for (inner, code) in
-        [("run -n x", 75), ("run -n -E 9 x", 9), ("run --skip-if-busy x", 0), ("run -w 1h x", 75)]
+        [("run -n x", 75), ("run -n -E 9 x", 9), ("-q run --skip-if-busy x", 0), ("run -w 1h x", 75)]
     {
         let sandbox = Sandbox::new();
         let output = below(&sandbox, "x", inner);

@@ -14,6 +14,7 @@ use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
+use crate::acquire::nested;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest, Share, owner_options};
 use crate::acquire::wait;
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
@@ -53,7 +54,9 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
         Ok(AcquireOutcome::Acquired(AnyGuard::Lock(guard))) => {
             detach(&store, guard, args, handle_file).await
         }
-        Ok(AcquireOutcome::Busy(_)) => Ok(args.busy.exit_code()),
+        Ok(AcquireOutcome::Busy(_)) => {
+            Ok(nested::exit_code_if_busy(&args.lock, args.busy.exit_code()))
+        }
         // `wait::acquire` has shut the store down already.
         Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),
         // A request for a plain lock has neither of these outcomes.

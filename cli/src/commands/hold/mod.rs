@@ -20,6 +20,7 @@ use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::recording;
+use crate::acquire::nested;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
@@ -159,7 +160,7 @@ impl Holder<'_> {
                 }
                 Ok(AcquireOutcome::Busy(info)) => {
                     self.pipes.send(events::busy(&request, &info));
-                    break Ok(args.busy.exit_code());
+                    break Ok(nested::exit_code_if_busy(&self.name, args.busy.exit_code()));
                 }
                 // `wait::acquire` has shut the stores down already.
                 Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),

@@ -20,8 +20,8 @@ use leaselock::Store;
 
 use crate::acquire::identity::IdentityLock;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
-use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
+use crate::acquire::{nested, wait};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -265,7 +265,7 @@ impl Campaign<'_> {
             (RunOutcome::Busy, args.busy.exit_code())
         };
         self.summary.report.set_outcome(outcome);
-        exit_code
+        nested::exit_code_if_busy(&self.job.name, exit_code)
     }
 
     fn term(&mut self) -> Term<'_> {
