@@ -66,6 +66,9 @@ pub enum KeptReason {
     Crashed,
     /// It is a latch. See [`PruneOptions::latches`](crate::prune::PruneOptions::latches).
     Latch,
+    /// It is a semaphore that was [resized](crate::Semaphore::resize). No option deletes it, because
+    /// a process that still passes a former limit would bring that limit back.
+    Resized,
     /// Its fencing token is too close to the store's time, or ahead of it, so the tokens of a new
     /// record could be smaller. A quorum with a faster clock can cause that. Time mends it.
     TokenAhead,
@@ -91,6 +94,7 @@ impl KeptReason {
             Self::Payload => "payload",
             Self::Crashed => "crashed",
             Self::Latch => "latch",
+            Self::Resized => "resized",
             Self::TokenAhead => "token_ahead",
             Self::NoTime => "no_time",
             Self::Unreadable => "unreadable",
@@ -191,6 +195,10 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
         if !is_result_expired(done, Some(store)) {
             return Some(KeptReason::ResultRetained);
         }
+    }
+    // The next record would get the limit of whoever comes first, which may be a former one.
+    if !free.former_limits.is_empty() {
+        return Some(KeptReason::Resized);
     }
     if free.kind == Kind::Latch && !rules.latches {
         return Some(KeptReason::Latch);

@@ -150,6 +150,7 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::Payload => "with a payload (see --also payloads)",
         KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
         KeptReason::Latch => "latches (see --also latches)",
+        KeptReason::Resized => "semaphores whose limit `leaselock resize` has changed",
         KeptReason::TokenAhead => "fencing token too close to the store's time (try again later)",
         KeptReason::NoTime => "age unknown, because the store's times are missing or inconsistent",
         KeptReason::Unreadable => "unreadable, or written by a newer version of leaselock",

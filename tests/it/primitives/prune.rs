@@ -84,6 +84,27 @@ async fn world_with_everything() -> World {
 }
 
 #[tokio::test]
+async fn resized_semaphore_keeps_its_limit() {
+    let world = World::new();
+    let store = world.process().await;
+    for name in ["resized", "unchanged"] {
+        let permit = store.semaphore(name, 8).permits(1).acquire().await.expect("acquires");
+        permit.release().await.expect("releases");
+    }
+    store.semaphore("resized", 8).resize(2).await.expect("resizes");
+    run_ready_tasks().await;
+    let world = world.after(HOUR * 2);
+
+    let report = prune(&world, everything()).await;
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
+    assert_eq!(report.kept, counts([(KeptReason::Resized, 1)]));
+    let outdated = world.process().await.semaphore("resized", 8).permits(1);
+    let _permit = outdated.acquire().await.expect("acquires");
+    assert_eq!(outdated.inspect().await.expect("reads").limit, Some(2));
+}
+
+#[tokio::test]
 async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
     let world = world_with_everything().await;
     use_lock(&world.process().await, "recent").await;
