@@ -139,7 +139,8 @@ fn item_whose_inner_command_was_skipped_is_not_done() {
 fn key_whose_work_is_running_elsewhere_is_not_done_but_a_finished_one_is() {
     let sandbox = Sandbox::new();
     let work = "echo > began; until [ -e go ]; do sleep 0.1; done";
-    let other = Running::start(&mut sandbox.leaselock(&["run", "--once", "db", "--", "sh", "-c", work]));
+    let other =
+        Running::start(&mut sandbox.leaselock(&["run", "--once", "db", "--", "sh", "-c", work]));
     line_of(&sandbox.file("began"));
     let inner = "$0 run --once --skip-if-busy db -- false";
 
@@ -203,9 +204,12 @@ fn deadlock_is_noticed_without_environment() {
 
 #[test]
 fn outer_lock_is_busy_for_a_limited_wait() {
-    for (inner, code) in
-        [("run -n x", 75), ("run -n -E 9 x", 9), ("-q run --skip-if-busy x", 0), ("run -w 1h x", 75)]
-    {
+    for (inner, code) in [
+        ("run -n x", 75),
+        ("run -n -E 9 x", 9),
+        ("-q run --skip-if-busy x", 0),
+        ("run -w 1h x", 75),
+    ] {
         let sandbox = Sandbox::new();
         let output = below(&sandbox, "x", inner);
         assert_code(&output, code);

@@ -67,7 +67,10 @@ fn job_that_leaves_work_in_the_background_is_not_done() {
         // `timeout` leaves the process group, but stays in the session.
         (&["--kill-grace", "1s"], "timeout 60 sleep 1000"),
         (&["--kill-grace", "1s"], "setsid --fork --wait sleep 1000"),
-        (&["--kill-grace", "100ms", "--on-lost", "warn"], "(while [ -e runs ]; do sleep 0.1; done)"),
+        (
+            &["--kill-grace", "100ms", "--on-lost", "warn"],
+            "(while [ -e runs ]; do sleep 0.1; done)",
+        ),
     ] {
         let sandbox = Sandbox::new();
         let output = run_once(&sandbox, options, &format!("{JOB}; {background} >/dev/null 2>&1 &"));

@@ -112,8 +112,8 @@ pub(super) fn finish<C, K>(
         }
 
         let fault = without_values(&error, settings);
-        // This only chooses the hint. The two phrases are how `object_store` reports a value that
-        // it cannot parse, and options from which it can make no HTTP client. Its other complaints
+        // This only chooses the hint. The two phrases report a value that cannot be parsed, and
+        // options from which no HTTP client can be made. The other complaints of `object_store`
         // are mostly about a missing account or a malformed key.
         let is_about_an_option =
             fault.contains("Config error") || fault.contains("HTTP client error");

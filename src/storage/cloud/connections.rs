@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, ETAG};
+use http::header::{CONTENT_ENCODING, ETAG};
 use http::{Method, StatusCode};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
+use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
 };
-use object_store::{ClientOptions, PutPayload};
 
 use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
@@ -248,7 +248,7 @@ impl Drop for TimeoutWatch<'_> {
 /// would stay in use, and the connector could not repeat the request.
 async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let is_write = request.method() == Method::PUT;
-    let response = client.execute(without_redirects(request)).await?;
+    let response = client.execute(request).await?;
 
     // A body that is announced as large, such as that of a user's object, is left as a stream,
     // because it would fail at the limit below. We accept that we then miss a connection that dies
@@ -270,23 +270,6 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
 }
 
-/// Keeps the HTTP client from following a redirect of this request. It would drop the signature, so
-/// that the user is told of a missing permission, and would pass a session token on to any host.
-///
-/// `object_store` has no option for that. But the client does not redirect a body that is a stream,
-/// which it could not send twice. Writes have one already, and the others get an empty one.
-/// This does not help against 303, which no store is known to send.
-fn without_redirects(mut request: HttpRequest) -> HttpRequest {
-    if request.method() == Method::DELETE {
-        // Otherwise it would be sent in chunks, which S3 refuses. A `GET` never is.
-        request.headers_mut().insert(CONTENT_LENGTH, 0.into());
-    }
-    if matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE) {
-        *request.body_mut() = PutPayload::new().into();
-    }
-    request
-}
-
 /// A pool gets no more root certificates than it is known to need, because they are slow to load.
 fn route(is_https: bool, needs_all_roots: bool) -> Route {
     let roots = if needs_all_roots {
@@ -296,7 +279,7 @@ fn route(is_https: bool, needs_all_roots: bool) -> Route {
     } else {
         SystemRoots::None
     };
-    Route { is_https, roots }
+    Route { is_https, is_direct: false, roots }
 }
 
 /// Whether the connection was closed before the whole response had come. The connector repeats such

@@ -289,8 +289,9 @@ fn explain_unusable(
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
 
     if is_redirect(response) {
-        // Networks send their guests to a login page, mostly by 302, and that will go away.
-        let is_passing = responded_before || response.status() == StatusCode::FOUND;
+        // Networks send their guests to a login page, by 302 or 303, and that will go away.
+        let is_passing = responded_before
+            || matches!(response.status(), StatusCode::FOUND | StatusCode::SEE_OTHER);
         let server = text("location").and_then(server_in);
         return match (text("x-amz-bucket-region").and_then(hints::wrong_region), server) {
             // For some hours, S3 also sends the requests for a new bucket on to the region that they name.
@@ -327,7 +328,7 @@ fn explain_unusable(
 }
 
 fn is_redirect(response: &HttpResponse) -> bool {
-    matches!(response.status().as_u16(), 301 | 302 | 307 | 308)
+    matches!(response.status().as_u16(), 301..=303 | 307 | 308)
 }
 
 /// The server in a redirect's `location`. We show no more than that, because the rest may be secret.

@@ -1,18 +1,21 @@
 //! Makes the plain HTTP clients of one store, with its proxy and its root certificates.
 //!
-//! Left to itself, the client of `object_store` finds both by the variables of the process. A store
-//! may have [variables](Variables) of its own, so we always tell the client what to use.
+//! We do not leave that to `object_store`, whose client follows redirects. It would take a session
+//! token, or the secret in the body of a login, to whichever host an answer names. That client also
+//! finds its proxy and its roots by the variables of the process, whereas a store may have
+//! [variables](Variables) of its own.
 
 use std::sync::Arc;
 
 use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
-use object_store::client::{ClientConfigKey, HttpClient, HttpConnector, ReqwestConnector};
-use object_store::{Certificate, ClientOptions};
+use object_store::ClientOptions;
+use object_store::client::{ClientConfigKey, HttpClient};
+use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
-use crate::storage::cloud::settings::means_on;
+use crate::storage::cloud::http_options::{self, is_on};
 use crate::storage::options::OpenOptions;
 use crate::types::error::Result;
 
@@ -31,6 +34,8 @@ pub(super) struct HttpClients {
 pub(super) struct Route {
     /// Decides which of the variables names the proxy.
     pub(super) is_https: bool,
+    /// Whether they must avoid every proxy, also one in the options.
+    pub(super) is_direct: bool,
     pub(super) roots: SystemRoots,
 }
 
@@ -60,9 +65,11 @@ impl HttpClients {
         #[cfg(feature = "ring")]
         let _ = rustls::crypto::ring::default_provider().install_default();
 
-        let options = self.with_proxy(options.clone(), route.is_https);
-        let options = self.with_roots(options, route.roots)?;
-        ReqwestConnector::default().connect(&options)
+        let builder = ClientBuilder::new().redirect(redirect::Policy::none());
+        let builder = http_options::apply(builder, options)?;
+        let builder = self.with_proxy(builder, options, route)?;
+        let builder = self.with_roots(builder, options, route.roots)?;
+        Ok(HttpClient::new(builder.build().map_err(client_error)?))
     }
 
     /// The host and port of the proxy that the variables choose for `uri`. `None` means a direct
@@ -73,14 +80,28 @@ impl HttpClients {
         matcher.intercept(uri)?.uri().authority().map(ToString::to_string)
     }
 
-    fn with_proxy(&self, options: ClientOptions, is_https: bool) -> ClientOptions {
-        if options.get_config_value(&ClientConfigKey::ProxyUrl).is_some() {
-            return options;
+    fn with_proxy(
+        &self,
+        builder: ClientBuilder,
+        options: &ClientOptions,
+        route: Route,
+    ) -> object_store::Result<ClientBuilder> {
+        // This only turns off the proxy in the variables of the process.
+        let builder = builder.no_proxy();
+        if route.is_direct {
+            return Ok(builder);
         }
-        match self.proxy(is_https) {
-            Some(proxy) => options.with_proxy_url(proxy).with_proxy_excludes(self.proxy_excludes()),
-            None => without_proxy(options),
-        }
+
+        let option = |key| options.get_config_value(&key);
+        let (address, excludes) = if let Some(address) = option(ClientConfigKey::ProxyUrl) {
+            (address, option(ClientConfigKey::ProxyExcludes).unwrap_or_default())
+        } else if let Some(address) = self.proxy(route.is_https) {
+            (address, self.proxy_excludes().to_owned())
+        } else {
+            return Ok(builder);
+        };
+        let proxy = Proxy::all(address).map_err(client_error)?;
+        Ok(builder.proxy(proxy.no_proxy(NoProxy::from_string(&excludes))))
     }
 
     /// The proxy in the variables, by the rules that the client has for those of the process.
@@ -105,33 +126,37 @@ impl HttpClients {
 
     fn with_roots(
         &self,
-        options: ClientOptions,
+        builder: ClientBuilder,
+        options: &ClientOptions,
         wanted: SystemRoots,
-    ) -> object_store::Result<ClientOptions> {
-        let is_on = |key| options.get_config_value(&key).is_some_and(|value| means_on(&value));
-        if wanted == SystemRoots::None || is_on(ClientConfigKey::AllowInvalidCertificates) {
-            return Ok(options.with_no_system_certificates(true));
+    ) -> object_store::Result<ClientBuilder> {
+        let mut roots = Vec::new();
+        if let Some(text) = options.get_config_value(&ClientConfigKey::ProxyCaCertificate) {
+            roots.push(Certificate::from_pem(text.as_bytes()).map_err(client_error)?);
         }
-        let reads_files = ROOTS_ARE_FILES && !is_on(ClientConfigKey::NoSystemCertificates);
+        if wanted == SystemRoots::None || is_on(options, ClientConfigKey::AllowInvalidCertificates)?
+        {
+            return Ok(builder.tls_certs_only(roots));
+        }
 
-        let mut options = options;
-        let mut roots = self.own_roots.to_vec();
-        if reads_files {
-            roots.extend(RootFiles::read(&self.variables, wanted));
-            let of_proxy = options.get_config_value(&ClientConfigKey::ProxyCaCertificate);
-            if roots.is_empty() && of_proxy.is_none() {
-                return Err(object_store::Error::Generic { store: "TLS", source: NO_ROOTS.into() });
-            }
-            options = options.with_no_system_certificates(true);
+        roots.extend_from_slice(&self.own_roots);
+        if is_on(options, ClientConfigKey::NoSystemCertificates)? {
+            return Ok(builder.tls_certs_only(roots));
         }
-        Ok(roots.into_iter().fold(options, ClientOptions::with_root_certificate))
+        if !ROOTS_ARE_FILES {
+            return Ok(builder.tls_certs_merge(roots));
+        }
+
+        roots.extend(RootFiles::read(&self.variables, wanted));
+        if roots.is_empty() {
+            return Err(object_store::Error::Generic { store: "TLS", source: NO_ROOTS.into() });
+        }
+        Ok(builder.tls_certs_only(roots))
     }
 }
 
-/// `object_store` has no switch for direct connections. But a proxy in the options replaces those
-/// of the environment, so we name one, and exempt all names and addresses from it.
-pub(super) fn without_proxy(options: ClientOptions) -> ClientOptions {
-    options.with_proxy_url("http://unused.invalid").with_proxy_excludes("*,0.0.0.0/0,::/0")
+fn client_error(error: reqwest::Error) -> object_store::Error {
+    object_store::Error::Generic { store: "HTTP client", source: error.into() }
 }
 
 /// The client ignores a variable with any other value.

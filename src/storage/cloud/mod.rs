@@ -27,6 +27,7 @@ mod credentials;
 #[cfg(feature = "gcp-base")]
 pub(super) mod gcs;
 mod http_clients;
+mod http_options;
 mod location;
 #[cfg(feature = "aws-base")]
 pub(super) mod s3;

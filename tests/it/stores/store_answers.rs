@@ -279,6 +279,7 @@ async fn redirect_is_not_followed() {
         (308, "server: other", InvalidUrl, &*origin),
         // This is how a network sends its guests to a login page, which will go away.
         (302, "server: other", Unavailable, &*origin),
+        (303, "server: other", Unavailable, &*origin),
     ] {
         let answer = format!("{status}\r\nlocation: {origin}/?sig=secret\r\n{header}\r\n\r\n");
         let answer: &'static str = answer.leak();
@@ -293,6 +294,89 @@ async fn redirect_is_not_followed() {
         for error in [of_read, of_listing] {
             assert_says(&error, kind, &[words]);
             assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_secret_follows_a_redirect_of_a_store_or_of_a_credential_service() {
+    let reached = Arc::new(Mutex::new(Vec::new()));
+    let heads = Arc::clone(&reached);
+    let elsewhere = stub(move |head| {
+        heads.lock().expect("is not poisoned").push(head.to_owned());
+        "403\r\n\r\n"
+    });
+    let token_file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&token_file, "secret").expect("writes");
+    let token_file = token_file.path().to_str().expect("is UTF-8");
+
+    for status in [301, 302, 303, 307, 308] {
+        let answer: &'static str = format!("{status}\r\nlocation: {elsewhere}/\r\n\r\n").leak();
+        let asked = Arc::new(Mutex::new(0));
+        let count = Arc::clone(&asked);
+        let server = stub(move |_| {
+            *count.lock().expect("is not poisoned") += 1;
+            answer
+        });
+        let (server, host) = (server.as_str(), server.trim_start_matches("http://"));
+        let s3 = format!("s3://lake?allow_http=true&aws_endpoint={server}");
+        let azure = format!("az://lake?allow_http=true&account_name=team&endpoint={server}");
+        let google = format!("gs://lake?allow_http=true&google_base_url={server}");
+
+        let logins: [(&str, &[(&str, &str)]); 9] = [
+            (
+                &s3,
+                &[
+                    ("AWS_ACCESS_KEY_ID", "a"),
+                    ("AWS_SECRET_ACCESS_KEY", "b"),
+                    ("AWS_SESSION_TOKEN", "c"),
+                ],
+            ),
+            (
+                &s3,
+                &[
+                    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", server),
+                    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file),
+                ],
+            ),
+            (
+                &s3,
+                &[
+                    ("AWS_ENDPOINT_URL_STS", server),
+                    ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file),
+                    ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/job"),
+                ],
+            ),
+            (&s3, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", server)]),
+            (&azure, &[("AZURE_STORAGE_SAS_TOKEN", "sig=secret")]),
+            (&azure, &[("IDENTITY_ENDPOINT", server), ("IDENTITY_HEADER", "secret")]),
+            (
+                &azure,
+                &[
+                    ("AZURE_AUTHORITY_HOST", server),
+                    ("AZURE_TENANT_ID", "a"),
+                    ("AZURE_CLIENT_ID", "b"),
+                    ("AZURE_CLIENT_SECRET", "c"),
+                ],
+            ),
+            (&google, &[("GOOGLE_BEARER_TOKEN", "secret")]),
+            (&google, &[("GCE_METADATA_HOST", host), ("GCE_METADATA_IP", host)]),
+        ];
+        for (url, variables) in logins {
+            *asked.lock().expect("is not poisoned") = 0;
+            // No login that fails may fall back on the real address of a metadata service.
+            let nobody = [
+                ("AWS_EC2_METADATA_SERVICE_ENDPOINT", server),
+                ("GCE_METADATA_HOST", host),
+                ("GCE_METADATA_IP", host),
+            ];
+            let builder = Store::builder(url).environment(nobody.iter().chain(variables).copied());
+            let store = builder.check_preconditions(false).open().await.expect("opens");
+
+            store.lock("x").try_acquire().await.expect_err("is redirected");
+
+            assert!(*asked.lock().expect("is not poisoned") > 0, "{variables:?}");
+            assert_eq!(*reached.lock().expect("is not poisoned"), [""; 0], "{status}");
         }
     }
 }

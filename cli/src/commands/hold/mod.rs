@@ -19,8 +19,8 @@ use leaselock::{ErrorKind, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
 use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
-use crate::acquire::recording;
 use crate::acquire::nested;
+use crate::acquire::recording;
 use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::acquire::work_end::WorkEnd;
@@ -387,12 +387,11 @@ impl Holder<'_> {
     /// came first, and that keeps the next caller from repeating the work.
     async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, CliError> {
         let result = result.as_deref().map_err(String::clone);
-        let outcome = match recording::record(run, result, &mut self.signals, self.global.quiet)
-            .await
-        {
-            Ok(recording) => recording.outcome,
-            Err(error) => return Err(self.report_unrecorded(error)),
-        };
+        let outcome =
+            match recording::record(run, result, &mut self.signals, self.global.quiet).await {
+                Ok(recording) => recording.outcome,
+                Err(error) => return Err(self.report_unrecorded(error)),
+            };
 
         match outcome {
             Ok(()) => self.pipes.send(json!({ "event": "finished", "result_missing": false })),

@@ -26,7 +26,7 @@ use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::certificates::SystemRoots;
-use crate::storage::cloud::http_clients::{HttpClients, Route, without_proxy};
+use crate::storage::cloud::http_clients::{HttpClients, Route};
 use crate::types::error::with_causes;
 
 /// How long a service that exists may take. It leaves time for another attempt within the 30
@@ -149,18 +149,16 @@ impl CredentialClient {
         let may_be_absent = is_metadata_service && !observed.lock().metadata_service_has_responded;
 
         let mut options = self.options.clone();
-        if is_metadata_service || is_local(request.uri().host().unwrap_or_default()) {
-            options = without_proxy(options);
-        }
         if may_be_absent {
             options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
         }
         // These requests are rare, so each can have a new client. It then cannot meet a connection
         // that a NAT has forgotten, or outdated certificates (hazards H50, H51).
         let is_https = request.uri().scheme_str() == Some("https");
+        let is_direct = is_metadata_service || is_local(request.uri().host().unwrap_or_default());
         let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
         let client = clients
-            .make(&options, Route { is_https, roots })
+            .make(&options, Route { is_https, is_direct, roots })
             .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
 
         let exchange = async {
@@ -207,6 +205,10 @@ fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
 fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
     if status.is_success() {
         return Outcome::Final;
+    }
+    if status.is_redirection() {
+        let explanation = "the service redirects, and no secret is sent on to another address";
+        return Outcome::Refused { explanation: explanation.to_owned() };
     }
     // Azure's metadata service says 410 while it is being updated.
     let text = String::from_utf8_lossy(body);

@@ -1,0 +1,145 @@
+//! Gives an HTTP client the options that `object_store` defines, such as `connect_timeout`.
+//!
+//! `object_store` applies them only to clients that it makes itself, and those follow redirects. The
+//! options for the proxy and the root certificates are left to `http_clients.rs`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use object_store::client::ClientConfigKey as Key;
+use object_store::{ClientOptions, Error, Result};
+use reqwest::ClientBuilder;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+
+use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::storage::cloud::settings::means_on;
+
+const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
+
+/// Returns `builder` with the `options`.
+///
+/// # Errors
+/// An option has a value that does not fit its type.
+pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Result<ClientBuilder> {
+    if let Some(time) = duration(options, Key::Timeout)? {
+        builder = builder.timeout(time);
+    }
+    if let Some(time) = duration(options, Key::ConnectTimeout)? {
+        builder = builder.connect_timeout(time);
+    }
+    if let Some(time) = duration(options, Key::ReadTimeout)? {
+        builder = builder.read_timeout(time);
+    }
+
+    if let Some(time) = duration(options, Key::PoolIdleTimeout)? {
+        builder = builder.pool_idle_timeout(time);
+    }
+    if let Some(count) = parse(options, Key::PoolMaxIdlePerHost, |text| text.parse().ok())? {
+        builder = builder.pool_max_idle_per_host(count);
+    }
+    if is_on(options, Key::RandomizeAddresses)? {
+        builder = builder.dns_resolver(RandomOrder);
+    }
+
+    if is_on(options, Key::Http1Only)? {
+        builder = builder.http1_only();
+    }
+    if is_on(options, Key::Http2Only)? {
+        builder = builder.http2_prior_knowledge();
+    }
+    if let Some(time) = duration(options, Key::Http2KeepAliveTimeout)? {
+        builder = builder.http2_keep_alive_timeout(time);
+    }
+    let frame_size = parse(options, Key::Http2MaxFrameSize, |text| text.parse::<u32>().ok())?;
+    builder = builder
+        .http2_keep_alive_interval(duration(options, Key::Http2KeepAliveInterval)?)
+        .http2_keep_alive_while_idle(is_on(options, Key::Http2KeepAliveWhileIdle)?)
+        .http2_max_frame_size(frame_size);
+
+    // Any crate of the program can turn compression on, which would hide the length of an object.
+    builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
+
+    let user_agent = options.get_config_value(&Key::UserAgent);
+    Ok(builder
+        .user_agent(user_agent.as_deref().unwrap_or(USER_AGENT))
+        .https_only(!is_on(options, Key::AllowHttp)?)
+        .danger_accept_invalid_certs(is_on(options, Key::AllowInvalidCertificates)?))
+}
+
+/// Whether a switch is on.
+///
+/// # Errors
+/// Its value is no word for on or off.
+pub(super) fn is_on(options: &ClientOptions, key: Key) -> Result<bool> {
+    let parse_switch = |text: &str| {
+        let means_off = ["0", "false", "off", "no", "n"].contains(&&*text.to_ascii_lowercase());
+        if means_off { Some(false) } else { means_on(text).then_some(true) }
+    };
+    Ok(parse(options, key, parse_switch)?.unwrap_or(false))
+}
+
+fn duration(options: &ClientOptions, key: Key) -> Result<Option<Duration>> {
+    parse(options, key, |text| humantime::parse_duration(text).ok())
+}
+
+/// The value of an option, or `None` if it is not set.
+fn parse<T>(
+    options: &ClientOptions,
+    key: Key,
+    parse_text: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>> {
+    let Some(text) = options.get_config_value(&key) else { return Ok(None) };
+    match parse_text(&text) {
+        Some(value) => Ok(Some(value)),
+        None => {
+            let message = format!("failed to parse {text:?} as the option {}", key.as_ref());
+            Err(Error::Generic { store: "Config", source: message.into() })
+        }
+    }
+}
+
+/// Spreads the connections over all addresses of a host. The system sorts them, so that every
+/// connection would go to the same server.
+struct RandomOrder;
+
+impl Resolve for RandomOrder {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let mut addresses: Vec<SocketAddr> =
+                tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            addresses.sort_by_cached_key(|_| SystemRandomness.bits());
+            Ok(Box::new(addresses.into_iter()) as Addrs)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_that_does_not_fit_its_option_is_refused() {
+        for (key, valid) in [
+            (Key::Timeout, "5 s"),
+            (Key::ConnectTimeout, "1m 30s"),
+            (Key::ReadTimeout, "90 seconds"),
+            (Key::PoolIdleTimeout, "1h"),
+            (Key::PoolMaxIdlePerHost, "0"),
+            (Key::RandomizeAddresses, "Off"),
+            (Key::Http1Only, "no"),
+            (Key::Http2Only, "YES"),
+            (Key::Http2KeepAliveInterval, "10s"),
+            (Key::Http2KeepAliveTimeout, "10s"),
+            (Key::Http2KeepAliveWhileIdle, "1"),
+            (Key::Http2MaxFrameSize, "16384"),
+            (Key::AllowHttp, "true"),
+            (Key::AllowInvalidCertificates, "false"),
+        ] {
+            let with =
+                |value| apply(ClientBuilder::new(), &ClientOptions::new().with_config(key, value));
+
+            assert!(with(valid).is_ok(), "{key:?}");
+            assert!(with("maybe").unwrap_err().to_string().contains(key.as_ref()), "{key:?}");
+        }
+    }
+}
