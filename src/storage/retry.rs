@@ -176,7 +176,8 @@ impl<'a> Retries<'a> {
             };
         }
 
-        let error = error.into_error(key);
+        // A failed condition gets here only if the read-back has shown that the condition holds.
+        let error = error.into_error_of_unopposed_write(key);
         // `Failed` promises that the write never takes effect. If an attempt may still be in
         // flight, a caller who believed that would leave an entry behind that nobody removes.
         if may_be_applied { unknown(error) } else { WriteOutcome::Failed(error) }

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::header::{
-    ACCEPT_ENCODING, AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, DATE, ETAG, SERVER,
+    ACCEPT_ENCODING, AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, DATE, ETAG,
+    IF_NONE_MATCH, SERVER,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body::Body;
@@ -91,6 +92,7 @@ impl HttpConnector for StoreConnector {
             clock: Arc::clone(&self.clock),
             dates: DateMonitor::default(),
             has_responded: AtomicBool::new(false),
+            has_met_store: AtomicBool::new(false),
             usual_for_reads: Arc::default(),
             usual_for_writes: Arc::default(),
             requires_valid_certificate: options
@@ -116,6 +118,8 @@ struct ObservingClient {
     /// certificate then counts as an outage, through which a holder keeps trying to
     /// renew. Before that, it fails the caller at once as a wrong URL.
     has_responded: AtomicBool,
+    /// Whether a response has shown that an object store is at the address, and not just any server.
+    has_met_store: AtomicBool,
     usual_for_reads: Arc<UsualShape>,
     usual_for_writes: Arc<UsualShape>,
     requires_valid_certificate: bool,
@@ -149,12 +153,51 @@ impl HttpService for ObservingClient {
         let responded_before = self.has_responded.load(Ordering::Relaxed);
         match explain_unusable(&request, &response, responded_before) {
             Some(why) => Err(HttpError::new(HttpErrorKind::Unknown, UnusableResponse(why))),
-            None => Ok(response),
+            None => self.refuse_other_server(&request, response).await,
         }
     }
 }
 
 impl ObservingClient {
+    /// Returns `response`, unless it shows that the request has not reached an object store.
+    ///
+    /// A store has no reason to answer a creation or a listing with 404 or 501, unless it names that
+    /// reason by an error code. Any web server does so, though, and the check of the store would
+    /// then tell a user with a wrong path in the endpoint that the store is unsafe.
+    async fn refuse_other_server(
+        &self,
+        request: &HttpRequest,
+        response: HttpResponse,
+    ) -> Result<HttpResponse, HttpError> {
+        let status = response.status();
+        if status.is_success() && !is_html_page(&response) {
+            self.has_met_store.store(true, Ordering::Relaxed);
+        }
+        if !matches!(status, StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED) {
+            return Ok(response);
+        }
+
+        let (head, body) = response.into_parts();
+        let body = body.bytes().await?;
+        let has_error_code = String::from_utf8_lossy(&body).contains("<Code>");
+        if has_error_code {
+            self.has_met_store.store(true, Ordering::Relaxed);
+        }
+        if has_error_code || !is_creation_or_listing(request) {
+            return Ok(HttpResponse::from_parts(head, body.into()));
+        }
+
+        if !self.has_met_store.load(Ordering::Relaxed) {
+            let error = UnusableResponse(no_store_at(request.uri(), status));
+            Err(HttpError::new(HttpErrorKind::Unknown, error))
+        } else if status == StatusCode::NOT_FOUND {
+            // The address is right. A gateway says this while the store behind it restarts.
+            Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(NOT_FROM_THE_STORE)))
+        } else {
+            Ok(HttpResponse::from_parts(head, body.into()))
+        }
+    }
+
     /// Sends a request to the store, and repeats it at once if its connection was closed under it.
     /// The result is that of the last send.
     async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -325,6 +368,29 @@ fn explain_unusable(
     let hint = "store it without a Content-Encoding, or turn off the compression of the proxy in \
                 between";
     Some(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
+}
+
+/// Whether the request needs no object to exist. Of all reads, only listings carry no exchange.
+fn is_creation_or_listing(request: &HttpRequest) -> bool {
+    let headers = request.headers();
+    match *request.method() {
+        Method::PUT => {
+            headers.contains_key(IF_NONE_MATCH)
+                || headers.get("x-goog-if-generation-match").is_some_and(|version| version == "0")
+        }
+        Method::GET => request.extensions().get::<SharedExchange>().is_none(),
+        _ => false,
+    }
+}
+
+/// Explains that a server which is no object store has answered a request for `uri` with `status`.
+fn no_store_at(uri: &http::Uri, status: StatusCode) -> Error {
+    let server = server_in(&uri.to_string()).unwrap_or_default();
+    let message = format!(
+        "there is no object store at this address: {server} answers {status}, without an error code"
+    );
+    let hint = "check the port and the path of the endpoint, and the name of the bucket";
+    Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
 }
 
 fn is_redirect(response: &HttpResponse) -> bool {

@@ -345,6 +345,18 @@ impl RequestError {
         if is_throttled { error.with_detail(Throttled) } else { error }
     }
 
+    /// As [`into_error`](Self::into_error), for a write that has met no other write.
+    ///
+    /// A failed condition is then the store's fault. It still counts as an outage, because a store
+    /// may refuse both of two writes that race, and the next attempt then succeeds.
+    pub(in crate::storage) fn into_error_of_unopposed_write(self, key: &Path) -> Error {
+        let Self::PreconditionFailed(cause) = self else { return self.into_error(key) };
+
+        let message = "the store refuses a conditional write although its condition holds";
+        let hint = "run `leaselock doctor`: the server, or a proxy before it, may have changed";
+        Self::NotApplied { kind: Unavailable, message, cause }.into_error(key).with_hint(hint)
+    }
+
     fn explain(self, key: &Path) -> Error {
         let (kind, message, cause) = match self {
             Self::NotApplied { kind, message, cause } => (kind, message, cause),

@@ -252,6 +252,68 @@ async fn object_that_is_always_unpacked_is_refused_with_its_encoding() {
 }
 
 #[tokio::test]
+async fn web_server_is_not_taken_for_an_unsafe_store() {
+    const PAGE: &str = "404\r\ncontent-type: text/html\r\n\r\n<h1>Not Found</h1>";
+    let servers = [
+        stub(|_| "404\r\n\r\n"),
+        stub(|_| PAGE),
+        stub(|_| "404\r\ncontent-type: application/json\r\n\r\n{\"detail\": \"Not Found\"}"),
+        // This one serves files, and knows no writes.
+        stub(|head| if head.starts_with("GET") { PAGE } else { "501\r\n\r\n" }),
+    ];
+    for server in servers {
+        for url in [
+            format!("s3://lake?aws_skip_signature=true&aws_endpoint={server}"),
+            format!("az://lake?skip_signature=true&account_name=team&endpoint={server}"),
+            format!("gs://lake?google_bearer_token=a&google_base_url={server}"),
+        ] {
+            let store =
+                Store::builder(format!("{url}&allow_http=true")).open().await.expect("opens");
+
+            let of_write = store.lock("x").try_acquire().await.expect_err("is no store");
+            let of_listing = store.listing("").records().try_next().await.expect_err("is no store");
+
+            for error in [of_write, of_listing] {
+                assert_says(&error, ErrorKind::InvalidUrl, &["no object store", &server, "path"]);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn gateway_that_has_lost_its_store_is_an_outage() {
+    let store = s3_at(&stub(|head| match head.contains("/first.lock") {
+        true => "404\r\n\r\n<Error><Code>NoSuchKey</Code></Error>",
+        false => "404\r\n\r\n404 page not found",
+    }))
+    .await;
+    store.lock("first").inspect().await.expect("reads");
+
+    let error = store.lock("second").try_acquire().await.expect_err("has no store");
+
+    assert_says(&error, ErrorKind::Unavailable, &["not from the store"]);
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn store_that_refuses_every_conditional_write_is_told_from_an_outage() {
+    let (proxy, store) = proxied(Backend::Ministack).await;
+    store.lock("used").with(async |_| ()).await.expect("acquires");
+    proxy.plan(|it| if it.method == "PUT" { Fault::Status(412) } else { Fault::Pass });
+
+    for name in ["used", "new"] {
+        let lock = store.lock(name);
+        let of_try = lock.try_acquire().await.expect_err("is refused");
+        // A waiter goes on to take a ticket, which is refused too.
+        let of_wait = lock.acquire_timeout(Duration::from_secs(5)).await.expect_err("is refused");
+
+        for error in [of_try, of_wait] {
+            assert_says(&error, ErrorKind::Unavailable, &["condition holds", "412", "doctor"]);
+        }
+    }
+}
+
+#[tokio::test]
 async fn redirect_names_the_region_of_the_bucket() {
     let store = s3_at(&stub(|_| "301\r\nx-amz-bucket-region: eu-west-1\r\n\r\n")).await;
 
