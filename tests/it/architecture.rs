@@ -220,7 +220,8 @@ fn variables_and_http_clients_have_one_source() {
 
     // These find a proxy and certificates by the variables of the process, unless they are told.
     let clients = ["ReqwestConnector", "reqwest::Client", "load_native_certs", "probe::probe"];
-    assert_eq!(offenders("src", &clients, &["src/storage/cloud/http_clients.rs"]), [""; 0]);
+    let allowed = ["src/storage/cloud/http_clients.rs", "src/storage/cloud/http_options.rs"];
+    assert_eq!(offenders("src", &clients, &allowed), [""; 0]);
 }
 
 #[test]

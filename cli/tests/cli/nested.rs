@@ -66,6 +66,7 @@ fn every_command_refuses_a_name_that_is_held_around_it() {
         ("run --once x", "$0 acquire --ttl 1m x"),
         // `hold` gives up when its input ends, so it gets a pipe that stays open.
         ("run --once x", "mkfifo lines; $0 hold x <> lines"),
+        ("run --once x", "mkfifo lines; $0 hold --once x <> lines"),
         ("run x", "mkfifo lines; $0 hold --once x <> lines"),
         ("elect x", "$0 run --once x -- true"),
         ("run job/x", "echo x | $0 each job -- true"),

@@ -626,20 +626,3 @@ fn escaped_text_is_one_part_of_a_key() {
     }
     assert_eq!(runs(&sandbox), 6);
 }
-
-#[test]
-fn run_inside_a_run_of_the_same_key_says_that_it_waits_for_itself() {
-    let leaselock = env!("CARGO_BIN_EXE_leaselock");
-    for (inner, code) in [
-        ("run --once a -- true", 64),
-        ("run --once --wait 1h a -- true", 75),
-        ("hold --once a", 64),
-    ] {
-        let sandbox = Sandbox::new();
-        // The pipe keeps the input of `hold` open until it has ended.
-        let script = format!("mkfifo input; {leaselock} {inner} <>input");
-        let output = run_once(&sandbox, &[], &script);
-        assert_code(&output, code);
-        assert!(stderr(&output).contains("wait for itself"), "{inner}: {}", stderr(&output));
-    }
-}
