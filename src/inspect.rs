@@ -67,6 +67,10 @@ pub struct LockInfo {
     /// [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
     #[serde(skip)]
     pub retry_in: Option<Duration>,
+    /// The start, in RFC 3339, of the period for which the work was not run because that period is
+    /// over. Only a [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
+    #[serde(skip)]
+    pub ended_period: Option<String>,
     /// Of work with a schedule: the latest period in which it was called. The state, the result and
     /// the attempts are those of this period, even if it is over.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -336,6 +340,7 @@ impl LockInfo {
             done: record.done.as_deref().cloned().map(Completed::from),
             attempts: record.attempts,
             retry_in: None,
+            ended_period: None,
             period: record.period.as_deref().map(PeriodInfo::from_entry),
             history: record
                 .history
@@ -455,12 +460,16 @@ impl Error {
     /// The error of an acquisition that has stopped waiting. Its message says who was in the way.
     pub(crate) fn busy(info: LockInfo) -> Self {
         let name = &info.name;
-        let message = match info.holders.as_slice() {
+        let mut message = match info.holders.as_slice() {
             _ if info.retry_in.is_some() => {
                 let seconds = info.retry_in.unwrap_or_default().as_secs_f64().ceil();
                 let attempts = info.describe_attempts();
                 format!("{name:?} may be tried again in {seconds} s: {attempts}")
             }
+            [] if info.ended_period.is_some() && info.attempts > 0 => {
+                format!("{name:?} has failed: {}", info.describe_attempts())
+            }
+            [] if info.ended_period.is_some() => format!("{name:?} was not acquired in time"),
             [] => format!("{name:?} is busy: other callers came first"),
             [holder] if holder.is_run => {
                 format!("{name:?} is being run by {}", holder.owner)
@@ -470,6 +479,12 @@ impl Error {
                 format!("{name:?} is held by {} and {} more", first.owner, others.len())
             }
         };
+        if let Some(period) = &info.ended_period {
+            message = format!("not run, because the period of {period} is over: {message}");
+            if let Some(note) = info.holders.first().and_then(|holder| holder.owner.note.as_ref()) {
+                message = format!("{message}, with the note {note:?}");
+            }
+        }
         Self::new(ErrorKind::Busy, message).with_detail(info)
     }
 

@@ -210,12 +210,14 @@ impl Store {
     /// or forget, but not run. Attempts count within a period, and a retention is refused.
     ///
     /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
-    /// firing time, it is for the coming period instead, and waits for that beyond its timeout. A
-    /// host whose clock is far from the store's goes by the store's, and logs a warning.
+    /// firing time, it is for the coming period instead, and waits for that beyond its timeout.
     ///
     /// Beside the errors of [`Once::start`], a call can fail with these:
-    /// - [`Busy`](crate::ErrorKind::Busy), without a holder: a later period has begun while it waited,
-    ///   and its own has no known success.
+    /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: its period has ended while it
+    ///   waited, and has no known success. If the holder seems to have crashed, the call first
+    ///   waits for the end of that lease, and frees the key for the next call.
+    /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host's clock and the store's name
+    ///   different periods, and are more than 5 minutes or half a period apart.
     /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key has the result of work without a schedule.
     /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): a wrong clock has put the record
     ///   into the future. [`Once::forget`] mends that.

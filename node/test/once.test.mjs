@@ -492,6 +492,19 @@ test("work with a schedule runs once in each period, and is told of missed ones"
   await assert.rejects(fake.store.once("job").run(never), withCode("WrongKind"));
 });
 
+test("a wait ends with its period, and names the holder", async (t) => {
+  const fake = fakeStore(t, { skipWaits: false });
+  const late = () => fake.store.oncePer("job", "1s", { timeoutMs: 60_000 }).run(never);
+
+  await fake.otherProcess.oncePer("job", "1s", { owner: "the hung run" }).run(async () => {
+    const error = await outside(late).catch((error) => error);
+
+    assert.equal(error.code, "Busy");
+    assert.match(error.message, /is over/);
+    assert.equal(error.holder.owner.label, "the hung run");
+  });
+});
+
 test("a wrong schedule is refused at once", () => {
   const store = open("memory:///");
 

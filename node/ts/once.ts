@@ -73,7 +73,7 @@ export interface Once {
    * `undefined` is left out, and any other `undefined` is stored as null. If one of the errors below comes after the work
    * has returned, the error has that value as its `result`.
    *
-   * @throws {BusyError} The timeout has passed, and the work has not run in this call.
+   * @throws {BusyError} The timeout has passed or the period has ended, and the work has not run in this call.
    * @throws {FingerprintMismatchError} The key has succeeded with another `fingerprint`.
    * @throws {GaveUpError} The work has gone wrong `maxAttempts` times.
    * @throws {ResultMissingError} The work is done and will not run again, but its result is not available.

@@ -132,7 +132,9 @@ export class Store implements AsyncDisposable {
   /**
    * Work that succeeds once in each period, which lasts from one firing time of `schedule` to the next. This starts
    * nothing: let your scheduler call `run`, on as many hosts as you like. A call that comes up to 30 s early, and within a
-   * tenth of the period, waits for the firing time even beyond its timeout.
+   * tenth of the period, waits for the firing time even beyond its timeout. A call that is still waiting when its period
+   * ends fails with the code `Busy`. If the clocks of the host and the store are far apart and name different periods, it
+   * fails with `UnfitStore`.
    *
    * @param schedule A cron expression such as "30 1 * * *", a word such as "@daily", or a duration such as "10m".
    */

@@ -102,7 +102,7 @@ class Once(NativeOnce):
         - `FingerprintMismatch`: the key has already succeeded with a different
           value of the option `fingerprint`.
         - `Timeout`: another process is running the work, and has not finished
-          after you have waited for `timeout` seconds.
+          after you have waited for `timeout` seconds, or when the period ends.
         - `GaveUp`: the work has gone wrong `max_attempts` times.
         - `Lost`: the lease was lost, and another run has taken its place.
         - `Unconfirmed`: the work is done, but the store has not confirmed its

@@ -25,7 +25,7 @@ class LeaselockError(Exception):
 
 
 class Timeout(LeaselockError, TimeoutError):
-    """The lock stayed busy until the timeout.
+    """The lock stayed busy until the timeout, or until the end of the period.
 
     The attribute `holder` says who had the lock, as a dict like those in
     `Lock.inspect()["holders"]`. If there were several holders, it describes the
@@ -157,7 +157,8 @@ class UnfitStore(LeaselockError):
     `leaselock doctor` for the details.
 
     From `Store.prune`, it only means that the store cannot delete safely.
-    Locks may work on it all the same.
+    Locks may work on it all the same. From `Store.once_per`, it can also mean
+    that the clocks of the store and the host disagree about the period.
     """
 
 

@@ -68,6 +68,16 @@ def test_later_period_runs_again_and_is_told_of_the_missed_ones():
         assert job.inspect()["period"]["missed"] == 2
 
 
+def test_wait_ends_with_the_period_and_names_the_holder():
+    with FakeStore(skip_waits=False) as fake:
+        with fake.other_process.once_per("job", "1s", owner="the hung run").start() as hung:
+            with pytest.raises(leaselock.Timeout, match="is over") as raised:
+                fake.store.once_per("job", "1s", timeout=60).run(never)
+            hung.finish(None)
+
+    assert raised.value.holder["owner"]["label"] == "the hung run"
+
+
 def test_coroutine_and_pickle_keep_the_schedule(store):
     async def work():
         return "first"

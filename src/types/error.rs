@@ -38,6 +38,7 @@ pub enum ErrorKind {
     /// succeed.
     Unavailable,
     /// The store does not honour conditional writes, so a lock on it could have several holders.
+    /// For work with a schedule, also: the store's clock and the host's disagree about the period.
     UnfitStore,
     /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
     /// and the record stays unchanged. A [`Break`](crate::Break::unreadable) can replace it.
@@ -55,8 +56,8 @@ pub enum ErrorKind {
     OutsideRoot,
     /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
     /// [`Once`](crate::once::Once) or it is too early for its next attempt, or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
-    /// do not wait, or wait for a limited time, fail in this way. [`Error::holder`] says who was in
-    /// the way.
+    /// do not wait, or wait for a limited time or for a period of a schedule, fail in this way.
+    /// [`Error::holder`] says who was in the way.
     Busy,
     /// The work of a [`Once`](crate::once::Once) has called the same key again, or a batch that has it as
     /// an item, and would wait for itself forever.

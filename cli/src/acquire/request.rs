@@ -311,8 +311,10 @@ impl AcquireRequest {
             Self::Locks(_, each) => {
                 join_all(each.iter().map(Lock::flush)).await;
             }
-            // Keys and quorums have no queue, and a worker waits for shards as a member of its group.
-            Self::Once(_) | Self::Shards(_) | Self::Quorum(_) => {}
+            // The end of a period drops an acquisition, which may have a write in flight.
+            Self::Once(once) => once.flush().await,
+            // Quorums have no queue, and a worker waits for shards as a member of its group.
+            Self::Shards(_) | Self::Quorum(_) => {}
         }
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::Store;
+use leaselock::inspect::LockInfo;
 use leaselock::waits::Holding;
 
 use crate::acquire::nested::{self, Blocker, SelfDeadlock};
@@ -73,7 +74,10 @@ pub(crate) async fn acquire(
         AcquireOutcome::Acquired(_) => metrics::count(metrics::ACQUIRED),
         AcquireOutcome::Busy(info) => {
             metrics::count(metrics::BUSY);
-            if !quiet {
+            // The user has not asked for this end of the wait, so `quiet` does not hide it.
+            if let Some(period) = &info.ended_period {
+                print_period_over(period, info);
+            } else if !quiet {
                 print_busy(&request.busy_summary(info), started, timeout);
             }
             // If we exited with our ticket in the queue, those behind it would wait for its expiry.
@@ -100,6 +104,23 @@ fn print_busy(summary: &str, started: Timestamp, timeout: Option<Duration>) {
         // We have not waited for a timeout to pass, so we only say who has the lock.
         _ => format::print_status(summary),
     }
+}
+
+/// Says that the work was not run for `period`, and what was in its way.
+fn print_period_over(period: &str, info: &LockInfo) {
+    let name = &info.name;
+    let cause = if let Some(holder) = info.holders.first() {
+        // The note tells an operator's pause from a run that hangs.
+        match &holder.owner.note {
+            Some(note) => format!("{}, with the note {note:?}", format::lock_summary(info)),
+            None => format::lock_summary(info),
+        }
+    } else if info.attempts > 0 {
+        format!("{name} has {}", format::failed_attempts(info))
+    } else {
+        format!("{name} was not acquired in time")
+    };
+    format::print_status(&format!("not run, because the period of {period} is over: {cause}"));
 }
 
 /// Acquires the lock, unless that means waiting for the `leaselock run` that this process runs

@@ -122,8 +122,9 @@ pub(crate) struct ScheduleArgs {
     ///
     /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
     /// success counts until the next firing time. A call up to 30s early, and within a tenth of the
-    /// period, waits for that time, even with --no-wait. Runs never overlap, and missed periods
-    /// cause a warning but are not made up for.
+    /// period, waits for that time, even with --no-wait. Runs never overlap. A call that is still
+    /// waiting when its period ends exits with 75. Missed periods cause a warning, but are not made
+    /// up for.
     #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
     #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,

@@ -127,7 +127,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::GaveUp => (GAVE_UP, None),
         // `each` runs under a command that holds one of its items.
         ErrorKind::Deadlock => (USAGE, None),
-        // A later period of `--once-per` has come first. The commands handle a busy lock themselves.
+        // Commands that wait for a lock handle this themselves, because `-E` changes the code.
         ErrorKind::Busy => (BUSY, None),
         ErrorKind::Lost => (LOST, None),
         // The store did not respond, or only with errors, until the library gave up retrying.

@@ -86,18 +86,35 @@ fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
 
 #[test]
 #[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
-fn host_whose_clock_is_far_ahead_warns_and_leaves_the_record_in_the_present() {
+fn host_whose_clock_names_another_period_fails_and_leaves_the_record_alone() {
     let sandbox = Sandbox::new();
-    let twenty_years = format!("{} 0", 20 * 365 * 24 * 3_600_000_u64);
-    let mut wrong = sandbox.leaselock(&arguments(&[DECADE], JOB));
+    for years in [20_i64, -20] {
+        let mut wrong = sandbox.leaselock(&arguments(&[DECADE], JOB));
+        wrong.env("LEASELOCK_TEST_CLOCK", format!("{} 0", years * 365 * 24 * 3_600_000));
 
-    let output = finish(wrong.env("LEASELOCK_TEST_CLOCK", twenty_years));
+        let output = finish(&mut wrong);
 
-    assert_code(&output, 0);
-    assert!(stderr(&output).contains("going by the store's"), "{}", stderr(&output));
-    let next = run(&sandbox, &[DECADE], JOB);
-    assert_code(&next, 0);
-    assert_eq!(stdout(&next), "");
+        assert_code(&output, 78);
+        assert_eq!(stdout(&output), "");
+        assert!(stderr(&output).contains("the clocks disagree"), "{}", stderr(&output));
+    }
+    assert_ne!(stdout(&run(&sandbox, &[DECADE], JOB)), "");
+}
+
+#[test]
+fn call_behind_a_hung_run_ends_with_its_period_and_names_the_run_even_with_quiet() {
+    let sandbox = Sandbox::new();
+    let options = ["1s", "--note", "the hung run"];
+    let _hung = Running::start(&mut sandbox.leaselock(&arguments(&options, "exec sleep 600")));
+    wait_until("the run", || sandbox.state("a") == "held");
+
+    for (options, code) in [(&["1s"][..], 75), (&["1s", "--wait", "1h", "-E", "9"], 9)] {
+        let output = run(&sandbox, options, JOB);
+
+        assert_code(&output, code);
+        let text = stderr(&output);
+        assert!(text.contains("is over: a is held by") && text.contains("the hung run"), "{text}");
+    }
 }
 
 #[test]

@@ -296,8 +296,9 @@ impl Store {
     ///
     /// A call up to 30 seconds before a firing time, and within a tenth of the
     /// period, waits for that time beyond its `timeout`. A call that is still
-    /// waiting when a later period begins gets the result of its own period, or
-    /// raises `Timeout` if none is known.
+    /// waiting when its period ends raises `Timeout`. If the clocks of the host
+    /// and the store are far apart and name different periods, the call raises
+    /// `UnfitStore`.
     ///
     /// - schedule: a cron expression such as "30 1 * * *", a word such as
     ///   "@daily", or a duration such as "10m" or a `timedelta`.

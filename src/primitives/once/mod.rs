@@ -850,7 +850,7 @@ impl Once {
                 };
                 self.acquire(wait, seen).await
             };
-            match call.unless_overtaken(round).await {
+            match call.unless_late(round).await {
                 Some(Ok(Round::Acquired(mut guard))) => match call.claim(&mut guard) {
                     Some(start) => {
                         let settings = self.run_settings(None, Some(start));

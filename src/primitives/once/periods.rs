@@ -1,10 +1,15 @@
 //! One call of work that runs once in each period: which period it is for, and how the record gets
 //! there.
 //!
-//! A call chooses its period when it begins, and keeps it however long it waits. Before each
-//! acquisition it moves the record on to that period, if no run is in the way. The record may
-//! move further while the call waits, so what counts is the period beside the call's own entry.
+//! A call chooses its period when it begins, and keeps it. Before each acquisition it moves the
+//! record on to that period, if no run is in the way. The record may move further while the call
+//! waits, so what counts is the period beside the call's own entry.
 //! [`protocol::period`](crate::protocol::period) has the rules.
+//!
+//! A call that is still held up when its period ends is *late*. It starts no work and gives up, or
+//! one hung run would collect a waiter in every period. But if all calls left within a TTL, nobody
+//! would watch a crashed holder for long enough to take over without the store's clock. So a late
+//! call stays for as long as the holder may be dead, only to remove it.
 
 use std::convert::Infallible;
 use std::ops::Range;
@@ -12,13 +17,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::driver::{LockTarget, initial_token};
+use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::{Snapshot, Update, Wait, wrong_kind};
 use crate::primitives::once::attempts::{look, retrying};
 use crate::protocol::period::{self, Position};
-use crate::record::{Kind, OnceResult, PeriodEntry, Record};
-use crate::runtime::clock::{ClockReading, WallTime};
+use crate::record::{HolderEntry, Kind, OnceResult, Record};
+use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::schedule::{Period, Schedule};
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -30,16 +36,20 @@ const WARNINGS: &str = "leaselock::schedule";
 /// for the coming period. Its scheduler's clock is probably a little ahead.
 const MAX_EARLY_START: Duration = Duration::from_secs(30);
 
-/// The bounds of how far a host's clock may be ahead of the store's and still be believed. Between
-/// them it is half a period. The lower one covers the rounding of the store's dates.
+/// A call that meets nobody may start its work this long after the end of its period. Otherwise a
+/// store that is slow, or has yet to be checked, would keep a job with a short period from running.
+const MAX_LATE_START: Duration = Duration::from_secs(30);
+
+/// The bounds of how far apart two clocks may be that name different periods. Between them it is
+/// half a period. The lower one covers the rounding of the store's dates.
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
 /// No clock that we believe can have put a record further ahead than this.
 const MAX_LEAD: Duration = MAX_CLOCK_TOLERANCE.saturating_mul(2);
 
-/// How often a waiting call checks whether a later period has begun. That costs no request.
-const OVERTAKING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a call whose period is over checks whether it may give up. That costs no request.
+const GIVE_UP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A call for one period.
 pub(super) struct PeriodCall<'a> {
@@ -52,6 +62,12 @@ pub(super) struct PeriodCall<'a> {
     /// Our clocks when the call began, and the time that we took that moment for.
     began: ClockReading,
     began_at: WallTime,
+    /// The end of the period, by our monotonic clock.
+    ends_at: BootTime,
+    /// Whether the call was still held up after `ends_at`, so that it may start no work.
+    is_late: bool,
+    /// The holder's entry as it was when the call began.
+    first_holder: Option<HolderEntry>,
     /// The record, if we have only just seen it.
     seen: Option<Snapshot>,
 }
@@ -60,7 +76,8 @@ pub(super) struct PeriodCall<'a> {
 pub(super) enum Entered {
     /// The record has the call's period, without a success.
     Current(Box<Snapshot>),
-    /// It still has an earlier period, whose run has to end first.
+    /// A holder has to go first: the record still has an earlier period, or the call is late and
+    /// only waits to remove a holder that may be dead.
     Behind,
     /// The call's period has had this success.
     Done(Box<OnceResult>),
@@ -80,11 +97,23 @@ impl<'a> PeriodCall<'a> {
         let mut began_at = began.wall;
         if options.store_clock {
             let by_store = store_time_at(began, target, options, &snapshot, wait).await?;
-            began_at = believed_time(&target.name, schedule, began.wall, by_store)?;
+            began_at = agreed_time(&target.name, schedule, began.wall, by_store)?;
         }
         let period = period_of_call(schedule, began_at)?;
-        let seen = Some(snapshot);
-        let mut call = Self { target, options, schedule, period, wait, began, began_at, seen };
+        let ends_at = began.boot.plus(WallTime::from(period.end()).since(began_at));
+        let mut call = Self {
+            target,
+            options,
+            schedule,
+            period,
+            wait,
+            began,
+            began_at,
+            ends_at,
+            is_late: false,
+            first_holder: snapshot.holder().cloned(),
+            seen: Some(snapshot),
+        };
 
         // Even a call that does not wait for holders waits here. If it gave up, and no other host
         // came, the period would have no run.
@@ -103,13 +132,16 @@ impl<'a> PeriodCall<'a> {
     /// move it on to the call's period.
     ///
     /// # Errors
-    /// The record is ahead, belongs to work without a schedule, or cannot be read or written.
+    /// The call is late, or the record is ahead, belongs to work without a schedule, or cannot be
+    /// read or written.
     pub(super) async fn enter(&mut self, may_advance: bool) -> Result<Entered> {
         loop {
+            let wait = if self.is_late { Wait::Try } else { self.wait };
             let snapshot = match self.seen.take() {
                 Some(snapshot) => snapshot,
-                None => look(self.target, self.options, self.wait).await?,
+                None => look(self.target, self.options, wait).await?,
             };
+            self.update_lateness(snapshot.record());
 
             if let Some(record) = snapshot.readable(&self.target.name)? {
                 // Our write would turn a semaphore into a key.
@@ -121,12 +153,18 @@ impl<'a> PeriodCall<'a> {
                     return Ok(Entered::Done(Box::new(done.clone())));
                 }
                 match period::position(record, &self.span()) {
-                    Position::Current(_) => return Ok(Entered::Current(Box::new(snapshot))),
-                    Position::Ahead(later) => return Err(self.overtaken_error(later)),
+                    Position::Ahead(_) => return Err(self.period_over_error(&snapshot)),
                     Position::Unscheduled => return Err(self.unscheduled_error()),
+                    _ if self.may_give_up(Some(record)) => {
+                        return Err(self.period_over_error(&snapshot));
+                    }
+                    Position::Current(_) if self.is_late => return Ok(Entered::Behind),
+                    Position::Current(_) => return Ok(Entered::Current(Box::new(snapshot))),
                     Position::Behind if record.run().is_none() => {}
                     Position::Behind => return Ok(Entered::Behind),
                 }
+            } else if self.is_late {
+                return Err(self.period_over_error(&snapshot));
             }
             if !may_advance {
                 return Ok(Entered::Behind);
@@ -143,8 +181,15 @@ impl<'a> PeriodCall<'a> {
     }
 
     /// Tells `guard` its period, and returns the start that the record has for that. Returns `None`
-    /// if the guard's entry is not in the call's period, and no work may run under it (hazard H72).
-    pub(super) fn claim(&self, guard: &mut LockGuard) -> Option<WallTime> {
+    /// if no work may run under the guard, because the call is late or the guard's entry is not in
+    /// the call's period (hazard H72).
+    pub(super) fn claim(&mut self, guard: &mut LockGuard) -> Option<WallTime> {
+        // The holder in the record is the call itself, so only the time counts.
+        self.update_lateness(None);
+        if self.is_late {
+            return None;
+        }
+
         let record = self.last_seen()?;
         // The period of a later version would say nothing about our hold.
         record.entry(guard.id())?;
@@ -165,28 +210,30 @@ impl<'a> PeriodCall<'a> {
         Some(recorded.start)
     }
 
-    /// Runs `work`, which waits for the key, unless a later period begins first. Otherwise the call
-    /// would sit through that period's run, only to learn that it has nothing to do.
-    pub(super) async fn unless_overtaken<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let overtaking = async {
-            while !self.has_seen_later_period() {
-                let now = self.target.client.store.clock.now().boot;
-                if self
-                    .target
-                    .client
-                    .sleep_until(now.plus(OVERTAKING_CHECK_INTERVAL))
-                    .await
-                    .is_err()
-                {
+    /// Runs `work`, which waits for the key, unless the call first becomes late or may give up.
+    pub(super) async fn unless_late<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let was_late = self.is_late;
+        let interruption = async {
+            let mut next_check = self.ends_at;
+            loop {
+                if self.target.client.sleep_until(next_check).await.is_err() {
                     // The store is shutting down, which `work` will report.
                     match std::future::pending::<Infallible>().await {}
                 }
+                let record = self.last_seen();
+                self.update_lateness(record.as_deref());
+                // `work` may be sitting out a `retry_after`, in which it removes no dead holder. So
+                // we also interrupt it once for a call that has to stay.
+                if self.is_late != was_late || self.may_give_up(record.as_deref()) {
+                    return;
+                }
+                next_check = self.now().boot.plus(GIVE_UP_CHECK_INTERVAL);
             }
         };
         tokio::select! {
             biased;
             output = work => Some(output),
-            () = overtaking => None,
+            () = interruption => None,
         }
     }
 
@@ -196,6 +243,41 @@ impl<'a> PeriodCall<'a> {
             matches!(period::position(&record, &self.span()), Position::Ahead(_))
         };
         self.last_seen().is_some_and(is_ahead)
+    }
+
+    /// Makes the call late if its period is over, and `record` shows that it is held up.
+    fn update_lateness(&mut self, record: Option<&Record>) {
+        let is_held_up = record.is_some_and(|record| {
+            let is_current = matches!(period::position(record, &self.span()), Position::Current(_));
+            !record.holders.is_empty() || (is_current && record.attempts > 0)
+        });
+        let deadline = if is_held_up { self.ends_at } else { self.ends_at.plus(MAX_LATE_START) };
+        if self.now().boot >= deadline {
+            self.is_late = true;
+        }
+    }
+
+    fn may_give_up(&self, record: Option<&Record>) -> bool {
+        let holder = record.and_then(|record| record.holders.first());
+        self.is_late && !holder.is_some_and(|holder| self.may_be_dead(holder))
+    }
+
+    /// Whether `holder` has been silent during the whole call, and for too long by its own dates.
+    ///
+    /// A dead holder meets both conditions for some later call, whatever the clocks show, and that
+    /// call stays until it has taken over. A live one whose clock is wrong keeps a call only until
+    /// its next renewal.
+    fn may_be_dead(&self, holder: &HolderEntry) -> bool {
+        let is_unchanged =
+            |first: &HolderEntry| first.id == holder.id && first.renewals == holder.renewals;
+        // Automatic renewals come after a third of the TTL. A detached lease needs none at all.
+        let usual_silence = if holder.renews_at.is_some() { holder.ttl / 2 } else { holder.ttl };
+        self.first_holder.as_ref().is_some_and(is_unchanged)
+            && distance(self.now().wall, holder.renewed_at) > usual_silence
+    }
+
+    fn now(&self) -> ClockReading {
+        self.target.client.store.clock.now()
     }
 
     fn last_seen(&self) -> Option<Arc<Record>> {
@@ -254,8 +336,7 @@ impl<'a> PeriodCall<'a> {
     /// Refuses a record whose period has not begun. Every call until then would be skipped (hazard
     /// H75).
     fn refuse_future(&self, record: &Record) -> Result<()> {
-        let elapsed = self.target.client.store.clock.now().since(self.began);
-        let now = self.began_at.plus(elapsed);
+        let now = self.began_at.plus(self.now().since(self.began));
         let Some(recorded) = &record.period else { return Ok(()) };
         if recorded.start.since(now) <= MAX_LEAD {
             return Ok(());
@@ -272,14 +353,9 @@ impl<'a> PeriodCall<'a> {
         Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
     }
 
-    fn overtaken_error(&self, later: &PeriodEntry) -> Error {
-        let message = format!(
-            "{:?} was not run for the period of {}, because that of {} has already begun",
-            self.target.name,
-            self.period,
-            to_text(later.start),
-        );
-        Error::new(ErrorKind::Busy, message).with_hint("a new call is for the current period")
+    fn period_over_error(&self, snapshot: &Snapshot) -> Error {
+        let info = *snapshot.info(&self.target.name);
+        Error::busy(LockInfo { ended_period: Some(self.period.start_text()), ..info })
     }
 
     fn unscheduled_error(&self) -> Error {
@@ -289,7 +365,8 @@ impl<'a> PeriodCall<'a> {
     }
 }
 
-/// The least that the store's clock showed at the moment `then`, which was before `snapshot`.
+/// What the store's clock may have shown at the moment `then`, which was before `snapshot`. That is
+/// the time nearest to ours, so that a slow response does not look like a wrong clock.
 async fn store_time_at(
     then: ClockReading,
     target: &LockTarget,
@@ -310,32 +387,43 @@ async fn store_time_at(
     };
     let bounds = retrying(target, wait, ask).await?;
     // The snapshot may have its time from an earlier read.
-    Ok(bounds.at_least.plus(then.boot.since(bounds.at)).minus(bounds.at.since(then.boot)))
+    let back_then =
+        |time: WallTime| time.plus(then.boot.since(bounds.at)).minus(bounds.at.since(then.boot));
+    Ok(then.wall.min(back_then(bounds.at_most)).max(back_then(bounds.at_least)))
 }
 
 /// The time by which a call chooses its period, if our clock shows `own` and the store's `by_store`.
 ///
 /// The scheduler may go by either clock, and has fired once that one has reached the firing time. So
-/// the later of the two is right in both cases, unless ours is far ahead (hazard H75).
-fn believed_time(
+/// the later of the two is right in both cases.
+///
+/// # Errors
+/// The clocks are far apart and name different periods. One of them is wrong, and we cannot tell
+/// which. The earlier one would skip the job, and the later one use up a period that has not begun
+/// (hazard H75).
+fn agreed_time(
     name: &str,
     schedule: &Schedule,
     own: WallTime,
     by_store: WallTime,
 ) -> Result<WallTime> {
-    let length = length_of(&schedule.period_at(by_store.into())?);
+    let own_period = period_of_call(schedule, own)?;
+    let store_period = period_of_call(schedule, by_store)?;
+    // Periods can differ in length, and the later clock must not carry a call past a short one.
+    let length = length_of(&own_period).min(length_of(&store_period));
     let tolerance = (length / 2).clamp(MIN_CLOCK_TOLERANCE, MAX_CLOCK_TOLERANCE);
-    if own.since(by_store).max(by_store.since(own)) <= tolerance {
+    if own_period == store_period || distance(own, by_store) <= tolerance {
         return Ok(own.max(by_store));
     }
 
-    tracing::warn!(
-        target: WARNINGS,
-        "{name}: this host's clock shows {}, but the store's shows {}: going by the store's",
+    let message = format!(
+        "{name:?} was not run, because the clocks disagree about its period: this host's shows {}, \
+         but the store's shows {}",
         to_text(own),
         to_text(by_store),
     );
-    Ok(by_store)
+    Err(Error::new(ErrorKind::UnfitStore, message)
+        .with_hint("correct the clock that is wrong, on this host or at the store"))
 }
 
 /// The period for which a call at `time` is meant.
@@ -350,6 +438,10 @@ fn period_of_call(schedule: &Schedule, time: WallTime) -> Result<Period> {
 
 fn length_of(period: &Period) -> Duration {
     WallTime::from(period.end()).since(period.start().into())
+}
+
+fn distance(one: WallTime, other: WallTime) -> Duration {
+    one.since(other).max(other.since(one))
 }
 
 /// RFC 3339 in UTC, with whole seconds.

@@ -3,7 +3,7 @@
 mod world;
 mod year;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::prune::{KeptReason, PruneOptions};
@@ -11,7 +11,7 @@ use leaselock::{Break, ErrorKind, LockOptions, Result};
 use leaselock_test_support::bucket::{FailKind, Line};
 use tokio::task::JoinHandle;
 
-use self::world::{World, pass, time};
+use self::world::{Process, World, pass, time};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -19,11 +19,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const YEAR_IN_SECONDS: i64 = 365 * 24 * 3600;
 
+const START: &str = "2026-06-10T01:30:00Z";
 const NIGHTLY: &str = "30 1 * * *";
 
 /// A world at a firing time of all schedules in these tests but the hourly one.
 fn world() -> World {
-    World::starting_at("2026-06-10T01:30:00Z")
+    World::starting_at(START)
 }
 
 #[track_caller]
@@ -160,14 +161,9 @@ async fn call_that_is_hours_late_is_for_the_current_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn next_period_waits_for_a_long_run_whose_own_waiters_get_its_result() {
+async fn next_period_waits_for_a_long_run() {
     let world = world();
     let long = run_of(world.job("10m").await.start().await);
-    let slow = world.process(0).await;
-    let same = tokio::spawn({
-        let job = slow.job("10m");
-        async move { call(&job).await }
-    });
     pass(10 * MINUTE).await;
     let next = in_background(world.job("10m").await);
     let refused = world.job("10m").await.try_start().await.expect_err("is busy");
@@ -175,42 +171,153 @@ async fn next_period_waits_for_a_long_run_whose_own_waiters_get_its_result() {
     assert_eq!(refused.holder().expect("names the run").token, long.guard().token());
     assert!(!next.is_finished());
 
-    // The waiter of the same period does not see the record until the next one has begun.
-    slow.connection.set_line(Line::Hanging);
-    let result = period_of(&long);
-    long.finish(&result).await.expect("records");
+    long.finish(&()).await.expect("records");
+
     let next = run_of(next.await.expect("no panic"));
+    assert_eq!((period_of(&next).as_str(), next.guard().missed_periods()), ("06-10T01:40", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_gets_its_result_although_the_next_period_has_begun() {
+    let world = world();
+    let run = run_of(world.job("10m").await.start().await);
+    let slow = world.process(0).await;
+    let job = slow.job("10m");
+    let waiter = tokio::spawn(async move { call(&job).await });
+    pass(10 * MINUTE - 2 * SECOND).await;
+
+    slow.connection.set_line(Line::Hanging);
+    let result = period_of(&run);
+    run.finish(&result).await.expect("records");
+    let _next = run_of(world.job("10m").await.start().await);
     slow.connection.set_line(Line::Up);
 
-    assert_eq!((period_of(&next).as_str(), next.guard().missed_periods()), ("06-10T01:40", 0));
-    assert_eq!(same.await.expect("no panic").expect("is done"), "done 06-10T01:30");
-    assert!(next.guard().is_held());
+    assert_eq!(waiter.await.expect("no panic").expect("is done"), "done 06-10T01:30");
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiter_repeats_a_failed_run_for_its_own_period_after_that_has_ended() {
+async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
+    // The second period is far shorter than the time between two renewals.
+    for (schedule, length) in [("10m", 10 * MINUTE), ("2s", 2 * SECOND)] {
+        for store_clock in [true, false] {
+            let world = world();
+            let job = async || world.job(schedule).await.store_clock(store_clock);
+            let hung = run_of(job().await.start().await);
+
+            for number in 1..=20 {
+                let error = job().await.start().await.expect_err("gives up");
+
+                assert_eq!(world.seconds_since(START), (length * number).as_secs());
+                assert_eq!(error.holder().expect("names the run").token, hung.guard().token());
+                assert!(error.to_string().contains(":00 is over: \"job\" is being run"), "{error}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_holder_whose_clock_is_wrong_keeps_a_call_only_until_it_renews() {
     let world = world();
-    let long = run_of(world.job("10m").await.start().await);
-    let waiter = in_background(world.job("10m").await);
-    pass(11 * MINUTE).await;
+    let wrong = world.process(-3600).await.job("2s").store_clock(false);
+    let _hung = run_of(wrong.start().await);
 
-    long.fail("exit 1").await.expect("releases");
+    let error = world.job("2s").await.start().await.expect_err("gives up");
 
-    let run = run_of(waiter.await.expect("no panic"));
-    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-10T01:30", 2));
+    assert!(error.holder().is_some(), "{error}");
+    let waited = world.seconds_since(START);
+    assert!((3..30).contains(&waited), "{waited}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn overtaken_waiter_is_told_and_its_period_counts_as_missed() {
+async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
+    for store_clock in [true, false] {
+        for holder_ahead in [0, -3600, 20] {
+            let world = world();
+            let crashing = world.process(holder_ahead).await;
+            let job = crashing.job("2s").store_clock(false).ttl(MINUTE);
+            let run = run_of(job.start().await);
+            crashing.connection.set_line(Line::Down);
+            drop(run);
+
+            let mut calls = Vec::new();
+            for _ in 0..60 {
+                pass(2 * SECOND).await;
+                let job = world.job("2s").await.store_clock(store_clock);
+                let world = world.clone();
+                calls.push(tokio::spawn(async move {
+                    let Start::Run(run) = job.start().await? else { panic!("is done") };
+                    let end = run.guard().period().expect("has a period").end();
+                    assert!(SystemTime::from(world.now()) <= end, "starts late");
+                    run.finish(&()).await
+                }));
+            }
+
+            let outcomes = futures::future::try_join_all(calls).await.expect("no panic");
+            let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+            assert!(errors.all(|error| error.kind() == ErrorKind::Busy), "{outcomes:?}");
+            assert!(outcomes[0].is_err() && outcomes[59].is_ok(), "{outcomes:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_call_frees_the_key_of_a_crashed_run_without_running_the_job() {
+    let world = world();
+    let job = |process: &Process| process.job("2s").store_clock(false).retry_after(HOUR);
+    let crashing = world.process(0).await;
+    let run = run_of(job(&crashing).start().await);
+    crashing.connection.set_line(Line::Down);
+    drop(run);
+    pass(HOUR).await;
+
+    let error = job(&world.process(0).await).start().await.expect_err("is late");
+
+    assert!(error.to_string().contains("02:30:00+00:00 is over"), "{error}");
+    assert_eq!(run_of(job(&world.process(0).await).try_start().await).attempt(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_the_next_attempt_ends_with_the_period() {
+    let world = world();
+    let job = async || world.job("10m").await.retry_after(HOUR);
+    run_of(job().await.start().await).fail("exit 1").await.expect("releases");
+
+    let error = job().await.start().await.expect_err("gives up");
+
+    assert_eq!((error.kind(), world.seconds_since(START)), (ErrorKind::Busy, 600));
+    assert!(error.to_string().contains("exit 1"), "{error}");
+    assert_eq!(run_of(job().await.start().await).guard().missed_periods(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_only_the_store_delays_runs_a_little_late_but_not_much() {
+    for (outage, runs) in [(5 * SECOND, true), (5 * MINUTE, false)] {
+        let world = world();
+        let process = world.process(0).await;
+        let job = process.job("2s");
+        process.connection.set_line(Line::Down);
+        let call = tokio::spawn(async move { job.start_timeout(HOUR).await });
+        pass(outage).await;
+        process.connection.set_line(Line::Up);
+
+        match call.await.expect("no panic") {
+            Ok(start) => assert!(runs, "{start:?}"),
+            Err(error) => assert!(!runs && error.kind() == ErrorKind::Busy, "{error}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_does_not_run_after_a_host_that_is_ahead_has_begun_the_next_period() {
     let world = world();
     let long = run_of(world.job("10m").await.start().await);
     let slow = world.process(0).await;
     let waiter = in_background(slow.job("10m"));
-    pass(11 * MINUTE).await;
+    pass(8 * MINUTE).await;
 
     slow.connection.set_line(Line::Hanging);
     long.fail("exit 1").await.expect("releases");
-    let next = run_of(world.job("10m").await.start().await);
+    let next = run_of(world.process(120).await.job("10m").start().await);
     assert_eq!((next.attempt(), next.guard().missed_periods()), (1, 1));
     // The key is free again, so only its period keeps the waiter from running.
     next.fail("exit 1").await.expect("releases");
@@ -218,7 +325,7 @@ async fn overtaken_waiter_is_told_and_its_period_counts_as_missed() {
 
     let error = waiter.await.expect("no panic").expect_err("is overtaken");
     assert_eq!(error.kind(), ErrorKind::Busy);
-    assert!(error.to_string().contains("2026-06-10T01:40:00Z has already begun"), "{error}");
+    assert!(error.to_string().contains("2026-06-10T01:30:00+00:00 is over"), "{error}");
     assert_eq!(world.job("10m").await.inspect().await.expect("reads").attempts, 1);
 }
 
@@ -256,16 +363,33 @@ async fn changed_schedule_runs_as_soon_as_its_period_starts_later_than_the_last(
 }
 
 #[tokio::test(start_paused = true)]
-async fn host_that_is_a_year_off_goes_by_the_clock_of_the_store() {
-    for ahead in [YEAR_IN_SECONDS, -YEAR_IN_SECONDS] {
-        let world = world();
-        let wrong = world.process(ahead).await.job(NIGHTLY);
-        assert_eq!(outcome(&wrong).await, "ran 06-10T01:30");
-        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+async fn clocks_that_are_far_apart_and_name_different_periods_are_an_error() {
+    // When the call comes by the store's clock, and by how many seconds the host's is ahead of that.
+    for (schedule, now, ahead) in [
+        (NIGHTLY, "2026-06-10T01:24:00Z", 360),
+        (NIGHTLY, "2026-06-10T01:30:00Z", -360),
+        (NIGHTLY, "2026-06-10T01:30:00Z", YEAR_IN_SECONDS),
+        (NIGHTLY, "2026-06-10T01:30:00Z", -YEAR_IN_SECONDS),
+        ("1m", "2026-06-10T01:30:00Z", -45),
+        // The store's clock would take the call of 01:30 for that of 01:31, which is then skipped.
+        ("30,31 1 * * *", "2026-06-10T01:32:00Z", -120),
+    ] {
+        let wrong = World::starting_at(now).process(ahead).await;
 
-        pass(DAY).await;
-        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
-        assert_eq!(outcome(&wrong).await, "done 06-11T01:30");
+        let error = call(&wrong.job(schedule)).await.expect_err("is refused");
+
+        assert_eq!(error.kind(), ErrorKind::UnfitStore);
+        assert!(error.to_string().contains("the clocks disagree"), "{error}");
+        assert_eq!(wrong.connection.counts().writes(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clocks_that_are_far_apart_within_one_period_do_no_harm() {
+    for ahead in [3600, -3600] {
+        let world = world();
+        pass(HOUR).await;
+        assert_eq!(outcome(&world.process(ahead).await.job(NIGHTLY)).await, "ran 06-10T01:30");
     }
 }
 
@@ -384,7 +508,7 @@ async fn attempts_are_spaced_within_a_period_but_not_across_its_end() {
     world.pass_until(time("2026-06-10T01:40:00Z")).await;
     let next = run_of(job().await.try_start().await);
     assert_eq!((period_of(&next).as_str(), next.attempt()), ("06-10T01:40", 1));
-    assert_eq!(third.await.expect("no panic").expect_err("is overtaken").kind(), ErrorKind::Busy);
+    assert_eq!(third.await.expect("no panic").expect_err("gives up").kind(), ErrorKind::Busy);
 }
 
 #[tokio::test(start_paused = true)]

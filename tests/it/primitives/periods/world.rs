@@ -69,6 +69,11 @@ impl World {
         Timestamp::from_microsecond(self.clock.now().wall.micros()).expect("is a time")
     }
 
+    /// The whole seconds that have passed since `start`.
+    pub(super) fn seconds_since(&self, start: &str) -> u64 {
+        self.now().duration_since(time(start)).unsigned_abs().as_secs()
+    }
+
     pub(super) async fn pass_until(&self, time: Timestamp) {
         pass(WallTime::from_micros(time.as_microsecond()).since(self.clock.now().wall)).await;
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::civil::{Date, DateTime, date};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ToSpan};
+use leaselock::ErrorKind;
 use leaselock::once::Start;
 use leaselock::schedule::Schedule;
 use leaselock_test_support::bucket::Line;
@@ -23,6 +24,7 @@ struct Ledger {
     failures: u32,
     crashes: u32,
     skips: u32,
+    refusals: u32,
 }
 
 /// When the scheduler of `host` fires for a time on the wall clock. Each of the three has its own
@@ -54,6 +56,11 @@ async fn call(
     loop {
         let process = world.process(ahead).await;
         let job = process.store.once_per("job", schedule.clone());
+        if ahead.abs() > YEAR_IN_SECONDS / 2 {
+            assert_eq!(job.start().await.expect_err("is refused").kind(), ErrorKind::UnfitStore);
+            ledger().refusals += 1;
+            return;
+        }
         let Start::Run(run) = job.start().await.expect("starts") else {
             ledger().skips += 1;
             return;
@@ -104,6 +111,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
         odd_days += u32::from(is_odd);
 
         let mut calls = Vec::new();
+        let mut has_good_call = false;
         for (host, skew) in [-7, 4, 20].into_iter().enumerate() {
             // Hosts are often down, but not on the days that matter most.
             if !is_odd && rng.u32(..10) < 4 {
@@ -115,6 +123,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
                 _ => skew,
             };
             for firing in firings(host, &zone, time) {
+                has_good_call |= ahead == skew;
                 let delay = if rng.u32(..10) == 0 { rng.i64(0..5 * 3600) } else { 0 };
                 let start = firing + SignedDuration::from_secs(delay - skew);
                 let world = world.clone();
@@ -127,7 +136,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
             }
         }
 
-        if calls.is_empty() {
+        if !has_good_call {
             days_without_a_start += 1;
         } else {
             let missed = if expected.is_empty() { 0 } else { days_without_a_start };
@@ -144,6 +153,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
     assert!(odd_days > 0, "the time is neither missing nor repeated in that year");
     assert!(expected.iter().any(|(_, missed)| *missed > 0));
     assert!(ledger.failures > 30 && ledger.crashes > 15 && ledger.skips > 100, "{ledger:?}");
+    assert!(ledger.refusals > 30, "{ledger:?}");
 }
 
 macro_rules! years {
