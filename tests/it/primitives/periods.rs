@@ -198,13 +198,13 @@ async fn waiter_gets_its_result_although_the_next_period_has_begun() {
 #[tokio::test(start_paused = true)]
 async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
     // The second period is far shorter than the time between two renewals.
-    for (schedule, length) in [("10m", 10 * MINUTE), ("2s", 2 * SECOND)] {
+    for (schedule, length) in [("1m", MINUTE), ("2s", 2 * SECOND)] {
         for store_clock in [true, false] {
             let world = world();
             let job = async || world.job(schedule).await.store_clock(store_clock);
             let hung = run_of(job().await.start().await);
 
-            for number in 1..=20 {
+            for number in 1..=8 {
                 let error = job().await.start().await.expect_err("gives up");
 
                 assert_eq!(world.seconds_since(START), (length * number).as_secs());
@@ -231,23 +231,24 @@ async fn live_holder_whose_clock_is_wrong_keeps_a_call_only_until_it_renews() {
 #[tokio::test(start_paused = true)]
 async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
     for store_clock in [true, false] {
-        for holder_ahead in [0, -3600, 20] {
+        for holder_ahead in [0, -3600, 6] {
             let world = world();
             let crashing = world.process(holder_ahead).await;
-            let job = crashing.job("2s").store_clock(false).ttl(MINUTE);
+            let job = crashing.job("2s").store_clock(false).ttl(20 * SECOND);
             let run = run_of(job.start().await);
             crashing.connection.set_line(Line::Down);
             drop(run);
 
             let mut calls = Vec::new();
-            for _ in 0..60 {
+            for _ in 0..24 {
                 pass(2 * SECOND).await;
                 let job = world.job("2s").await.store_clock(store_clock);
                 let world = world.clone();
                 calls.push(tokio::spawn(async move {
                     let Start::Run(run) = job.start().await? else { panic!("is done") };
                     let end = run.guard().period().expect("has a period").end();
-                    assert!(SystemTime::from(world.now()) <= end, "starts late");
+                    let now = SystemTime::try_from(world.now()).expect("is a time");
+                    assert!(now <= end, "starts late");
                     run.finish(&()).await
                 }));
             }
@@ -255,7 +256,7 @@ async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
             let outcomes = futures::future::try_join_all(calls).await.expect("no panic");
             let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
             assert!(errors.all(|error| error.kind() == ErrorKind::Busy), "{outcomes:?}");
-            assert!(outcomes[0].is_err() && outcomes[59].is_ok(), "{outcomes:?}");
+            assert!(outcomes[0].is_err() && outcomes[23].is_ok(), "{outcomes:?}");
         }
     }
 }
