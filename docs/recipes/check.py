@@ -220,7 +220,7 @@ def cron():
     expect([run(close), run(close)], [0, 0], "close-the-day, twice")
     expect(len(sandbox.lines()), 1, "runs of close-the-day")
     sandbox.clear()
-    with sandbox.held("--once-per", "3650d", "sync/orders"):
+    with sandbox.held("--once-per", "3650d", "--zone", "Europe/Berlin", "sync/orders"):
         expect(run(sync), 0, "sync-orders beside a run")
     expect(sandbox.lines(), [], "runs of sync-orders beside a run")
     expect(run(sync), 0, "sync-orders")

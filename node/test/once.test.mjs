@@ -513,8 +513,10 @@ test("a wrong schedule is refused at once", () => {
     [undefined],
     [60_000],
     ["@daily", { zone: "Europe/Atlantis" }],
-    ["@daily", { retentionMs: DAY }],
+    ["5m", { retentionMs: DAY }],
   ]) {
     assert.throws(() => store.oncePer("job", schedule, options), withCode("InvalidOptions"));
   }
+  assert.throws(() => store.oncePer("job", "@daily"), withCode("InvalidOptions", /needs a time zone/));
+  assert.throws(() => store.oncePer("job", "0 */5 * * * *"), withCode("InvalidOptions", /write '\*\/5 \* \* \* \*'/));
 });

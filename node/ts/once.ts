@@ -28,7 +28,10 @@ export interface OnceOptions extends AttemptOptions {
 
 /** The options of `Store.oncePer`. Attempts count within a period, and a success lasts for its period. */
 export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
-  /** The schedule's time zone, such as "Europe/Berlin". The default is UTC and not the host's, because hosts must agree. */
+  /**
+   * Your scheduler's time zone, such as "Europe/Berlin" or "UTC". Every schedule needs one, unless it repeats every quarter
+   * of an hour, as "5m" does.
+   */
   zone?: string | undefined;
 }
 

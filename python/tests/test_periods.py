@@ -57,7 +57,7 @@ def test_schedule_may_be_a_timedelta(store):
 
 def test_later_period_runs_again_and_is_told_of_the_missed_ones():
     with FakeStore() as fake:
-        job = fake.store.once_per("job", DECADE)
+        job = fake.store.once_per("job", DECADE, zone="UTC")
         job.run(lambda: 1)
         fake.advance(timedelta(days=3 * 3650))
 
@@ -91,7 +91,7 @@ def test_coroutine_and_pickle_keep_the_schedule(store):
 
 
 def test_single_attempt(store):
-    job = store.once_per("job", DECADE, max_attempts=1)
+    job = store.once_per("job", DECADE, zone="UTC", max_attempts=1)
     with pytest.raises(ZeroDivisionError):
         job.run(lambda: 1 / 0)
     with pytest.raises(leaselock.GaveUp):
@@ -104,7 +104,16 @@ def test_run_without_a_schedule_has_no_period(store):
         run.finish(None)
 
 
-@pytest.mark.parametrize(("schedule", "zone"), [("61 * * * *", None), ("@daily", "Europe/Atlantis")])
-def test_wrong_schedule_is_refused_at_once(store, schedule, zone):
-    with pytest.raises(leaselock.InvalidOptions):
+@pytest.mark.parametrize(
+    ("schedule", "zone", "message"),
+    [
+        ("61 * * * *", None, "61"),
+        ("@daily", "Europe/Atlantis", "Atlantis"),
+        ("@daily", None, "needs a time zone"),
+        (timedelta(hours=6), None, "the zone of the scheduler"),
+        ("rate(5 minutes)", "UTC", "write '5m'"),
+    ],
+)
+def test_wrong_schedule_is_refused_at_once(store, schedule, zone, message):
+    with pytest.raises(leaselock.InvalidOptions, match=message):
         store.once_per("job", schedule, zone=zone)

@@ -37,6 +37,7 @@
 // same two rules to each, so they agree on the firing times, and periods have no gaps or overlaps.
 // All times are whole seconds since 1970.
 
+mod dialects;
 mod pattern;
 #[cfg(test)]
 mod tests;
@@ -78,18 +79,31 @@ impl Schedule {
     ///   multiples on the zone's clock, counted from the start of 1970. So `1d` is `@daily`, and
     ///   `6h` is `0 */6 * * *`.
     ///
-    /// `zone` is a name such as `Europe/Berlin`. The default is UTC and not the host's zone, because
-    /// all hosts have to agree on the periods. The zone's rules are read now, from the host's
+    /// `zone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
+    /// `UTC`. Only a schedule that repeats every quarter of an hour, such as `5m` or `*/15 * * * *`,
+    /// is the same in all zones and needs none. The zone's rules are read now, from the host's
     /// database, or from a built-in copy if the host lacks them.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::InvalidOptions`] if the text is none of these, if it never fires, or if the
-    /// zone is unknown.
+    /// zone is unknown or missing. For the expressions of many other schedulers, the
+    /// [hint](Error::hint) says what to write.
     pub fn parse(text: &str, zone: Option<&str>) -> Result<Self> {
         let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let pattern = Pattern::parse(&expression)?;
-        let zone = zone.map_or(Ok(Zone::UTC), Zone::find)?;
+        let pattern =
+            Pattern::parse(&expression).map_err(|error| match dialects::hint(&expression) {
+                Some(hint) => error.with_hint(hint),
+                None => error,
+            })?;
+
+        let zone = match zone {
+            Some(name) => Zone::find(name)?,
+            None if pattern.is_same_in_every_zone() => Zone::UTC,
+            // Not even the host's zone is a good guess: a scheduler in Berlin may start a container
+            // in UTC. With a wrong zone the job gets yesterday's period, or is skipped.
+            None => return Err(missing_zone(&expression)),
+        };
         Ok(Self { expression, pattern, zone })
     }
 
@@ -195,6 +209,13 @@ impl Schedule {
             stretch.start
         }
     }
+}
+
+fn missing_zone(expression: &str) -> Error {
+    let message = format!("the schedule {expression:?} needs a time zone");
+    let hint = "give the zone of the scheduler that starts the job, such as Europe/Berlin or UTC, in \
+                the option zone (--zone for the command)";
+    Error::new(ErrorKind::InvalidOptions, message).with_hint(hint)
 }
 
 /// The first whole second at or after `time`, or else the nearest end of the supported times.

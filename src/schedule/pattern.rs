@@ -12,6 +12,8 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::types::error::{Error, ErrorKind, Result};
 
+/// The offsets of all zones are multiples of this. India's is 5:30, and Nepal's 5:45.
+const QUARTER_HOUR: i64 = 900;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// Ten years. Without a limit, the first period could end after the last year that has a name.
@@ -105,6 +107,22 @@ impl Pattern {
                 to_seconds(cron.find_previous_occurrence(&to_civil(time)?, true).ok()?)
             }
             Self::Every(length) => Some(time - time.rem_euclid(*length)),
+        }
+    }
+
+    /// Whether it repeats every quarter of an hour, so that no zone moves its times.
+    pub(super) fn is_same_in_every_zone(&self) -> bool {
+        match self {
+            Self::Cron(cron) => {
+                let mut days = cron.as_str().split(' ').skip(HOUR_FIELD + 1);
+                let has_every_day = days.all(|field| matches!(field, "*" | "?"));
+                let fires_at = |time: i64| self.at_or_after(time) == Some(time);
+                let mut minutes = (0..HOUR).step_by(60);
+                has_every_day
+                    && has_every_hour(cron)
+                    && minutes.all(|time| fires_at(time) == fires_at(time + QUARTER_HOUR))
+            }
+            Self::Every(length) => QUARTER_HOUR % length == 0,
         }
     }
 

@@ -334,6 +334,111 @@ fn bad_expressions_are_refused_with_the_reason() {
 }
 
 #[test]
+fn zone_is_needed_exactly_if_it_moves_the_periods() {
+    let same = ["1s", "90s", "5m", "15m", "* * * * *", "*/5 0-23 ? * *", "7,22,37,52 * * * *"];
+    let moved = [
+        ["2m", "10m", "30m", "1h", "1d", "7s", "@hourly", "@daily"].as_slice(),
+        &["*/10 * * * *", "0,30 * * * *", "0,15,30 * * * *", "30 1 * * *", "*/5 9-23 * * *"],
+        &["*/5 * * * MON-FRI", "* * 1 * *", "* * * FEB *"],
+    ];
+    let from = at("2024-05-31T23:00:00Z");
+    let starts = |text, zone| -> Vec<_> {
+        periods(&schedule(text, zone), from).take(300).map(|period| period.end()).collect()
+    };
+
+    for text in same {
+        assert_eq!(Schedule::parse(text, None).unwrap().zone(), "UTC");
+        assert_eq!(starts(text, "UTC"), starts(text, "Asia/Kathmandu"), "{text}");
+    }
+    for text in moved.concat() {
+        let error = Schedule::parse(text, None).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(error.hint().unwrap().contains("the zone of the scheduler"), "{error:?}");
+        assert_ne!(starts(text, "UTC"), starts(text, "Asia/Kathmandu"), "{text}");
+    }
+}
+
+/// The expressions that the hint for `text` tells the user to write.
+fn suggestions(text: &str) -> Vec<String> {
+    let error = Schedule::parse(text, Some("UTC")).unwrap_err();
+    let advice = error.hint().unwrap().split("write '").skip(1);
+    advice.map(|rest| rest.split('\'').next().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn expression_of_another_scheduler_gets_the_one_to_write() {
+    for (text, expected) in [
+        // Spring and NestJS
+        ("0 0 1 * * *", "0 1 * * *"),
+        ("30 0 4 * * *", "0 4 * * *"),
+        ("0 */5 * * * *", "*/5 * * * *"),
+        ("0 30 09 * * 1-5", "30 09 * * 1-5"),
+        ("0 0 9 ? * 0", "0 9 * * 0"),
+        ("*/10 * * * * *", "10s"),
+        ("* * * * * *", "1s"),
+        // Quartz
+        ("0 0 12 * * ?", "0 12 * * *"),
+        ("0/30 * * * * ?", "30s"),
+        ("0 15 10 ? * MON-FRI", "15 10 * * MON-FRI"),
+        ("0 15 10 L * ? *", "15 10 L * *"),
+        ("0 15 10 ? * 2-6 *", "15 10 * * MON-FRI"),
+        ("0 15 10 ? * 6#3 *", "15 10 * * FRI#3"),
+        // AWS
+        ("cron(0 12 * * ? *)", "0 12 * * *"),
+        ("cron(0/15 8-17 ? * 1,7 *)", "0/15 8-17 * * SUN,SAT"),
+        ("0 18 ? * 6L *", "0 18 * * FRIL"),
+        ("rate(5 minutes)", "5m"),
+        ("rate(1 day)", "1d"),
+        // robfig/cron
+        ("@every 1h30m", "1h30m"),
+        ("CRON_TZ=Asia/Tokyo 30 4 * * *", "30 4 * * *"),
+        ("TZ=UTC 0 30 4 * * *", "30 4 * * *"),
+        // systemd
+        ("daily", "@daily"),
+        ("weekly", "0 0 * * MON"),
+        ("OnCalendar=*-*-* 03:00:00", "00 03 * * *"),
+        ("Mon..Fri 22:30", "30 22 * * Mon-Fri"),
+        ("*-01,07-01 6:00", "00 6 01 01,07 *"),
+        ("*:0/15", "0/15 * * * *"),
+    ] {
+        assert_eq!(suggestions(text), [expected], "{text}");
+    }
+    assert_days("0 0 * * FRIL", &["2024-01-26", "2024-02-23"]);
+
+    // Both Spring and Quartz accept this, and count the days differently.
+    assert_eq!(suggestions("0 0 9 ? * 2"), ["0 9 * * 2", "0 9 * * MON"]);
+}
+
+#[test]
+fn expression_without_a_certain_translation_gets_none() {
+    for text in [
+        "0 0 9 1-7 * MON",
+        "0 0 9 * * */2",
+        "0 0 9 ? * L",
+        "0 0 9 L-2 * ?",
+        "0 0 9 ? * 0 *",
+        "0 0 9 * * 2 *",
+        "0 0 9 * * ? 2030",
+        "cron(0 9 * * ? 2030)",
+        "*/7 * * * * *",
+        "*/0 * * * * *",
+        "*/10 * 9 * * *",
+        "0,30 * * * * *",
+        "58 * * * * *",
+        "0 3 * * * ./job",
+        "@every 500ms",
+        "rate(1 month)",
+        "CRON_TZ=Atlantis 0 3 * * *",
+        "Mon *-*-1..7 03:00",
+        "2030-01-01 03:00",
+        "*-02~03 03:00",
+        "03:00 Europe/Berlin",
+    ] {
+        assert_eq!(suggestions(text), [""; 0], "{text}");
+    }
+}
+
+#[test]
 fn only_zones_on_which_hosts_agree_are_accepted() {
     for zone in ["", "Berlin", "CEST", "+02:00", "localtime", "Etc/Unknown", "/etc/localtime"] {
         let error = Schedule::parse("@daily", Some(zone)).unwrap_err();
@@ -348,6 +453,6 @@ fn spelling_does_not_make_another_schedule() {
     assert_eq!(nightly, schedule("30 1 * * *", BERLIN));
     assert_ne!(nightly, schedule("30 1 * * *", NEW_YORK));
 
-    assert_eq!(Schedule::parse("10m", None).unwrap(), schedule("10m", "utc"));
+    assert_eq!(Schedule::parse("5m", None).unwrap(), schedule("5m", "utc"));
     assert_eq!(schedule("10m", "UTC").to_string(), "10m");
 }

@@ -118,7 +118,7 @@ pub(crate) struct StopArgs {
 /// The schedule of work that runs once in each period.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ScheduleArgs {
-    /// Like --once, in each period, such as @daily (UTC)
+    /// Like --once, in each period, such as @daily
     ///
     /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
     /// success counts until the next firing time. A call up to 30s early, and within a tenth of the
@@ -129,7 +129,9 @@ pub(crate) struct ScheduleArgs {
     #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,
 
-    /// The time zone of SCHEDULE, such as Europe/Berlin [default: UTC, on every host]
+    /// Your scheduler's time zone, such as Europe/Berlin or UTC
+    ///
+    /// Every SCHEDULE needs one, unless it repeats every quarter of an hour, as 5m does.
     #[arg(long, value_name = "ZONE")]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     zone: Option<String>,

@@ -12,6 +12,7 @@ use crate::support::{Running, Sandbox, assert_code, finish, line_of, stderr, std
 
 /// Ten years, so that no period ends during a test.
 const DECADE: &str = "3650d";
+const IN_UTC: [&str; 3] = [DECADE, "--zone", "UTC"];
 
 /// Prints what the job is told.
 const JOB: &str = "echo $LEASELOCK_PERIOD $LEASELOCK_PERIOD_END $LEASELOCK_MISSED_PERIODS";
@@ -66,7 +67,7 @@ fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
 #[test]
 fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     let sandbox = Sandbox::new();
-    assert_code(&run(&sandbox, &[DECADE], "exit 3"), 3);
+    assert_code(&run(&sandbox, &IN_UTC, "exit 3"), 3);
     // As if the failure had been in another schedule's period, which ended in 1970.
     let record = sandbox.object("a.lock");
     let mut json: Value = serde_json::from_str(&record.text()).unwrap();
@@ -75,7 +76,7 @@ fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     json["period"]["schedule"] = "@daily".into();
     record.write(json.to_string());
 
-    let output = run(&sandbox, &[DECADE], "echo $LEASELOCK_MISSED_PERIODS");
+    let output = run(&sandbox, &IN_UTC, "echo $LEASELOCK_MISSED_PERIODS");
 
     let missed: u32 = stdout(&output).trim().parse().unwrap();
     let text = stderr(&output);
@@ -89,7 +90,7 @@ fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
 fn host_whose_clock_names_another_period_fails_and_leaves_the_record_alone() {
     let sandbox = Sandbox::new();
     for years in [20_i64, -20] {
-        let mut wrong = sandbox.leaselock(&arguments(&[DECADE], JOB));
+        let mut wrong = sandbox.leaselock(&arguments(&IN_UTC, JOB));
         wrong.env("LEASELOCK_TEST_CLOCK", format!("{} 0", years * 365 * 24 * 3_600_000));
 
         let output = finish(&mut wrong);
@@ -98,7 +99,7 @@ fn host_whose_clock_names_another_period_fails_and_leaves_the_record_alone() {
         assert_eq!(stdout(&output), "");
         assert!(stderr(&output).contains("the clocks disagree"), "{}", stderr(&output));
     }
-    assert_ne!(stdout(&run(&sandbox, &[DECADE], JOB)), "");
+    assert_ne!(stdout(&run(&sandbox, &IN_UTC, JOB)), "");
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn call_behind_a_hung_run_ends_with_its_period_and_names_the_run_even_with_quiet
 #[test]
 fn single_attempt_is_not_repeated_until_it_is_forgotten() {
     let sandbox = Sandbox::new();
-    let options = [DECADE, "--max-attempts", "1"];
+    let options = [DECADE, "--zone", "UTC", "--max-attempts", "1"];
     assert_code(&run(&sandbox, &options, "exit 3"), 3);
 
     let refused = run(&sandbox, &options, JOB);
@@ -136,11 +137,14 @@ fn wrong_options_are_refused_before_anything_is_stored() {
     let sandbox = Sandbox::new();
     for (options, word) in [
         (&["61 * * * *"][..], "61"),
+        (&["@daily"], "--zone"),
+        (&["*/5 9-23 * * *"], "--zone"),
+        (&["0 0 1 * * *"], "write '0 1 * * *'"),
         (&["@daily", "--zone", "Europe/Atlantis"], "Atlantis"),
-        (&["@daily", "--retention", "1d"], "--retention"),
-        (&["@daily", "--shared"], "--shared"),
-        (&["@daily", "--yield-after", "1s"], "--yield-after"),
-        (&["@daily", "b"], "--once-per works with one LOCK"),
+        (&["5m", "--retention", "1d"], "--retention"),
+        (&["5m", "--shared"], "--shared"),
+        (&["5m", "--yield-after", "1s"], "--yield-after"),
+        (&["5m", "b"], "--once-per works with one LOCK"),
     ] {
         let output = run(&sandbox, options, JOB);
         assert_code(&output, 64);
@@ -153,7 +157,7 @@ fn wrong_options_are_refused_before_anything_is_stored() {
 #[test]
 fn hold_tells_the_period_in_its_event() {
     let sandbox = Sandbox::new();
-    let mut command = sandbox.leaselock(&["hold", "--once-per", DECADE, "a"]);
+    let mut command = sandbox.leaselock(&["hold", "--once-per", DECADE, "--zone", "UTC", "a"]);
     let mut hold = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut events = BufReader::new(hold.stdout.take().unwrap()).lines();
 
@@ -163,5 +167,5 @@ fn hold_tells_the_period_in_its_event() {
     assert!(hold.wait().unwrap().success());
     Schema::read().check("event", &held);
     assert!(held["period"].as_str().unwrap().ends_with("T00:00:00+00:00"), "{held}");
-    assert_eq!(stdout(&run(&sandbox, &[DECADE], JOB)), "");
+    assert_eq!(stdout(&run(&sandbox, &IN_UTC, JOB)), "");
 }

@@ -302,8 +302,9 @@ impl Store {
     ///
     /// - schedule: a cron expression such as "30 1 * * *", a word such as
     ///   "@daily", or a duration such as "10m" or a `timedelta`.
-    /// - zone: the time zone, such as "Europe/Berlin" or a `ZoneInfo`.
-    ///   The default is UTC and not the host's zone, because hosts must agree.
+    /// - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
+    ///   `ZoneInfo`. Every schedule needs one, unless it repeats every quarter
+    ///   of an hour, as "5m" does.
     /// - `Store.once` explains the other options. Attempts count within a
     ///   period, and there is no `retention`.
     #[pyo3(

@@ -100,6 +100,6 @@ impl World {
 
 impl Process {
     pub(super) fn job(&self, schedule: &str) -> Once {
-        self.store.once_per("job", Schedule::parse(schedule, None).expect("is a schedule"))
+        self.store.once_per("job", Schedule::parse(schedule, Some("UTC")).expect("is a schedule"))
     }
 }
