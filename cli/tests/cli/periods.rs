@@ -119,6 +119,19 @@ fn call_behind_a_hung_run_ends_with_its_period_and_names_the_run_even_with_quiet
 }
 
 #[test]
+fn call_behind_a_pause_ends_with_its_period_and_shows_the_note() {
+    let sandbox = Sandbox::new();
+    let handle = sandbox.file("pause.json");
+    let mut pause = sandbox.leaselock(&["acquire", "--ttl", "8h", "--note", "maintenance", "a"]);
+    assert_code(&finish(pause.arg("--handle").arg(handle)), 0);
+
+    let output = run(&sandbox, &["1s"], JOB);
+
+    assert_code(&output, 75);
+    assert!(stderr(&output).contains("with the note \"maintenance\""), "{}", stderr(&output));
+}
+
+#[test]
 fn single_attempt_is_not_repeated_until_it_is_forgotten() {
     let sandbox = Sandbox::new();
     let options = [DECADE, "--zone", "UTC", "--max-attempts", "1"];

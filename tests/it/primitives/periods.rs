@@ -216,6 +216,24 @@ async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_behind_a_pause_that_is_never_renewed_ends_with_its_period() {
+    for store_clock in [true, false] {
+        let world = world();
+        outcome(&world.job("1m").await).await;
+        let operator = world.process(0).await;
+        let lock = operator.store.lock("job").ttl(8 * HOUR).note("maintenance");
+        let _pause = lock.auto_renew(false).acquire().await.expect("is free");
+        pass(7 * HOUR).await;
+
+        let job = world.job("1m").await.store_clock(store_clock);
+        let error = job.start().await.expect_err("is paused");
+
+        assert_eq!(world.seconds_since(START), (7 * HOUR + MINUTE).as_secs());
+        assert!(error.to_string().ends_with("with the note \"maintenance\""), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn live_holder_whose_clock_is_wrong_keeps_a_call_only_until_it_renews() {
     let world = world();
     let wrong = world.process(-3600).await.job("2s").store_clock(false);
