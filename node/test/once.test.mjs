@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { createServer } from "node:http";
 import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
@@ -503,6 +504,19 @@ test("a wait ends with its period, and names the holder", async (t) => {
     assert.match(error.message, /is over/);
     assert.equal(error.holder.owner.label, "the hung run");
   });
+});
+
+test("a call fails if the store's clock names another period", async (t) => {
+  const bucket = createServer((_, response) => {
+    response.writeHead(404, { date: "Mon, 01 Jan 2001 00:00:00 GMT", "content-type": "application/xml" });
+    response.end("<Error><Code>NoSuchKey</Code></Error>");
+  });
+  await new Promise((resolve) => bucket.listen(0, "127.0.0.1", resolve));
+  t.after(() => bucket.close().closeAllConnections());
+  const endpoint = `http://127.0.0.1:${bucket.address().port}`;
+  const store = open(`s3://locks?aws_endpoint=${endpoint}&allow_http=true&skip_signature=true`);
+
+  await assert.rejects(store.oncePer("job", "5m").run(never), withCode("UnfitStore", /the clocks disagree/));
 });
 
 test("a wrong schedule is refused at once", () => {

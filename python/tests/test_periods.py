@@ -3,7 +3,9 @@
 import asyncio
 import pickle
 import sys
+import threading
 from datetime import timedelta, timezone
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -76,6 +78,28 @@ def test_wait_ends_with_the_period_and_names_the_holder():
             hung.finish(None)
 
     assert raised.value.holder["owner"]["label"] == "the hung run"
+
+
+def test_call_fails_if_the_clock_of_the_store_names_another_period():
+    class EmptyBucket(BaseHTTPRequestHandler):
+        def date_time_string(self, timestamp=None):
+            return "Mon, 01 Jan 2001 00:00:00 GMT"
+
+        def do_GET(self):
+            self.send_response(404)
+            self.send_header("Content-Type", "application/xml")
+            self.end_headers()
+            self.wfile.write(b"<Error><Code>NoSuchKey</Code></Error>")
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), EmptyBucket) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        endpoint = f"http://127.0.0.1:{server.server_port}"
+        store = leaselock.open(f"s3://locks?aws_endpoint={endpoint}&allow_http=true&skip_signature=true")
+        try:
+            with pytest.raises(leaselock.UnfitStore, match="the clocks disagree"):
+                store.once_per("job", "5m").run(never)
+        finally:
+            server.shutdown()
 
 
 def test_coroutine_and_pickle_keep_the_schedule(store):
