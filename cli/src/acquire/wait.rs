@@ -109,12 +109,8 @@ fn print_busy(summary: &str, started: Timestamp, timeout: Option<Duration>) {
 /// Says that the work was not run for `period`, and what was in its way.
 fn print_period_over(period: &str, info: &LockInfo) {
     let name = &info.name;
-    let cause = if let Some(holder) = info.holders.first() {
-        // The note tells an operator's pause from a run that hangs.
-        match &holder.owner.note {
-            Some(note) => format!("{}, with the note {note:?}", format::lock_summary(info)),
-            None => format::lock_summary(info),
-        }
+    let cause = if !info.holders.is_empty() {
+        format::lock_summary(info)
     } else if info.attempts > 0 {
         format!("{name} has {}", format::failed_attempts(info))
     } else {

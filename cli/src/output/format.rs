@@ -100,6 +100,13 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
     if let Some(usage) = usage(info) {
         text.push_str(&format!(" ({usage})"));
     }
+    // Whoever finds a job paused wants to know why.
+    if let (Some(Kind::Once), [holder]) = (info.kind, info.holders.as_slice())
+        && !holder.is_run
+        && let Some(note) = &holder.owner.note
+    {
+        text.push_str(&format!(", with the note {note:?}"));
+    }
 
     let count = info.waiters.len();
     // A waiter without a ticket has no position, and only learns how many have one. An empty queue

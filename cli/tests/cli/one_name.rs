@@ -59,12 +59,12 @@ fn acquire_pauses_a_job_that_has_never_run() {
 fn pause_hides_no_failure_and_its_break_erases_no_success() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&scheduled(&[], "false")), 1);
-    assert_code(&sandbox.output(&["acquire", "--handle", "first", "etl"]), 0);
+    assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "--handle", "first", "etl"]), 0);
     assert!(stdout(&sandbox.output(&["ls", "--failed"])).contains("etl"));
     assert_code(&sandbox.output(&["release", "--handle", "first"]), 0);
 
     assert_code(&sandbox.output(&scheduled(&[], "true")), 0);
-    assert_code(&sandbox.output(&["acquire", "--handle", "second", "etl"]), 0);
+    assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "--handle", "second", "etl"]), 0);
     assert_code(&sandbox.output(&scheduled(&["--no-wait"], "false")), 0);
     assert_code(&sandbox.output(&["break", "--force", "etl"]), 0);
 

@@ -105,7 +105,7 @@ fn host_whose_clock_names_another_period_fails_and_leaves_the_record_alone() {
 #[test]
 fn call_behind_a_hung_run_ends_with_its_period_and_names_the_run_even_with_quiet() {
     let sandbox = Sandbox::new();
-    let options = ["1s", "--note", "the hung run"];
+    let options = ["1s", "--owner", "the hung run"];
     let _hung = Running::start(&mut sandbox.leaselock(&arguments(&options, "exec sleep 600")));
     wait_until("the run", || sandbox.state("a") == "held");
 
