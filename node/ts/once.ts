@@ -29,8 +29,8 @@ export interface OnceOptions extends AttemptOptions {
 /** The options of `Store.oncePer`. Attempts count within a period, and a success lasts for its period. */
 export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
   /**
-   * Your scheduler's time zone, such as "Europe/Berlin" or "UTC". Every schedule needs one, unless it repeats every quarter
-   * of an hour, as "5m" does.
+   * Your scheduler's time zone, such as "Europe/Berlin" or "UTC". Every schedule needs one, unless it has even intervals of
+   * at most an hour, as "10m" has.
    */
   zone?: string | undefined;
 }

@@ -80,8 +80,8 @@ impl Schedule {
     ///   `6h` is `0 */6 * * *`.
     ///
     /// `zone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
-    /// `UTC`. Only a schedule that repeats every quarter of an hour, such as `5m` or `*/15 * * * *`,
-    /// is the same in all zones and needs none. The zone's rules are read now, from the host's
+    /// `UTC`. Only a schedule with even intervals of at most an hour, such as `10m` or `@hourly`,
+    /// needs none, and then has UTC. The zone's rules are read now, from the host's
     /// database, or from a built-in copy if the host lacks them.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl Schedule {
 
         let zone = match zone {
             Some(name) => Zone::find(name)?,
-            None if pattern.is_same_in_every_zone() => Zone::UTC,
+            None if pattern.suits_every_zone() => Zone::UTC,
             // Not even the host's zone is a good guess: a scheduler in Berlin may start a container
             // in UTC. With a wrong zone the job gets yesterday's period, or is skipped.
             None => return Err(missing_zone(&expression)),

@@ -12,8 +12,7 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The offsets of all zones are multiples of this. India's is 5:30, and Nepal's 5:45.
-const QUARTER_HOUR: i64 = 900;
+const MINUTE: i64 = 60;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// Ten years. Without a limit, the first period could end after the last year that has a name.
@@ -110,19 +109,23 @@ impl Pattern {
         }
     }
 
-    /// Whether it repeats every quarter of an hour, so that no zone moves its times.
-    pub(super) fn is_same_in_every_zone(&self) -> bool {
+    /// Whether it fires at even intervals of at most an hour. Each firing then has a period of its own
+    /// in every zone, even in one such as India's, whose hours begin at other times than those of UTC.
+    pub(super) fn suits_every_zone(&self) -> bool {
         match self {
             Self::Cron(cron) => {
                 let mut days = cron.as_str().split(' ').skip(HOUR_FIELD + 1);
                 let has_every_day = days.all(|field| matches!(field, "*" | "?"));
-                let fires_at = |time: i64| self.at_or_after(time) == Some(time);
-                let mut minutes = (0..HOUR).step_by(60);
-                has_every_day
-                    && has_every_hour(cron)
-                    && minutes.all(|time| fires_at(time) == fires_at(time + QUARTER_HOUR))
+
+                let fires_at = |time: &i64| self.at_or_after(*time) == Some(*time);
+                let minutes = (0..2 * HOUR / MINUTE).map(|minute| minute * MINUTE);
+                let firings: Vec<_> = minutes.filter(fires_at).collect();
+                let is_even =
+                    firings.windows(3).all(|three| three[1] - three[0] == three[2] - three[1]);
+
+                has_every_day && has_every_hour(cron) && is_even
             }
-            Self::Every(length) => QUARTER_HOUR % length == 0,
+            Self::Every(length) => *length <= HOUR,
         }
     }
 

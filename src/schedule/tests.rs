@@ -334,27 +334,35 @@ fn bad_expressions_are_refused_with_the_reason() {
 }
 
 #[test]
-fn zone_is_needed_exactly_if_it_moves_the_periods() {
-    let same = ["1s", "90s", "5m", "15m", "* * * * *", "*/5 0-23 ? * *", "7,22,37,52 * * * *"];
-    let moved = [
-        ["2m", "10m", "30m", "1h", "1d", "7s", "@hourly", "@daily"].as_slice(),
-        &["*/10 * * * *", "0,30 * * * *", "0,15,30 * * * *", "30 1 * * *", "*/5 9-23 * * *"],
-        &["*/5 * * * MON-FRI", "* * 1 * *", "* * * FEB *"],
+fn schedule_without_a_zone_gives_each_firing_its_own_period_in_any_zone() {
+    let even = [
+        ["1s", "7s", "90s", "10m", "45m", "1h", "@hourly"].as_slice(),
+        &["* * * * *", "*/10 0-23 ? * *", "7,22,37,52 * * * *", "30 * * * *"],
     ];
-    let from = at("2024-05-31T23:00:00Z");
-    let starts = |text, zone| -> Vec<_> {
-        periods(&schedule(text, zone), from).take(300).map(|period| period.end()).collect()
-    };
+    for text in even.concat() {
+        let without_zone = Schedule::parse(text, None).unwrap();
+        assert_eq!(without_zone.zone(), "UTC");
 
-    for text in same {
-        assert_eq!(Schedule::parse(text, None).unwrap().zone(), "UTC");
-        assert_eq!(starts(text, "UTC"), starts(text, "Asia/Kathmandu"), "{text}");
+        for zone in ["Asia/Kathmandu", "Asia/Kolkata", BERLIN] {
+            for period in periods(&schedule(text, zone), at("2024-05-31T23:00:00Z")).take(50) {
+                let begun = without_zone.periods_between(period.start(), period.end());
+                assert_eq!(begun, 1, "{text} in {zone}");
+            }
+        }
     }
-    for text in moved.concat() {
+}
+
+#[test]
+fn any_other_schedule_needs_a_zone() {
+    let uneven = [
+        ["61m", "2h", "1d", "@daily"].as_slice(),
+        &["*/7 * * * *", "0,10 * * * *", "0,15,30 * * * *", "30 1 * * *", "*/5 9-23 * * *"],
+        &["0 */2 * * *", "*/5 * * * MON-FRI", "* * 1 * *", "* * * FEB *"],
+    ];
+    for text in uneven.concat() {
         let error = Schedule::parse(text, None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.hint().unwrap().contains("the zone of the scheduler"), "{error:?}");
-        assert_ne!(starts(text, "UTC"), starts(text, "Asia/Kathmandu"), "{text}");
     }
 }
 

@@ -131,7 +131,7 @@ pub(crate) struct ScheduleArgs {
 
     /// Your scheduler's time zone, such as Europe/Berlin or UTC
     ///
-    /// Every SCHEDULE needs one, unless it repeats every quarter of an hour, as 5m does.
+    /// Every SCHEDULE needs one, unless it has even intervals of at most an hour, as 10m has.
     #[arg(long, value_name = "ZONE")]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     zone: Option<String>,

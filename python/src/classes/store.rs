@@ -303,8 +303,8 @@ impl Store {
     /// - schedule: a cron expression such as "30 1 * * *", a word such as
     ///   "@daily", or a duration such as "10m" or a `timedelta`.
     /// - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
-    ///   `ZoneInfo`. Every schedule needs one, unless it repeats every quarter
-    ///   of an hour, as "5m" does.
+    ///   `ZoneInfo`. Every schedule needs one, unless it has even intervals of
+    ///   at most an hour, as "10m" has.
     /// - `Store.once` explains the other options. Attempts count within a
     ///   period, and there is no `retention`.
     #[pyo3(
