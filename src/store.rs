@@ -282,7 +282,7 @@ impl Store {
     /// `false` proves nothing: a bucket has many addresses, and other credentials may or may not
     /// lead to another tenant's bucket.
     pub fn has_same_records(&self, other: &Self) -> bool {
-        self.client.has_same_records(&other.client)
+        self.client.store.has_same_records(&other.client.store)
     }
 
     /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It

@@ -21,6 +21,7 @@ pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
 use crate::driver::{execute, list, sessions, telemetry};
 use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
+use crate::lease::holding::{Holding, Nesting, waits_for_itself};
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LockOptions};
 use crate::lease::primitive::{Primitive, ensure_supported_under_session};
 use crate::lease::state::LeaseState;
@@ -87,16 +88,6 @@ impl Client {
             driver,
             notices: Notices::new(variables),
         }
-    }
-
-    /// Whether a name certainly means the same record for both. A store without an identity, such
-    /// as one in memory, is only the same as its own clones.
-    pub(crate) fn has_same_records(&self, other: &Self) -> bool {
-        let (one, other) = (&self.store, &other.store);
-        Arc::ptr_eq(one, other)
-            || (one.identity.is_some()
-                && one.identity == other.identity
-                && one.prefix == other.prefix)
     }
 
     /// A target for an exclusive lease that has its own renewals, and is not fair.
@@ -335,9 +326,23 @@ impl LockTarget {
         self.client.record(self.kind, &self.name)
     }
 
+    /// How the calling code holds this lock, if that keeps this request waiting. It sends no request.
+    pub(crate) fn nesting(&self) -> Option<Nesting> {
+        Holding::nesting(&self.client.store, &self.name, self.kind, self.access.mode)
+    }
+
+    /// Refuses a wait that could never end, because the calling code holds this lock.
+    pub(crate) fn refuse_endless_wait(&self, wait: Wait) -> Result<()> {
+        if wait == Wait::Forever && self.nesting().is_some() {
+            return Err(waits_for_itself(&self.name));
+        }
+        Ok(())
+    }
+
     /// As [`acquire`](Self::acquire), for a primitive that stores no results. A busy lock is an
     /// error.
     pub(crate) async fn guard(&self, options: &LockOptions, wait: Wait) -> Result<LockGuard> {
+        self.refuse_endless_wait(wait)?;
         self.acquire(options, wait).await?.into_guard(&self.name)
     }
 

@@ -37,7 +37,7 @@ use crate::driver::timer::{NewTask, Timed, Timer};
 use crate::driver::update::{MAX_ATTEMPTS, RecordAccess, Updated};
 use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::lease::state::{LeaseState, LossReason};
+use crate::lease::state::{LeaseState, LossReason, Occupancy};
 use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, IdleMachine, NEVER, OpId, RecordMachine, Reply,
     Response, Snapshot, Update, Wait,
@@ -989,7 +989,8 @@ impl LockedRecord<'_> {
         if let Some(start) = held_since {
             state = state.held_since(start);
         }
-        let state = state.after_failed_attempts(failed_attempts);
+        let occupancy = Occupancy::new(&record.services().store, request.kind, request.access.mode);
+        let state = state.occupying(occupancy).after_failed_attempts(failed_attempts);
         let state = Arc::new(state.with_entry(entry, valid_from, renewals, previous));
         self.attachments.add_guard(op, Arc::clone(&state));
 

@@ -647,6 +647,10 @@ impl LockGuard {
             );
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
+        // Even a downgrade that fails may have let readers in.
+        if let Some(occupancy) = &self.state.occupancy {
+            occupancy.on_downgrade();
+        }
         self.execute(LeaseOp::Downgrade).await
     }
 

@@ -83,6 +83,9 @@ impl Lock {
     ///   if the name belongs to another primitive.
     /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has another
     ///   number of permits.
+    /// - [`Deadlock`](ErrorKind::Deadlock): the call is awaited within a [`with`](Self::with) or a
+    ///   `run` that holds this name, and could never end. A call with a time limit ends with `Busy`
+    ///   instead. A spawned task, a reader within a reader, and a request for permits may wait.
     ///
     /// # Cancel safety
     /// Cancel safe. If the future is dropped during a write, the write is completed in the

@@ -33,7 +33,7 @@ use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
-use crate::record::{Kind, PastHolder, key};
+use crate::record::{Kind, Notice, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::storage::is_transient;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -155,6 +155,8 @@ impl MultiLock {
         let options = LockOptions { local_handoff: false, ..self.options.clone() };
         let target = |name: &String| LockTarget { name: name.clone(), ..self.target.clone() };
         let targets: Vec<_> = self.names.iter().map(target).collect();
+        // We must not collect the earlier names first, and perhaps wait for them in vain.
+        targets.iter().try_for_each(|target| target.refuse_endless_wait(wait))?;
 
         let mut losses = FuturesUnordered::new();
         let mut width = 1;
@@ -169,7 +171,8 @@ impl MultiLock {
             let began = self.clock().now().boot;
             let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
             // A caller that nests the same locks in another order can still deadlock with us.
-            let holding = Holding::of_states(held.guards.values().map(|guard| &guard.state));
+            let states = held.guards.values().map(|guard| &guard.state);
+            let holding = Holding::of_states(states.take(Notice::MAX_HOLDS));
             let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
             let acquisitions = holding.scope(Box::pin(acquisitions));
             // After a loss this attempt cannot succeed, and waiting on would block others for

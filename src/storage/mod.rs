@@ -142,6 +142,13 @@ impl RecordStore {
         }
     }
 
+    /// Whether a name certainly means the same record in both. A store without an identity, such
+    /// as one in memory, is only the same as itself.
+    pub(crate) fn has_same_records(&self, other: &Self) -> bool {
+        let has_same_identity = self.identity.is_some() && self.identity == other.identity;
+        std::ptr::eq(self, other) || (has_same_identity && self.prefix == other.prefix)
+    }
+
     /// The client below the transport, for the tests of real buckets.
     #[cfg(feature = "__internals")]
     pub(crate) fn raw_client(&self) -> Arc<dyn object_store::ObjectStore> {

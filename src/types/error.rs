@@ -59,8 +59,8 @@ pub enum ErrorKind {
     /// do not wait, or wait for a limited time or for a period of a schedule, fail in this way.
     /// [`Error::holder`] says who was in the way.
     Busy,
-    /// The work of a [`Once`](crate::once::Once) has called the same key again, or a batch that has it as
-    /// an item, and would wait for itself forever.
+    /// Work that holds a lock or a key has asked for the same name again, and would wait for itself
+    /// forever.
     Deadlock,
     /// The work of a [`Once`](crate::once::Once) **is done** and will not run again, but its result could
     /// not be stored.

@@ -41,6 +41,7 @@ use crate::lease::state::breaks::{Breaks, BrokenEntry};
 use crate::lease::state::deadline::Deadline;
 use crate::lease::state::loss::LossReason;
 use crate::lease::state::members::{MemberState, Members, Tally};
+use crate::lease::state::occupancy::Occupancy;
 use crate::lease::state::overdue::Overdue;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::renewals::Renewals;
@@ -48,9 +49,10 @@ use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_limits::WorkLimits;
 use crate::lease::state::work_outcome::WorkOutcome;
-use crate::record::{Explanation, PendingBreak, SharedHistoryEntry};
+use crate::record::{Explanation, Kind, Mode, PendingBreak, SharedHistoryEntry};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
+use crate::storage::RecordStore;
 use crate::types::error::Error;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -73,6 +75,8 @@ pub(crate) struct LeaseState {
     previous: Option<SharedHistoryEntry>,
     /// How many attempts at work that runs once had gone wrong before this one.
     pub(crate) failed_attempts: u32,
+    /// `None` for a lease that has no entry of its own.
+    pub(crate) occupancy: Option<Occupancy>,
     basis: Basis,
     clock: Arc<dyn Clock>,
     inner: Watched<LeaseInner>,
@@ -168,6 +172,7 @@ impl LeaseState {
             entry: id,
             previous: None,
             failed_attempts: 0,
+            occupancy: None,
             basis: Basis::OwnRenewals,
             clock,
             inner: Watched::new(inner),
@@ -227,6 +232,11 @@ impl LeaseState {
     /// Notes how many attempts at work that runs once had gone wrong before this one.
     pub(crate) fn after_failed_attempts(self, failed_attempts: u32) -> Self {
         Self { failed_attempts, ..self }
+    }
+
+    /// Notes where and how the lease holds its lock.
+    pub(crate) fn occupying(self, occupancy: Occupancy) -> Self {
+        Self { occupancy: Some(occupancy), ..self }
     }
 
     /// Dates the hold from `start`, and not from when this state was made. The maximum hold is
@@ -1013,6 +1023,14 @@ impl LeaseState {
             members.lock().add(member);
         }
         self.refresh();
+    }
+
+    /// Whether a request for the same name in `store` has to wait until this lease has ended.
+    pub(crate) fn keeps_waiting(&self, store: &RecordStore, kind: Kind, mode: Mode) -> bool {
+        if let Some(members) = self.members() {
+            return members.lock().live().iter().any(|it| it.keeps_waiting(store, kind, mode));
+        }
+        self.occupancy.as_ref().is_some_and(|it| it.keeps_waiting(store, kind, mode))
     }
 
     /// Appends the ids under which records know this lease, its session, and the members that were

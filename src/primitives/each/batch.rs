@@ -152,7 +152,7 @@ impl Batch {
     /// # Errors
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
     /// You can call it again afterwards. An unreadable record is only a [`Failure`] of its item.
-    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within the work of one of its items.
+    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within work that holds one of its items.
     ///
     /// # Cancel safety
     /// Cancel safe: no item gets lost. But a check of all items, which takes a read for each, starts
@@ -290,7 +290,9 @@ impl Batch {
     /// Whether a busy item only becomes free after this worker has ended.
     fn would_wait_for_itself(&self, info: &LockInfo) -> bool {
         let client = &self.settings.client;
-        info.holders.iter().any(|holder| client.is_held_by_caller(&info.name, holder.token))
+        // After a hand-off, the record shows another token than the caller has.
+        client.target(Kind::Once, &info.name).nesting().is_some()
+            || info.holders.iter().any(|holder| client.is_held_by_caller(&info.name, holder.token))
     }
 
     /// Starts the item without waiting, unless it is given up.

@@ -10,13 +10,13 @@
 mod attempts;
 mod bytes;
 mod missing;
-mod nesting;
 #[cfg(feature = "schedule")]
 mod periods;
 mod run;
 mod success;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ pub use crate::admin::forget::{Forget, Forgotten};
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
+use crate::lease::holding::{Holding, Nesting, waits_for_itself};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
 use crate::machine::{Snapshot, Wait};
@@ -535,7 +536,8 @@ impl Once {
     /// - [`InvalidName`](ErrorKind::InvalidName): the key seems to be made from a missing value, as
     ///   in `pay/None`. See [`trust_key`](Self::trust_key).
     /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of
-    ///   this key. A task that the work has spawned is not recognised, and waits.
+    ///   this key, or would wait forever for a lock with this name that is held around it. A task
+    ///   that the work has spawned is not recognised, and waits.
     /// - Others as [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
     ///
     /// # Cancel safety
@@ -785,14 +787,11 @@ impl Once {
             check_key(self.key(), &[])?;
         }
 
-        if nesting::is_inside_run(&self.target) {
-            let message = format!(
-                "the work of {:?} calls that key again, and would wait for itself",
-                self.key()
-            );
-            return Err(Error::new(ErrorKind::Deadlock, message)
-                .with_hint("give the inner work a key of its own"));
+        // Work cannot get its own result, so "busy" would only invite it to try again.
+        if self.target.nesting() == Some(Nesting::InWorkOfOnce) {
+            return Err(waits_for_itself(self.key()));
         }
+        self.target.refuse_endless_wait(wait)?;
 
         #[cfg(feature = "schedule")]
         if let Some(schedule) = &self.schedule {
@@ -957,7 +956,8 @@ impl Once {
         // `returned`, because its success can often still be recorded.
         let mut returned = None;
         let working = async { returned = Some(work(run.guard()).await) };
-        let lease_outcome = run.guard().run(nesting::inside_run(&self.target, working)).await;
+        let holding = Holding::of_work_of_once(&run.guard().state);
+        let lease_outcome = run.guard().run(holding.scope(pin!(working))).await;
 
         match (returned, lease_outcome) {
             (Some(Ok(value)), _) => match run.finish(&value).await {

@@ -36,6 +36,7 @@ use futures::future::join_all;
 use crate::driver::client::Client;
 use crate::driver::waiting_methods;
 use crate::lease::guard::LockGuard;
+use crate::lease::holding::waits_for_itself;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
@@ -212,10 +213,21 @@ impl QuorumLock {
         let config = self.options.check()?;
         self.check_name()?;
 
+        if wait == Wait::Forever && self.is_blocked_by_caller() {
+            return Err(waits_for_itself(&self.name));
+        }
+
         let members = Arc::clone(&self.quorum.members);
         let context =
             QuorumContext::new(self.name.clone(), members, self.quorum.majority(), config);
         acquire::acquire(context, wait).await
+    }
+
+    /// Whether the calling code holds the lock in so many stores that the others are no majority.
+    fn is_blocked_by_caller(&self) -> bool {
+        let targets =
+            self.quorum.members.iter().map(|member| member.target(Kind::Lock, &self.name));
+        targets.filter(|target| target.nesting().is_none()).count() < self.quorum.majority()
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {

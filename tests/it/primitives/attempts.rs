@@ -7,7 +7,7 @@ use leaselock::inspect::{EndReason, LockState};
 use leaselock::once::{Forget, Once, Outcome, Run, Start};
 use leaselock::{Break, ErrorKind, LockOptions, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 
 use crate::primitives::once::start_run;
 
@@ -304,4 +304,24 @@ async fn last_failure_and_last_success_outlive_many_other_holds() {
     let info = lock.inspect().await.expect("reads");
     assert_eq!(info.last_success().expect("is kept").token, succeeded);
     assert_eq!((info.state, info.attempts, info.history.len()), (LockState::Free, 0, 16));
+}
+
+#[tokio::test]
+async fn grant_that_nobody_has_received_is_no_attempt() {
+    let world = World::new();
+    let (once, observer) = (world.once().await.max_attempts(1), world.once().await);
+    let state = async || world.clock.passing(observer.inspect()).await.expect("reads").state;
+    let running = world.start(&observer).await;
+
+    // The call waits for the key. The library then acquires it, but nobody polls the call again.
+    let mut call = Box::pin(once.run(async |_| Err::<(), _>("must not begin")));
+    for _ in 0..10 {
+        assert!(futures::poll!(&mut call).is_pending());
+        run_ready_tasks().await;
+    }
+    running.release_unused().await.expect("releases");
+    world.clock.passing(async { while state().await != LockState::Held {} }).await;
+    drop(call);
+
+    assert_eq!(world.start(&once).await.attempt(), 1);
 }

@@ -20,6 +20,7 @@ mod latch;
 mod lease_store;
 mod listing;
 mod lock_all;
+mod nesting;
 pub(crate) mod once;
 mod one_process;
 mod options;
