@@ -390,11 +390,12 @@ fn unknown_numbers_keep_their_last_digit() {
         if !number.is_finite() {
             continue;
         }
-        let text = with("/payload", &format!("{number:e}"));
+        let text = HELD.replacen('{', &format!("{{\"later\": {number:e},"), 1);
         let written = decode(&text).expect("is a record").encode().expect("is small");
         let written = String::from_utf8(written).expect("is text");
-        let (_, rest) = written.split_once("\"payload\":").expect("has a payload");
-        let written: f64 = rest.split(',').next().expect("ends").parse().expect("is a number");
+        let (_, rest) = written.split_once("\"later\":").expect("keeps the field");
+        let written: f64 =
+            rest.split([',', '}']).next().expect("ends").parse().expect("is a number");
         assert_eq!(written.to_bits(), number.to_bits(), "{number:e}");
     }
 }
