@@ -13,7 +13,7 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
-from ._leaselock import Acquirer, Caller
+from ._leaselock import Acquirer, Caller, Run
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -68,6 +68,14 @@ async def await_turn(waiter: _leaselock.Lock | _leaselock.NativeOnce, call: _lea
         await _wait_until(deadline, call.ended())
         await _wait_until(deadline, waiter._flush())
         raise
+
+
+async def await_start(once: _leaselock.NativeOnce, call: _leaselock.Call) -> Any:
+    """Await the answer of `Once.start`. A run counts as an attempt only if it reaches the task."""
+    started = await await_turn(once, call)
+    if started.__class__ is Run:
+        started._has_begun = True
+    return started
 
 
 async def _wait_until(deadline: float, call: _leaselock.Call) -> None:
@@ -310,6 +318,7 @@ async def lead_async(
         if guard is None:
             return None
         try:
+            guard._enter_block()
             result = await run_async(guard, work(guard))
         except BaseException as error:
             guard._note_exception(error)
@@ -336,12 +345,17 @@ async def _campaign(election: _leaselock.Election, stop: asyncio.Event | None) -
 
     if stop and stop.is_set():
         return None
-    acquisition = await_acquisition(election, election._acquire(timeout=-1), Acquirer.current())
-    if not stop:
-        guard: _leaselock.Guard = await acquisition
+    caller = Acquirer.current()
+
+    async def acquire() -> _leaselock.Guard:
+        caller.adopt_current_task()
+        guard: _leaselock.Guard = await await_acquisition(election, election._acquire(timeout=-1), caller)
         return guard
 
-    campaign = asyncio.ensure_future(acquisition)
+    if not stop:
+        return await acquire()
+
+    campaign = asyncio.ensure_future(acquire())
     stopped = asyncio.ensure_future(stop.wait())
     try:
         try:

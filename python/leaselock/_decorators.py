@@ -68,15 +68,16 @@ class Decorated:
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
-    def call(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Any:
-        """Call the function with the caller's arguments, and with `guard` if it takes one."""
+    def bind(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Callable[[], Any]:
+        """The function with the caller's arguments, and with `guard` if it takes one."""
+        import functools
         import inspect
 
         if not self._wants_guard:
-            return self._work(*arguments, **named)
+            return functools.partial(self._work, *arguments, **named)
         # `guard` can stand anywhere among the parameters, so we place all arguments by name.
         bound = inspect.BoundArguments(self._signature, {**self.values(arguments, named), "guard": guard})
-        return self._work(*bound.args, **bound.kwargs)
+        return functools.partial(self._work, *bound.args, **bound.kwargs)
 
     def wrap(self, wrapper: Any) -> Any:
         """Give `wrapper` the function's name, docstring and signature, without `guard`."""
@@ -143,11 +144,11 @@ def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any
 
     def under_lock(*arguments: Any, **named: Any) -> Any:
         with lock_for(arguments, named) as guard:
-            return refuse_unfinished(decorated.call(guard, arguments, named))
+            return refuse_unfinished(decorated.bind(guard, arguments, named)())
 
     async def under_lock_async(*arguments: Any, **named: Any) -> Any:
         async with lock_for(arguments, named) as guard:
-            return await guard.run_async(decorated.call(guard, arguments, named))
+            return await guard.run_async(decorated.bind(guard, arguments, named)())
 
     wrapper: Callable[..., Any] = decorated.wrap(under_lock_async if decorated.is_async else under_lock)
     return wrapper

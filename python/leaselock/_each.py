@@ -59,7 +59,7 @@ class Each(NativeEach):
         Raises:
         - `ItemsFailed`: some items were given up, and all others are done.
         - `InvalidName`: an item is empty or None. Nothing has run.
-        - `Deadlock`: the call comes from the work of one of its own items.
+        - `Deadlock`: the call comes from work that holds one of its items.
         - `Unavailable`, `Unconfirmed`: the store has failed for too long.
           Repeat the call to go on.
         """
@@ -80,7 +80,9 @@ class Each(NativeEach):
                     once = ItemOnce(self._store, run.key)
                     entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (once, run, Caller.current())))
                     try:
-                        once._consumed(worker.call(run))
+                        call = worker.prepare(run)
+                        run._has_begun = True
+                        once._consumed(call())
                     finally:
                         ENCLOSING_RUNS.reset(entered)
                     run.finish(None)
@@ -103,7 +105,7 @@ class Each(NativeEach):
 
             once = ItemOnce(self._store, claimed.key)
             try:
-                await once._work_async(claimed, worker.call)
+                await once._work_async(claimed, worker.prepare)
             except Exception as error:
                 if not worker.goes_on_after(error, once):
                     raise
@@ -148,9 +150,12 @@ class Worker:
         else:
             self._decorated.values((None,), {})  # Raises `TypeError` unless it takes one item.
 
-    def call(self, run: Run) -> Any:
+    def prepare(self, run: Run) -> Callable[[], Any]:
+        """The work with the item of `run` as its argument."""
+        import functools
+
         item = self._item_of(run.key)
-        return self._decorated.call(run, (item,), {}) if self._decorated else self._work(item)
+        return self._decorated.bind(run, (item,), {}) if self._decorated else functools.partial(self._work, item)
 
     def goes_on_after(self, error: Exception, once: ItemOnce) -> bool:
         """Take note of an error, and say whether it concerns only this item."""

@@ -56,10 +56,15 @@ def forms_of_call(begin: Callable[..., native.Call]) -> Forms:
 
 
 def forms_of_start(begin: Callable[..., native.Call]) -> Forms:
-    blocking, _ = forms_of_call(begin)
+    def blocking(self: native.NativeOnce, *arguments: Any, **options: Any) -> Any:
+        started = begin(self, *arguments, **options).wait()
+        # We call no function here, so that no cancellation can come before the program has the run.
+        if started.__class__ is native.Run:
+            started._has_begun = True
+        return started
 
     def coroutine(self: native.NativeOnce, *arguments: Any, **options: Any) -> Any:
-        return _asyncio.await_turn(self, begin(self, *arguments, **options))
+        return _asyncio.await_start(self, begin(self, *arguments, **options))
 
     return blocking, coroutine
 
@@ -114,6 +119,8 @@ for name in ACQUISITIONS.split():
 add_two_forms(native.NativeOnce, "start", forms_of_start)
 # `async with` and `lead_async` need the native method, because they await its `Call` themselves.
 native.Lock._acquire = vars(native.Lock.acquire)["__wrapped__"]  # type: ignore[method-assign]
+# So does `Once.run`, whose attempt begins only when it calls the work.
+native.NativeOnce._start = vars(native.NativeOnce.start)["__wrapped__"]  # type: ignore[method-assign]
 
 # These methods have no native counterpart.
 for kind, name, method in [

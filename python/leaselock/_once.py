@@ -1,18 +1,21 @@
 """The class `Once`: work that runs once for each key.
 
 The native base class talks to the store. Its `start` returns either the recorded result, or a `Run`
-that holds the lease of the key. This module calls the program's work in between, by two rules:
+that holds the lease of the key. This module calls the program's work in between, by three rules:
 
 - Work that has returned is recorded as done, even if the caller is cancelled at that moment.
   Otherwise the next caller would, for example, charge a card again.
 - Work that has raised, or may not have finished, is not recorded, and its caller gets an exception.
   Its run ends at once, so that the next caller need not wait for the lease to expire.
+- Only work that was called is an attempt. So we prepare the call first, and then set `_has_begun`
+  of the run, with no point in between at which Python could raise a cancellation.
 """
 
 from __future__ import annotations
 
 from contextvars import ContextVar
 
+from ._annotations import refuse_unstorable
 from ._decorators import Decorated
 from ._leaselock import Caller, NativeOnce, refuse_missing_value
 from ._names import check_key
@@ -90,7 +93,8 @@ class Once(NativeOnce):
         The result is stored as JSON of at most 64 KiB, and must survive the
         conversion to JSON and back unchanged. A `Decimal`, for example, does
         not survive it. For such a result, pass `encode` and `decode` to
-        `Store.once`.
+        `Store.once`. Without them, `work` is refused with `TypeError` before it
+        runs if its annotation shows such a result.
 
         If this process dies after the work but before its success is recorded,
         the next caller runs the work again. So if the work is a payment, for
@@ -109,13 +113,18 @@ class Once(NativeOnce):
           success within `record_timeout`. Call this key again through the same
           `Store`, which records the result and returns it without running the
           work. Until then, another process may run it.
-        - `Deadlock`: `work` itself has called `run` with the same key.
+        - `Deadlock`: the call comes from the work of the same key, or would wait
+          forever for a lock with that name which is held around it.
 
         If `run` raises one of these exceptions after `work` has returned, you
         can still get the return value. The exception's `has_result` is then
         True, and its `result` is the value that `work` returned.
         """
-        return self._for_call(self.key, arguments, named)._run(lambda _: work(*arguments, **named))
+        import functools
+
+        self._check_result_type(work)
+        call = functools.partial(work, *arguments, **named)
+        return self._for_call(self.key, arguments, named)._run(lambda _: call)
 
     async def run_async(
         self, work: Callable[..., Coroutine[Any, Any, T]], /, *arguments: Any, **named: Any
@@ -131,7 +140,11 @@ class Once(NativeOnce):
         `asyncio.to_thread`, so a retry can run beside that thread. For blocking
         work, write `await asyncio.to_thread(once.run, work)` instead.
         """
-        return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
+        import functools
+
+        self._check_result_type(work)
+        call = functools.partial(work, *arguments, **named)
+        return await self._for_call(self.key, arguments, named)._run_async(lambda _: call)
 
     if TYPE_CHECKING:
 
@@ -160,6 +173,7 @@ class Once(NativeOnce):
         import warnings
 
         decorated = Decorated(work)
+        self._check_result_type(work)
         template = decorated.template(self.key)
         fingerprint = self._options.get("fingerprint")
         # A fixed value would be the same for every call, and so could never tell two apart.
@@ -178,16 +192,18 @@ class Once(NativeOnce):
         check = None if self._options.get("trust_key") else refuse_missing_value
 
         def once_for(arguments: Any, named: Any) -> Once:
+            # The annotation may name a class that did not exist yet when the function was decorated.
+            self._check_result_type(work)
             key = template.fill(decorated.values(arguments, named), check)
             filled = self._for_call(key, *decorated.with_defaults(arguments, named))
             filled._is_filled_in = True
             return filled
 
         def once(*arguments: Any, **named: Any) -> Any:
-            return once_for(arguments, named)._run(lambda run: decorated.call(run, arguments, named))
+            return once_for(arguments, named)._run(lambda run: decorated.bind(run, arguments, named))
 
         async def once_async(*arguments: Any, **named: Any) -> Any:
-            return await once_for(arguments, named)._run_async(lambda run: decorated.call(run, arguments, named))
+            return await once_for(arguments, named)._run_async(lambda run: decorated.bind(run, arguments, named))
 
         wrapper: Callable[..., T] = decorated.wrap(once_async if decorated.is_async else once)
         return wrapper
@@ -208,6 +224,10 @@ class Once(NativeOnce):
         if not self._is_filled_in:
             check_key(self.key)
 
+    def _check_result_type(self, work: Callable[..., Any]) -> None:
+        if self._options.get("encode") is None:
+            refuse_unstorable(work)
+
     def _check_for_self_wait(self) -> None:
         """Raise `Deadlock`, or warn, if the call comes from the work of this same key."""
         import warnings
@@ -219,7 +239,7 @@ class Once(NativeOnce):
             if worker == Caller.current():
                 raise Deadlock(
                     f"the work of {self.key!r} calls that key again, and would wait for itself: "
-                    "give the inner work a key of its own"
+                    "remove one of the two, or give the inner one another name"
                 )
 
             # The work has started this task or thread. We cannot know whether it also waits for it.
@@ -230,13 +250,13 @@ class Once(NativeOnce):
         """With `encode`, a lazy iterator is meant as the result, and running it is part of the work."""
         return result if self._options.get("encode") is None else run_to_end(result)
 
-    def _run(self, work: Callable[[Run], T]) -> T:
+    def _run(self, prepare: Callable[[Run], Callable[[], T]]) -> T:
         self._check_for_self_wait()
 
         # Between `start` and the `with` block we call no function, not even `isinstance`. Python
         # raises the exception that cancels a thread after a call, and its traceback would keep the
         # run alive with nobody to end it.
-        started: Any = self.start()
+        started: Any = self._start().wait()
         if started.__class__ is EarlierSuccess:
             recorded: T = started["result"]
             return recorded
@@ -244,22 +264,26 @@ class Once(NativeOnce):
         with started as run:
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
             try:
-                result: T = refuse_pending(self._consumed(work(run)))
+                work = prepare(run)
+                run._has_begun = True
+                result: T = refuse_pending(self._consumed(work()))
             finally:
                 ENCLOSING_RUNS.reset(entered)
             run.finish(result)
         return result
 
-    async def _run_async(self, work: Callable[[Run], Awaitable[T]]) -> T:
+    async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
+        from ._asyncio import await_turn
+
         self._check_for_self_wait()
-        started = await self.start_async()
+        started = await await_turn(self, self._start())
         if isinstance(started, dict):
             recorded: T = started["result"]
             return recorded
-        return await self._work_async(started, work)
+        return await self._work_async(started, prepare)
 
-    async def _work_async(self, run: Run, work: Callable[[Run], Awaitable[T]]) -> T:
-        """Await `work` under `run`, and end that in any case."""
+    async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
+        """Await the work that `prepare` returns under `run`, and end that in any case."""
         from ._asyncio import Cancellation, run_under
 
         # The result goes here, and is not returned, because `run_async` can raise after the work
@@ -270,9 +294,9 @@ class Once(NativeOnce):
         async def working() -> None:
             # This is a task of its own, so the variable ends with it.
             ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
-            results.append(
-                await finished_result(work(run), cancellation, self._consumed)
-            )
+            work = prepare(run)
+            run._has_begun = True
+            results.append(await finished_result(work(), cancellation, self._consumed))
 
         try:
             await run_under(run, working(), cancellation)

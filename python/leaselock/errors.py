@@ -97,7 +97,7 @@ class ItemsFailed(LeaselockError):
 
 
 class Deadlock(LeaselockError, RuntimeError):
-    """The work of a `Once` has called a `Once` with the same key.
+    """Code that holds a lock or a key has asked for the same name again.
 
     The inner call would wait forever for the outer one to finish.
     """

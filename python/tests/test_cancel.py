@@ -9,6 +9,7 @@ import inspect
 import itertools
 import sys
 import threading
+import time
 
 import pytest
 
@@ -24,6 +25,10 @@ MAX_POINTS = 1000
 
 class Cancelled(Exception):
     pass
+
+
+class Interrupted(BaseException):
+    """Like `KeyboardInterrupt`, which `each` does not take for the failure of an item."""
 
 
 def cancel(thread):
@@ -111,8 +116,8 @@ def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
     store.once("once", timeout=PATIENCE).start().abandon()
 
 
-def run_cancelled_at(point, work):
-    """Runs `work`, and raises `Cancelled` at one of the points at which Python delivers exceptions of other threads.
+def run_cancelled_at(point, work, kind=Cancelled):
+    """Runs `work`, and raises `kind` at one of the points at which Python delivers exceptions of other threads.
 
     These are the start of a Python function and the return of a native one. Returns the exception, or None if
     `work` has fewer points.
@@ -124,7 +129,7 @@ def run_cancelled_at(point, work):
         # The frame of `work` stands for the program, which has to protect its own statements.
         is_point = event in ("call", "c_return") and frame.f_code.co_filename != __file__
         if is_point and next(points) == point:
-            injected.append(Cancelled())
+            injected.append(kind())
             raise injected[0]
 
     # Python ignores exceptions in finalisers, which the collector could run at any point.
@@ -133,7 +138,7 @@ def run_cancelled_at(point, work):
     try:
         # What a cancelled call leaves in context variables would give the next one more points.
         contextvars.copy_context().run(work)
-    except Cancelled as error:
+    except kind as error:
         return error
     except leaselock.ResultMissing as error:
         # `once` cannot tell it from the exception of an encoder. It records the success, and passes it on as the cause.
@@ -206,6 +211,81 @@ def test_exception_at_any_point_of_once_leaves_no_run():
     assert point > 0 and error is None, "not every point was tried"
 
 
+@pytest.mark.parametrize("form", ["run", "decorator", "each", "start"])
+def test_exception_before_the_work_is_no_attempt(form):
+    store = leaselock.open("memory:///")
+    begun = set()
+
+    def call(prefix):
+        once = store.once(f"{prefix}/x", ttl=LONG)
+
+        def work(item=None, guard=None):
+            begun.add(prefix)
+
+        if form == "run":
+            once.run(work)
+        elif form == "decorator":
+            once(lambda guard: work())()
+        elif form == "each":
+            store.each(prefix, ttl=LONG).run(["x"], work)
+        else:
+            run = once.start()
+            sys.setprofile(None)
+            work()
+            run.finish(None)
+
+    call("first")
+    unused = 0
+    for point in range(MAX_POINTS):
+        prefix = f"point/{point}"
+        # Its traceback stays alive, and must not keep the run.
+        error = run_cancelled_at(point, lambda: call(prefix), Interrupted)
+        if prefix in begun:
+            break
+        assert error
+        with store.once(f"{prefix}/x", max_attempts=1, timeout=PATIENCE).start() as run:
+            assert run.previous is None, f"point {point}"
+            run.finish(None)
+        unused += store.once(f"{prefix}/x").inspect()["history"][0]["ended"] == "abandoned"
+    assert unused > 0 and prefix in begun, "not every point between the grant and the work was tried"
+
+
+@pytest.mark.parametrize("form", ["run", "each", "start"])
+@pytest.mark.parametrize("steps", range(4))
+def test_task_that_is_cancelled_after_its_grant_has_made_no_attempt(store, form, steps):
+    """The grant is on its way to the task, and gets `steps` rounds of the event loop closer."""
+    once = store.once("job/x", max_attempts=1, timeout=PATIENCE)
+    begun = []
+
+    async def work(item=None):
+        begun.append(True)
+
+    async def start():
+        run = await once.start_async()
+        begun.append(True)
+        await run.finish_async(None)
+
+    calls = {"run": lambda: once.run_async(work), "each": lambda: store.each("job").run_async(["x"], work), "start": start}
+
+    async def main():
+        task = asyncio.ensure_future(calls[form]())
+        await asyncio.sleep(0)
+        eventually("the store has granted the key", lambda: once.inspect()["state"] == "held")
+        time.sleep(0.1)  # It only makes it likelier that the grant has reached the event loop.
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        # As at the end of `asyncio.run`, the task of the work is cancelled too.
+        for other in asyncio.all_tasks() - {asyncio.current_task()}:
+            other.cancel()
+        await asyncio.wait({task})
+
+    asyncio.run(main())
+    assert steps > 0 or not begun
+    if not begun:
+        assert once.run(lambda: 7) == 7
+        assert [hold["ended"] for hold in once.inspect()["history"]] == ["abandoned", "finished"]
+
+
 def test_exception_while_a_time_is_converted_is_raised(store):
     class Time:
         def __float__(self):
@@ -215,6 +295,6 @@ def test_exception_while_a_time_is_converted_is_raised(store):
         def total_seconds(self):
             raise Cancelled
 
-    for time in [Time(), Delta()]:
+    for timeout in [Time(), Delta()]:
         with pytest.raises(Cancelled):
-            store.lock("x").acquire(timeout=time)
+            store.lock("x").acquire(timeout=timeout)

@@ -91,9 +91,11 @@ def test_each_greenlet_releases_its_own_guard(run):
 
 def test_interrupted_wait_leaves_no_lock(run):
     run("""
-        with store.lock("x"), Timeout(0.1, False):
+        held = store.lock("x").acquire()
+        with Timeout(0.1, False):
             store.lock("x").acquire()
             sys.exit("two holders")
+        held.release()
         store.lock("x").acquire().release()
     """)
 

@@ -291,3 +291,15 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
         # Each repetition needs an earlier run that was stopped, or whose key another caller has taken over.
         causes = [run for run in record["history"] if run["ended"] in ("interrupted", "expired")]
         assert provider.requests[user] <= 1 + len(causes), record
+
+
+def test_model_without_an_encoder_is_refused_before_the_payment(store):
+    import pydantic
+
+    class Receipt(pydantic.BaseModel):
+        id: int
+
+    with pytest.raises(TypeError, match="pass encode and decode"):
+
+        @store.once("pay/{order}")
+        async def pay(order: int) -> Receipt: ...

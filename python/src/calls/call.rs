@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{self, BoxFuture, FutureExt};
+use leaselock::waits::Holding;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -20,6 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::calls::wait::{self, Waited};
 use crate::convert::errors;
+use crate::interpreter::caller::Caller;
 use crate::interpreter::{gil, threads};
 
 /// The output of a future, together with the function that converts it for Python.
@@ -38,6 +40,8 @@ pub(super) fn reply<T: Send + 'static, R: for<'py> IntoPyObject<'py>>(
 pub(crate) struct Call {
     /// `None` while somebody runs the call, and afterwards.
     work: Mutex<Option<BoxFuture<'static, Reply>>>,
+    /// Who has made the call, and what that caller holds. `None` once the call has begun.
+    holder: Mutex<Option<(Caller, Holding)>>,
     /// Set by `start`. It closes when the work has been dropped, or its result has been passed to
     /// the event loop.
     ended: Mutex<Option<oneshot::Receiver<()>>>,
@@ -58,7 +62,12 @@ impl Call {
         convert: impl FnOnce(Python<'_>, T) -> PyResult<R> + Send + 'static,
     ) -> Self {
         let work = work.map(|output| reply(output, convert)).boxed();
-        Self { work: Mutex::new(Some(work)), ended: Mutex::default() }
+        Self { work: Mutex::new(Some(work)), holder: Mutex::default(), ended: Mutex::default() }
+    }
+
+    /// Tells the library which locks `caller` holds while this call waits.
+    pub(crate) fn made_by(self, caller: Caller, holding: Holding) -> Self {
+        Self { holder: Mutex::new(Some((caller, holding))), ..self }
     }
 
     /// A call that raises the error of `work`, or returns `None`.
@@ -84,7 +93,7 @@ impl Call {
     /// # Errors
     /// The exception that interrupts the wait. It cancels the call.
     pub(crate) fn run_for(&self, py: Python<'_>, timeout: Duration) -> PyResult<bool> {
-        match wait::wait_at_most(py, self.take_work()?, timeout)? {
+        match wait::wait_at_most(py, self.take_work(None)?, timeout)? {
             Waited::Finished(reply) => {
                 *self.lock() = Some(future::ready(reply).boxed());
                 Ok(true)
@@ -103,9 +112,18 @@ impl Call {
         drop(work);
     }
 
-    fn take_work(&self) -> PyResult<BoxFuture<'static, Reply>> {
+    /// Begins the call. `task` is the one that awaits it, unless its caller blocks.
+    fn take_work(&self, task: Option<Caller>) -> PyResult<BoxFuture<'static, Reply>> {
         let work = self.lock().take();
-        work.ok_or_else(|| PyRuntimeError::new_err("this call has already begun"))
+        let work = work.ok_or_else(|| PyRuntimeError::new_err("this call has already begun"))?;
+
+        let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some((caller, mut holding)) = holder else { return Ok(work) };
+        // In `create_task(lock.acquire_async())`, the caller may go on and release its locks.
+        if task.is_some_and(|task| !caller.encloses(task)) {
+            holding = holding.uncertain();
+        }
+        Ok(holding.scope(work).boxed())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<BoxFuture<'static, Reply>>> {
@@ -117,7 +135,7 @@ impl Call {
 impl Call {
     /// Waits on the calling thread. Ctrl-C interrupts it.
     pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let reply = wait::wait(py, self.take_work()?)?;
+        let reply = wait::wait(py, self.take_work(None)?)?;
         reply(py)
     }
 
@@ -129,7 +147,7 @@ impl Call {
 
         // asyncio runs this callback also when the future is cancelled. Without it, a cancelled
         // acquisition would go on waiting, and take the lock for nobody.
-        let (work, abort_handle) = future::abortable(self.take_work()?);
+        let (work, abort_handle) = future::abortable(self.take_work(Some(Caller::current(py)?))?);
         let abort = PyCFunction::new_closure(py, None, None, move |_, _| abort_handle.abort())?;
         python_future.call_method1("add_done_callback", (abort,))?;
 

@@ -5,17 +5,18 @@
 
 use std::sync::Arc;
 
-use leaselock::each::{Batch, Claim, Report};
+use leaselock::each::{Batch, Report};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
-use crate::classes::leased::holding_of_caller;
-use crate::classes::run::Run;
+use crate::classes::leased::holding_at;
+use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
 use crate::convert::{errors, values};
+use crate::interpreter::caller::Place;
 use crate::interpreter::forks::ForkLocal;
 use crate::state::shared_store::SharedStore;
 
@@ -44,7 +45,7 @@ pub(crate) struct NativeBatch {
 
 /// What a worker does next.
 enum Next {
-    Run(Claim),
+    Run { key: String, run: UndeliveredRun },
     End(Report),
 }
 
@@ -97,19 +98,21 @@ impl NativeBatch {
         let work = async move {
             let mut batch = batch.lock().await;
             Ok(match batch.next().await? {
-                Some(claim) => Next::Run(claim),
+                Some(claim) => Next::Run { key: claim.key, run: UndeliveredRun::new(claim.run) },
                 None => Next::End(batch.report()),
             })
         };
 
-        // This lets the library notice a batch within the work of one of its own items.
-        let work = holding_of_caller(py, &[])?.scope(Box::pin(work));
+        // This lets the library notice a batch within work that holds one of its items.
+        let place = Place::current(py)?;
+        let holding = holding_at(py, place, &[])?;
 
         let options = self.options.clone();
         let store = Arc::clone(&self.store);
-        Ok(Call::new(work, move |py, next| match next {
-            Next::Run(claim) => Run::new(py, claim.key, options, store, claim.run)?.into_py_any(py),
+        let call = Call::new(work, move |py, next| match next {
+            Next::Run { key, run } => Run::new(py, key, options, store, run)?.into_py_any(py),
             Next::End(report) => values::to_python(py, report),
-        }))
+        });
+        Ok(call.made_by(place.caller, holding))
     }
 }

@@ -137,8 +137,10 @@ impl GuardRegistry {
     }
 
     /// Notes that the caller begins an acquisition. It counts as failed until its guard is inserted.
-    pub(super) fn note_attempt(&self, py: Python<'_>) -> PyResult<()> {
+    /// Returns the place of the caller.
+    pub(super) fn note_attempt(&self, py: Python<'_>) -> PyResult<Place> {
         let acquirer = Acquirer::current(py)?;
+        let place = acquirer.place;
         let mut attempts = self.lock_attempts();
         // Sweeping only a full map keeps the average cost constant.
         if attempts.len() == attempts.capacity() {
@@ -146,8 +148,8 @@ impl GuardRegistry {
             let remaining = attempts.len();
             attempts.reserve(remaining);
         }
-        attempts.insert(acquirer.place.caller, acquirer);
-        Ok(())
+        attempts.insert(place.caller, acquirer);
+        Ok(place)
     }
 
     /// Forgets `guard`. The caller still has a reference, so it is not dropped under the mutex.

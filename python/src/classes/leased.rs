@@ -16,7 +16,7 @@ use pyo3::types::PyTuple;
 
 use crate::calls::call::Call;
 use crate::convert::errors;
-use crate::interpreter::caller::Caller;
+use crate::interpreter::caller::{Caller, Place};
 use crate::interpreter::greenlets::get_if_imported;
 use crate::interpreter::{gil, threads};
 use crate::state::held_locks;
@@ -39,14 +39,14 @@ impl Leased {
     }
 }
 
-/// What the calling thread or task holds while it waits for the `wanted` locks: other locks, and the
-/// keys of `once` whose work it is doing. `Store.waits` needs that to name a deadlock.
+/// What the caller at `place` holds while it waits for the `wanted` locks: other locks, and the keys
+/// of `once` whose work it is doing. The library needs that to name a deadlock, and to refuse a wait
+/// of the caller for itself.
 ///
 /// # Errors
 /// As [`Caller::current`].
-pub(super) fn holding_of_caller(py: Python<'_>, wanted: &[String]) -> PyResult<Holding> {
-    let caller = Caller::current(py)?;
-    let mut holding = held_locks::holding_of(caller, wanted);
+pub(super) fn holding_at(py: Python<'_>, place: Place, wanted: &[String]) -> PyResult<Holding> {
+    let mut holding = held_locks::holding_of(place.caller, &place.generators_around(py)?, wanted);
 
     let Some(runs) = get_if_imported(py, "leaselock._once", "ENCLOSING_RUNS")? else {
         return Ok(holding);
@@ -56,7 +56,7 @@ pub(super) fn holding_of_caller(py: Python<'_>, wanted: &[String]) -> PyResult<H
         let run = enclosing.get_item(1)?.cast_into::<Leased>()?;
         let worker = *enclosing.get_item(2)?.cast_into::<Caller>()?.get();
         // A task that the work has started inherits the variable, but the work may not wait for it.
-        holding = run.get().lease.add_to(holding, worker.encloses(caller));
+        holding = run.get().lease.add_to(holding, worker.encloses(place.caller));
     }
     Ok(holding)
 }
@@ -136,7 +136,7 @@ impl Leased {
         Ok(slf)
     }
 
-    /// Notes that a `with` block begins. Only a guard needs to know.
+    /// Notes that a `with` block begins. Only a guard and a run need to know.
     fn _enter_block(&self) {}
 
     /// Gives the lease up, and waits for that.

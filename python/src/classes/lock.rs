@@ -26,7 +26,7 @@ use crate::calls::call::Call;
 use crate::classes::declarations::{quorum_method, store_method};
 use crate::classes::guard::Guard;
 use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
-use crate::classes::leased::{WorkOutcome, exception_of, holding_of_caller};
+use crate::classes::leased::{WorkOutcome, exception_of, holding_at};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, errors, values};
@@ -37,7 +37,8 @@ use crate::state::held_locks;
 use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
 
 /// How long a thread waits for a lock that it holds itself before it gets a warning. It is not an
-/// error, because another thread may still release the lock.
+/// error, because another thread may still release the lock. Within a `with` block, the library
+/// refuses a wait without a limit at once.
 const SELF_WAIT_WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// What to do about a wait for a lock that the same thread holds.
@@ -115,12 +116,11 @@ impl Lock {
             return Err(errors::named("Forked", &message));
         }
 
-        self.guards.note_attempt(py)?;
+        let place = self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
-        let holding = holding_of_caller(py, spec.names())?;
-        let acquisition = Box::pin(spec.build(py)?.acquire(timeout));
-        let work = holding.scope(acquisition).map_ok(Undelivered::new);
-        Ok(Call::map_output(work, move |py, acquired| match acquired {
+        let holding = holding_at(py, place, spec.names())?;
+        let work = spec.build(py)?.acquire(timeout).map_ok(Undelivered::new);
+        let call = Call::map_output(work, move |py, acquired| match acquired {
             Ok(guard) => Ok(Guard::for_lock(py, &spec, guard.deliver())?.into_any()),
             Err(error) if error.kind() == ErrorKind::Busy => match if_busy {
                 IfBusy::RaiseTimeout => Err(errors::from_library(error)),
@@ -128,7 +128,8 @@ impl Lock {
                 IfBusy::ReturnNone => Ok(py.None()),
             },
             Err(error) => Err(errors::from_library(error)),
-        }))
+        });
+        Ok(call.made_by(place.caller, holding))
     }
 
     /// Explains why no other process may use a copy of this lock, or returns `None` if it may.
@@ -294,7 +295,8 @@ impl Lock {
     /// `timeout` is in seconds, and -1 waits without a limit. The default is
     /// the `timeout` with which you created the lock. A wait that runs out
     /// raises `Timeout`, where `threading.Lock` would return False, so that no
-    /// program goes on without the lock by mistake.
+    /// program goes on without the lock by mistake. A wait without a limit
+    /// raises `Deadlock` inside a block or a function that holds this name.
     ///
     /// Ctrl-C ends the wait within about 50 ms, and does not leave the lock
     /// held. The same is true if a framework such as Temporal cancels your

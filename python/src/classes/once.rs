@@ -4,8 +4,10 @@
 //! lease and returns a [`Run`]. The subclass in `leaselock/_once.py` calls the program's work in
 //! between, and provides the decorator.
 
+use std::slice;
 use std::sync::Arc;
 
+use leaselock::inspect::Completed;
 use leaselock::once::Start;
 use leaselock::schedule::Schedule;
 use pyo3::IntoPyObjectExt;
@@ -16,10 +18,11 @@ use serde_json::value::RawValue;
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
-use crate::classes::leased::holding_of_caller;
-use crate::classes::run::Run;
+use crate::classes::leased::holding_at;
+use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
 use crate::convert::{breaks, errors, once_result, values};
+use crate::interpreter::caller::Place;
 use crate::state::shared_store::SharedStore;
 
 /// What `Store.once` takes beside the options of every lock.
@@ -45,6 +48,12 @@ pub(crate) struct NativeOnce {
     key: String,
     schedule: Option<Schedule>,
     options: Options,
+}
+
+/// A [`Start`] on its way to Python.
+enum Started {
+    Run(UndeliveredRun),
+    Done(Box<Completed>),
 }
 
 impl NativeOnce {
@@ -115,6 +124,8 @@ impl NativeOnce {
     ///   value of the option `fingerprint`.
     /// - `GaveUp`: the work has gone wrong `max_attempts` times.
     /// - `ResultMissing`: the work is done, but its result was not stored.
+    /// - `Deadlock`: the code around this call holds the key, or a lock with
+    ///   its name, and there is no `timeout`.
     fn start(slf: &Bound<'_, Self>) -> PyResult<Call> {
         let py = slf.py();
         let this = slf.get();
@@ -134,14 +145,21 @@ impl NativeOnce {
         let options = this.options.clone();
         let timeout = options.timeout;
         let store = Arc::clone(&this.store);
-        let holding = holding_of_caller(py, &[])?;
-        let work = holding.scope(Box::pin(async move { once.start_timeout(timeout).await }));
-        Ok(Call::new(work, move |py, start| match start {
-            Start::Run(run) => Run::new(py, key, options, store, run)?.into_py_any(py),
-            Start::Done(completed) => {
+        let place = Place::current(py)?;
+        let holding = holding_at(py, place, slice::from_ref(&key))?;
+        let work = async move {
+            Ok(match once.start_timeout(timeout).await? {
+                Start::Run(run) => Started::Run(UndeliveredRun::new(run)),
+                Start::Done(completed) => Started::Done(completed),
+            })
+        };
+        let call = Call::new(work, move |py, started| match started {
+            Started::Run(run) => Run::new(py, key, options, store, run)?.into_py_any(py),
+            Started::Done(completed) => {
                 once_result::completed_to_dict(py, &key, &completed, &options)
             }
-        }))
+        });
+        Ok(call.made_by(place.caller, holding))
     }
 
     /// Reads from the store whether the work is running or done, and the

@@ -5,12 +5,18 @@
 //! dropping the run. Work that has returned has had its effects, such as a payment. So once
 //! `finish` is called, neither a result that cannot be stored nor a cancellation may keep the
 //! success out of the record.
+//!
+//! A cancellation can also come between the store's grant and the work. That must not count as an
+//! attempt, or a key with `max_attempts=1` would be given up although its work never ran. So a run
+//! is released as unused until `_has_begun` is set.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use leaselock::ErrorKind;
 use leaselock::inspect::PastHolder;
 use pyo3::exceptions::{PyException, PyRuntimeWarning};
@@ -24,7 +30,9 @@ use crate::classes::period::Period;
 use crate::convert::marks::Mark;
 use crate::convert::options::Options;
 use crate::convert::{errors, once_result, values};
+use crate::interpreter::caller::Place;
 use crate::interpreter::forks::ForkLocalSlot;
+use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
 use crate::state::recordings;
 use crate::state::shared_store::SharedStore;
@@ -64,6 +72,30 @@ pub(crate) struct Run {
     lease: Arc<LeaseView>,
     /// Empty once the program has ended the run, and in a forked child.
     run: ForkLocalSlot<leaselock::once::Run>,
+    /// Whether the work has been called, or the program has got this run from `start`.
+    has_begun: AtomicBool,
+}
+
+/// A run on its way to Python, which a cancellation may drop at any point.
+pub(super) struct UndeliveredRun(Option<leaselock::once::Run>);
+
+impl UndeliveredRun {
+    pub(super) fn new(run: leaselock::once::Run) -> Self {
+        Self(Some(run))
+    }
+
+    fn deliver(mut self) -> leaselock::once::Run {
+        self.0.take().expect("only this method takes the run")
+    }
+}
+
+impl Drop for UndeliveredRun {
+    fn drop(&mut self) {
+        if let Some(run) = self.0.take() {
+            // The call starts the release. Its future would only report the outcome.
+            drop(run.release_unused());
+        }
+    }
 }
 
 impl Run {
@@ -72,8 +104,9 @@ impl Run {
         key: String,
         options: Options,
         store: Arc<SharedStore>,
-        run: leaselock::once::Run,
+        run: UndeliveredRun,
     ) -> PyResult<Py<Self>> {
+        let run = run.deliver();
         let lease = LeaseView::new(format!("the run of {key}"), run.guard().watch());
         let this = Self {
             key,
@@ -86,6 +119,7 @@ impl Run {
             store,
             lease: Arc::clone(&lease),
             run: ForkLocalSlot::new(run),
+            has_begun: AtomicBool::new(false),
         };
         Py::new(py, Leased::with_subclass(lease, this))
     }
@@ -99,6 +133,12 @@ impl Run {
     /// A call that releases the lease, so that the work can run again. With a `failure`, the
     /// history shows the run as failed for that reason. It does nothing if the run has ended.
     fn end_without_result(&self, failure: Option<String>, work: WorkOutcome) -> Call {
+        if !self._has_begun() {
+            let release = self.take_run().map(leaselock::once::Run::release_unused);
+            // Only an exception ends such a run, and our error would replace it.
+            return Call::map_output(OptionFuture::from(release), |py, _| Ok(py.None()));
+        }
+
         let run = self.take_run();
         Call::returning_none(async move {
             let Some(run) = run else { return Ok(()) };
@@ -226,6 +266,31 @@ impl Run {
         format!("<leaselock.Run {:?} token {}>", self.key, self.token)
     }
 
+    /// Whether the end of this run counts as the end of an attempt.
+    #[getter]
+    fn _has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::SeqCst)
+    }
+
+    // This is an attribute because Python can raise a cancellation after any call, but not after an
+    // assignment.
+    #[setter(_has_begun)]
+    fn set_has_begun(&self, has_begun: bool) {
+        self.has_begun.store(has_begun, Ordering::SeqCst);
+    }
+
+    /// Notes that a `with` block of the program holds the key.
+    fn _enter_block(&self, py: Python<'_>) -> PyResult<()> {
+        // The blocks of the package itself are in `ENCLOSING_RUNS`.
+        if !self._has_begun() {
+            return Ok(());
+        }
+        // After a cancellation the block does not begin, so nothing else would end the run.
+        let place = Place::current(py).inspect_err(|_| drop(self.take_run()))?;
+        held_locks::register_run(place, &self.key, &self.store, &self.lease);
+        Ok(())
+    }
+
     /// Notes for the history that the work has ended with `exception`, which may be `None`.
     fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
         if let Some(mark) = Mark::of_exception(exception) {
@@ -258,6 +323,9 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         self.lease.give_up();
+        if !self._has_begun() {
+            drop(self.run.take().map(UndeliveredRun::new));
+        }
     }
 }
 

@@ -111,7 +111,20 @@ impl Place {
     /// # Errors
     /// As [`Caller::current`].
     pub(crate) fn current(py: Python<'_>) -> PyResult<Self> {
-        Ok(Self { caller: Caller::current(py)?, generator: current_generator(py)? })
+        Ok(Self { caller: Caller::current(py)?, generator: running_generators(py, 1)?.pop() })
+    }
+
+    /// The places around this one, which must be the current place: one for each generator on the
+    /// stack, beginning with its own.
+    ///
+    /// # Errors
+    /// As [`Caller::current`].
+    pub(crate) fn generators_around(self, py: Python<'_>) -> PyResult<Vec<Self>> {
+        if !self.is_in_generator() {
+            return Ok(Vec::new());
+        }
+        let generators = running_generators(py, usize::MAX)?;
+        Ok(generators.into_iter().map(|it| Self { generator: Some(it), ..self }).collect())
     }
 
     pub(crate) fn is_in_generator(self) -> bool {
@@ -212,25 +225,27 @@ fn number_of(object: Bound<'_, PyAny>) -> PyResult<u64> {
     Ok(number)
 }
 
-fn current_generator(py: Python<'_>) -> PyResult<Option<Generator>> {
+/// At most `limit` of the generators on the stack, innermost first.
+fn running_generators(py: Python<'_>, limit: usize) -> PyResult<Vec<Generator>> {
     static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
     let mut frame = match GET_FRAME.import(py, "sys", "_getframe")?.call0() {
         Ok(frame) => frame,
         // Native code has called us, and the stack has no Python code.
-        Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(None),
+        Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
 
+    let mut found = Vec::new();
     let mut generators = CO_GENERATOR | CO_ASYNC_GENERATOR;
-    while !frame.is_none() {
+    while !frame.is_none() && found.len() < limit {
         let code = frame.getattr(intern!(py, "f_code"))?;
         let flags: u32 = code.getattr(intern!(py, "co_flags"))?.extract()?;
         // A generator expression, as in `all(lock.acquire() for lock in locks)`, acquires for the
         // function around it.
         if flags & generators != 0 && !code.getattr(intern!(py, "co_name"))?.eq("<genexpr>")? {
             let (frame, code) = (frame.as_ptr() as usize, code.as_ptr() as usize);
-            return Ok(Some(Generator { frame, code }));
+            found.push(Generator { frame, code });
         }
         // If a plain generator has called this coroutine, it runs the event loop. All tasks have
         // it on their stacks, so it cannot tell them apart.
@@ -239,5 +254,5 @@ fn current_generator(py: Python<'_>) -> PyResult<Option<Generator>> {
         }
         frame = frame.getattr(intern!(py, "f_back"))?;
     }
-    Ok(None)
+    Ok(found)
 }

@@ -21,27 +21,39 @@ use crate::state::shared_store::SharedStore;
 /// never locked when Python forks.
 static ACQUISITIONS: Mutex<Vec<Acquisition>> = Mutex::new(Vec::new());
 
-/// The most locks that a waiter names as held. A thread may hold thousands, and each of its
-/// acquisitions would otherwise go through all of them.
+/// The most locks that a waiter names as held, beside those that it asks for again. A thread may hold
+/// thousands, and each of its acquisitions would otherwise have to check all their leases.
 const MAX_NAMED: usize = 32;
 
 #[derive(Debug)]
 struct Acquisition {
-    caller: Caller,
-    /// A generator can be suspended while it holds the lock, and be resumed by another caller.
-    is_in_generator: bool,
+    place: Place,
     names: Vec<String>,
     store: Weak<SharedStore>,
     session: Option<Weak<SharedSession>>,
     /// Whether a `with` block is using the lock.
     is_in_block: bool,
     lease: Weak<LeaseView>,
-    marker: Arc<Marker>,
+    /// `None` for a run, whose lease the exit does not release.
+    marker: Option<Arc<Marker>>,
 }
 
 impl Acquisition {
     fn is_held(&self) -> bool {
         self.lease.upgrade().is_some_and(|lease| lease.is_held())
+    }
+
+    /// Whether the lock stays held for as long as `waiter` waits, which runs these `generators`.
+    ///
+    /// A guard from `acquire` may have been passed to another thread. And a generator that is
+    /// suspended in its block can be resumed by another caller.
+    fn certainly_outlasts(&self, waiter: Caller, generators: &[Place]) -> bool {
+        let is_around = if self.place.is_in_generator() {
+            generators.iter().any(|running| self.place.is_in_generator_of(*running))
+        } else {
+            self.place.caller.encloses(waiter)
+        };
+        self.is_in_block && is_around
     }
 
     /// Whether `wanted` needs one of the locks of this acquisition.
@@ -59,6 +71,36 @@ pub(crate) fn register(
     lease: &Arc<LeaseView>,
     marker: &Arc<Marker>,
 ) {
+    insert(Acquisition {
+        place,
+        names: spec.names().to_vec(),
+        store: Arc::downgrade(spec.store()),
+        session: spec.session().map(Arc::downgrade),
+        is_in_block,
+        lease: Arc::downgrade(lease),
+        marker: Some(Arc::clone(marker)),
+    });
+}
+
+/// Records that a `with` block with a run of `key` begins at `place`.
+pub(crate) fn register_run(
+    place: Place,
+    key: &str,
+    store: &Arc<SharedStore>,
+    lease: &Arc<LeaseView>,
+) {
+    insert(Acquisition {
+        place,
+        names: vec![key.to_owned()],
+        store: Arc::downgrade(store),
+        session: None,
+        is_in_block: true,
+        lease: Arc::downgrade(lease),
+        marker: None,
+    });
+}
+
+fn insert(acquisition: Acquisition) {
     let mut acquisitions = lock_acquisitions();
 
     // A release does not remove its entry. We sweep when the list is full, and then leave room for
@@ -70,16 +112,7 @@ pub(crate) fn register(
         acquisitions.reserve(still_held + 1);
     }
 
-    acquisitions.push(Acquisition {
-        caller: place.caller,
-        is_in_generator: place.is_in_generator(),
-        names: spec.names().to_vec(),
-        store: Arc::downgrade(spec.store()),
-        session: spec.session().map(Arc::downgrade),
-        is_in_block,
-        lease: Arc::downgrade(lease),
-        marker: Arc::clone(marker),
-    });
+    acquisitions.push(acquisition);
 }
 
 /// Records that a `with` block with the guard of `lease` begins at `place`.
@@ -87,8 +120,7 @@ pub(crate) fn note_block(place: Place, lease: &Arc<LeaseView>) {
     let lease = Arc::downgrade(lease);
     if let Some(acquisition) = lock_acquisitions().iter_mut().rfind(|one| one.lease.ptr_eq(&lease))
     {
-        acquisition.caller = place.caller;
-        acquisition.is_in_generator = place.is_in_generator();
+        acquisition.place = place;
         acquisition.is_in_block = true;
     }
 }
@@ -96,34 +128,33 @@ pub(crate) fn note_block(place: Place, lease: &Arc<LeaseView>) {
 /// Whether a caller that `is_match` accepts holds one of the locks that `wanted` needs.
 pub(crate) fn is_held_by(is_match: impl Fn(Caller) -> bool, wanted: &LockSpec) -> bool {
     lock_acquisitions().iter().any(|acquisition| {
-        is_match(acquisition.caller) && acquisition.is_held() && acquisition.overlaps(wanted)
+        is_match(acquisition.place.caller) && acquisition.is_held() && acquisition.overlaps(wanted)
     })
 }
 
-/// The locks that `waiter` holds while it waits for the `wanted` names, as operators should see them.
-///
-/// Only a `with` block certainly keeps its lock until the wait is over. A guard from `acquire` may have
-/// been passed to another thread.
-pub(crate) fn holding_of(waiter: Caller, wanted: &[String]) -> Holding {
+/// The locks that `waiter` holds while it runs `generators` and waits for the `wanted` names. A
+/// batch passes no names, because it may come to want any.
+pub(crate) fn holding_of(waiter: Caller, generators: &[Place], wanted: &[String]) -> Holding {
     let mut holding = Holding::new();
     let mut named = 0;
     for acquisition in lock_acquisitions().iter().rev() {
-        if !acquisition.caller.encloses(waiter) {
-            continue;
-        }
-        let is_certain = acquisition.is_in_block && !acquisition.is_in_generator;
-        // A thread that gives permits to workers and waits for the next is in no trouble at all.
-        if !is_certain && acquisition.names == wanted {
-            continue;
-        }
-        if let Some(lease) = acquisition.lease.upgrade()
+        let is_certain = acquisition.certainly_outlasts(waiter, generators);
+        let is_named = if is_certain {
+            named < MAX_NAMED
+                || wanted.is_empty()
+                || acquisition.names.iter().any(|name| wanted.contains(name))
+        } else {
+            // A thread that gives permits to workers and waits for the next is in no trouble at all.
+            named < MAX_NAMED
+                && acquisition.place.caller.encloses(waiter)
+                && acquisition.names != wanted
+        };
+        if is_named
+            && let Some(lease) = acquisition.lease.upgrade()
             && lease.is_held()
         {
             holding = lease.add_to(holding, is_certain);
             named += 1;
-        }
-        if named == MAX_NAMED {
-            break;
         }
     }
     holding
@@ -137,11 +168,12 @@ pub(crate) fn holding_of(waiter: Caller, wanted: &[String]) -> Holding {
 pub(crate) fn mark_at_exit(main: Caller, uncaught: Option<&Mark>) {
     let exited = Mark::Interrupted("the process exited while it held the lock".to_owned());
     for acquisition in lock_acquisitions().iter() {
+        let Some(marker) = &acquisition.marker else { continue };
         let mark = match uncaught {
-            Some(exception) if acquisition.caller.is_on_thread_of(main) => exception,
+            Some(exception) if acquisition.place.caller.is_on_thread_of(main) => exception,
             _ => &exited,
         };
-        acquisition.marker.mark_by_default(mark);
+        marker.mark_by_default(mark);
     }
 }
 
@@ -157,10 +189,11 @@ pub(crate) fn mark_at_close(session: &Arc<SharedSession>, raised: Option<&Mark>)
         if !acquisition.session.as_ref().is_some_and(|own| own.ptr_eq(&session)) {
             continue;
         }
+        let Some(marker) = &acquisition.marker else { continue };
         if acquisition.is_in_block {
-            acquisition.marker.mark_by_default(&closed);
+            marker.mark_by_default(&closed);
         } else if let Some(mark) = raised {
-            acquisition.marker.mark_by_default(mark);
+            marker.mark_by_default(mark);
         }
     }
 }

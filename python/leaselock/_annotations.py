@@ -1,0 +1,143 @@
+"""Refuses work whose annotation shows that its result cannot be stored.
+
+Such work would be done, and then raise `ResultMissing` to this caller and to every later one. It is
+better to say so before the first payment. But a wrong refusal stops a program that works, so
+whatever we cannot resolve or do not know counts as storable.
+"""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+#: The classes that come back from JSON. An instance of a subclass is equal to what comes back.
+JSON_CLASSES = (dict, list, str, int, float, type(None))
+
+#: What the evaluation of an annotation raises, for example if only type checkers import its names.
+#: It is not `Exception`, which would swallow the exception with which another thread cancels this one.
+UNRESOLVED = (AttributeError, ImportError, LookupError, NameError, SyntaxError, TypeError, ValueError)
+
+#: How many levels of a type we look into. It ends the search in a type that contains itself.
+MAX_DEPTH = 8
+
+
+def refuse_unstorable(work: Callable[..., Any]) -> None:
+    """Raise `TypeError` if `work` is declared to return something that JSON cannot store."""
+    function = _function_of(work)
+    try:
+        if function is None or "return" not in function.__annotations__:
+            return
+        culprit = _unstorable_part(function.__annotations__["return"], _names_in(function), MAX_DEPTH)
+    except UNRESOLVED:
+        return
+    if culprit is not None:
+        raise TypeError(
+            f"{function.__qualname__} is declared to return {culprit}, which does not come back from JSON, so its "
+            "work would be done and its result lost: pass encode and decode, or return plain dicts and lists"
+        )
+
+
+def _function_of(work: Any) -> Any:
+    """The function whose annotation describes the result of `work`, or None."""
+    import functools
+    import inspect
+
+    if isinstance(work, functools.partial):
+        return _function_of(work.func)
+    if inspect.ismethod(work):
+        return _function_of(work.__func__)
+    if hasattr(work, "__wrapped__"):
+        # A decorator copies the annotations even if it converts the result. Only that of a lock is known not to.
+        is_lock = inspect.isfunction(work) and work.__globals__.get("__name__") == "leaselock._decorators"
+        return _function_of(work.__wrapped__) if is_lock else None
+    if inspect.isfunction(work):
+        return work
+    call = inspect.getattr_static(type(work), "__call__", None)
+    return _function_of(call) if inspect.isfunction(call) else None
+
+
+def _names_in(function: Any) -> dict[str, Any]:
+    """The names that the annotation of `function` can use, as far as they still exist."""
+    import contextlib
+
+    names = dict(function.__globals__)
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
+        names.pop(name, None)
+        with contextlib.suppress(ValueError):  # The variable has no value yet.
+            names[name] = cell.cell_contents
+    return names
+
+
+def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None:
+    """Describe the part of the type `kind` that cannot be stored. None if there may be no such part."""
+    import collections.abc
+    import sys
+    import types
+    import typing
+
+    def first_of(parts: Any, names: dict[str, Any] = names) -> str | None:
+        return next(filter(None, (_unstorable_part(part, names, depth - 1) for part in parts)), None)
+
+    if depth == 0:
+        return None
+    if isinstance(kind, (str, typing.ForwardRef)):
+        try:
+            return first_of([eval(getattr(kind, "__forward_arg__", kind), names)])
+        except UNRESOLVED:
+            return None
+
+    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Annotated:
+        return first_of(arguments[:1])
+    if origin in (typing.Union, getattr(types, "UnionType", typing.Union)):
+        # None is there for the rare case, as the empty list is in `list[Receipt]`. Any other
+        # alternative may be the one that the work always returns.
+        culprits = [first_of([part]) for part in arguments if part is not type(None)]
+        return culprits[0] if all(culprits) else None
+    if hasattr(kind, "__supertype__"):  # A `NewType`.
+        return first_of([kind.__supertype__])
+    if type(kind).__name__ == "TypeAliasType":
+        return first_of([kind.__value__])
+
+    cls = origin or kind
+    if not isinstance(cls, type):
+        return None
+    if hasattr(cls, "__await__") or cls.__module__.startswith("concurrent.futures"):
+        # `run_async` waits for it, and stores its result.
+        is_standard = cls.__module__.startswith(("collections", "asyncio", "_asyncio", "concurrent"))
+        return first_of(arguments[-1:]) if is_standard else None
+    if issubclass(cls, dict) and hasattr(cls, "__total__"):  # A `TypedDict`.
+        return first_of(cls.__annotations__.values(), dict(getattr(sys.modules.get(cls.__module__), "__dict__", {})))
+    if not _may_be_instance_of(cls, JSON_CLASSES):
+        return f"a value of the type {cls.__name__}"
+
+    # The arguments of another generic class need not be the types of its items.
+    if cls.__module__ not in ("builtins", "collections", "collections.abc") or not arguments:
+        return None
+    if issubclass(cls, collections.abc.Mapping):
+        key = arguments[0]
+        if isinstance(key, type) and not _may_be_instance_of(key, (str,)):
+            return f"a dict with keys of the type {key.__name__}"
+        return first_of(arguments[1:])
+    return first_of(arguments[:1])
+
+
+def _may_be_instance_of(cls: type, classes: tuple[type, ...]) -> bool:
+    """Whether a value that is annotated as `cls` may be an instance of one of `classes`."""
+    import inspect
+
+    # These stand for other classes. For example, type checkers accept a float as a `complex`.
+    is_interface = inspect.isabstract(cls) or getattr(cls, "_is_protocol", False)
+    if is_interface or cls is complex or cls.__module__ in ("typing", "typing_extensions"):
+        return True
+    if issubclass(cls, classes) or any(issubclass(known, cls) for known in classes):
+        return True
+
+    descendants = type.__subclasses__(cls)
+    while descendants:
+        descendant = descendants.pop()
+        if issubclass(descendant, classes):
+            return True
+        descendants += type.__subclasses__(descendant)
+    return False

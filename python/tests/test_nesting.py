@@ -1,0 +1,168 @@
+"""Code that asks for a name which it holds gets an error if it would wait forever."""
+
+import asyncio
+import contextlib
+import threading
+from concurrent.futures import Future
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE, unix_only
+
+NAME = "job/x"
+
+
+def enter(context, work=lambda: None):
+    with context:
+        work()
+
+
+async def enter_async(context, work):
+    async with context:
+        await work()
+
+
+def in_generator(store, work):
+    with store.lock(NAME):
+        yield work()
+
+
+def beneath_many_locks(store, work):
+    with store.lock(NAME), contextlib.ExitStack() as stack:
+        for number in range(50):
+            stack.enter_context(store.lock(f"other/{number}"))
+        work()
+
+
+def as_run(store, work):
+    with store.once(NAME).start() as run:
+        work()
+        run.abandon()
+
+
+FORMS = {
+    "with lock": lambda store, work: enter(store.lock(NAME), work),
+    "with guard": lambda store, work: enter(store.lock(NAME).acquire(), work),
+    "decorator": lambda store, work: store.lock(NAME)(work)(),
+    "several": lambda store, work: enter(store.lock_all(["a", NAME]), work),
+    "election": lambda store, work: enter(store.election(NAME), work),
+    "generator": lambda store, work: list(in_generator(store, work)),
+    "many locks": beneath_many_locks,
+    "once": lambda store, work: store.once(NAME).run(work),
+    "with run": as_run,
+    "each": lambda store, work: store.each("job").run(["x"], lambda _: work()),
+}
+
+ASYNC_FORMS = {
+    "with lock": lambda store, work: enter_async(store.lock(NAME), work),
+    "decorator": lambda store, work: store.lock(NAME)(work)(),
+    "lead": lambda store, work: store.election(NAME).lead_async(lambda _: work()),
+    "lead until": lambda store, work: store.election(NAME).lead_async(lambda _: work(), stop=asyncio.Event()),
+    "once": lambda store, work: store.once(NAME).run_async(work),
+    "each": lambda store, work: store.each("job").run_async(["x"], lambda _: work()),
+}
+
+
+def within_patience(work):
+    """Runs `work` in a thread, so that a wait without an end fails the test."""
+    ended = Future()
+
+    def run():
+        try:
+            ended.set_result(work())
+        except BaseException as error:
+            ended.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return ended.result(PATIENCE)
+
+
+def refusal():
+    return pytest.raises(leaselock.Deadlock, match="another (name|prefix)")
+
+
+@pytest.mark.parametrize("outer", FORMS)
+def test_name_is_refused_within_the_code_that_holds_it(store, outer):
+    refused = []
+
+    def work():
+        for name, inner in FORMS.items():
+            with refusal():
+                inner(store, lambda: None)
+            refused.append(name)
+
+    within_patience(lambda: FORMS[outer](store, work))
+    assert refused == list(FORMS)
+
+
+@pytest.mark.parametrize("outer", ASYNC_FORMS)
+def test_name_is_refused_within_the_coroutine_that_holds_it(store, outer):
+    refused = []
+
+    async def nothing():
+        pass
+
+    async def work():
+        for name, inner in ASYNC_FORMS.items():
+            with refusal():
+                await inner(store, nothing)
+            refused.append(name)
+        with refusal():
+            store.lock(NAME).acquire()
+
+    async def main():
+        await ASYNC_FORMS[outer](store, work)
+
+    within_patience(lambda: asyncio.run(main()))
+    assert refused == list(ASYNC_FORMS)
+
+
+@unix_only
+def test_store_that_was_opened_again_has_the_same_names(store, tmp_path):
+    def work():
+        with store.lock(NAME):
+            enter(leaselock.open("memory:///").lock(NAME))
+            with refusal():
+                asyncio.run(leaselock.open(f"file://{tmp_path}/locks").lock(NAME).acquire_async())
+
+    within_patience(work)
+
+
+def test_only_a_reader_may_ask_within_a_reader(store):
+    def work():
+        with store.write_lock(NAME) as guard:
+            with refusal():
+                enter(store.read_lock(NAME))
+            guard.downgrade()
+            enter(store.read_lock(NAME))
+            with refusal():
+                enter(store.write_lock(NAME))
+
+    within_patience(work)
+
+
+def test_call_that_can_end_keeps_its_answer(store):
+    with store.lock(NAME), store.once("key").start() as run:
+        assert store.lock(NAME).try_acquire() is None
+        with pytest.raises(leaselock.Timeout):
+            store.lock(NAME).acquire(timeout=0.01)
+        with pytest.raises(leaselock.Timeout):
+            store.once("key", timeout=0).run(print)
+        run.abandon()
+
+    with store.semaphore("permits", 2), store.semaphore("permits", 2):
+        pass
+    with store.lock("released") as guard:
+        guard.release()
+        enter(store.lock("released"))
+
+
+def test_task_that_the_block_has_spawned_may_wait(store):
+    async def main():
+        async with store.lock(NAME):
+            task = asyncio.ensure_future(store.lock(NAME).acquire_async())
+            await asyncio.wait({task}, timeout=0.1)
+        await (await task).release_async()
+
+    asyncio.run(main())
