@@ -27,7 +27,7 @@ def test_check_is_false_until_the_job_has_succeeded(store):
 
 def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):
     pause = store.lock("job").acquire()
-    with pytest.raises(leaselock.Busy):
+    with pytest.raises(leaselock.Timeout):
         store.once("job", timeout=0).run(lambda: 1)
     pause.release()
 

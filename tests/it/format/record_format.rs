@@ -65,7 +65,7 @@ fn values_of_users_survive_a_rewrite_as_they_were_written() {
     });
     let text = record.to_string().replace(r#""VALUE""#, &written.replace(',', ",\n  "));
 
-    let rewritten = decode_once(&text).expect("is a record").encode().expect("is small");
+    let rewritten = decode(&text).expect("is a record").encode().expect("is small");
 
     assert_eq!(String::from_utf8_lossy(&rewritten).matches(written).count(), 3);
 }
