@@ -195,12 +195,15 @@ async fn lease_from_a_hand_off_takes_part() {
         let guard = lock.acquire().await.expect("is handed off");
         let entry = lock.inspect().await.expect("reads").holders[0].token;
         assert_ne!(guard.token(), entry, "the record does not know this token");
-        let _ = guard.run(lock.acquire()).await;
+        let other = store.lock("b").acquire().await.expect("is free");
+        let crossing = lock.clone();
+        tokio::spawn(async move { other.run(crossing.acquire()).await });
+        let _ = guard.run(store.lock("b").acquire()).await;
     });
     world.clock.pass(SECOND / 100).await;
     drop(first);
 
-    assert_eq!(deadlocks(&world.waits_after(6).await), ["a>a"]);
+    assert_eq!(deadlocks(&world.waits_after(6).await), ["a>b b>a"]);
     assert!(!next.is_finished());
 }
 
