@@ -81,9 +81,11 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
 
     if depth == 0:
         return None
-    if isinstance(kind, (str, typing.ForwardRef)):
+    if isinstance(kind, typing.ForwardRef):
+        kind = kind.__forward_arg__
+    if isinstance(kind, str):
         try:
-            return first_of([eval(getattr(kind, "__forward_arg__", kind), names)])
+            return first_of([eval(kind, names)])
         except UNRESOLVED:
             return None
 

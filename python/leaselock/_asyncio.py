@@ -246,6 +246,9 @@ async def run_under(self: _leaselock.Leased, work: Awaitable[T], cancellation: C
         return result
 
     working = asyncio.ensure_future(checked())
+    if asyncio.iscoroutine(work):
+        # A task that is cancelled before its first step never awaits `work`, and Python would warn of that.
+        working.add_done_callback(lambda _: work.close())
     try:
         await asyncio.wait({working, lost}, return_when=asyncio.FIRST_COMPLETED)
         # If the program has released or detached the guard itself, it wants the work to go on.

@@ -113,8 +113,8 @@ class Once(NativeOnce):
           success within `record_timeout`. Call this key again through the same
           `Store`, which records the result and returns it without running the
           work. Until then, another process may run it.
-        - `Deadlock`: the call comes from the work of the same key, or would wait
-          forever for a lock with that name which is held around it.
+        - `Deadlock`: the call comes from the work of the same key, or would
+          wait forever for a lock with that name which is held around it.
 
         If `run` raises one of these exceptions after `work` has returned, you
         can still get the return value. The exception's `has_result` is then
