@@ -65,7 +65,7 @@ fn values_of_users_survive_a_rewrite_as_they_were_written() {
     });
     let text = record.to_string().replace(r#""VALUE""#, &written.replace(',', ",\n  "));
 
-    let rewritten = decode_once(&text).expect("is a record").encode().expect("is small");
+    let rewritten = decode(&text).expect("is a record").encode().expect("is small");
 
     assert_eq!(String::from_utf8_lossy(&rewritten).matches(written).count(), 3);
 }
@@ -390,11 +390,12 @@ fn unknown_numbers_keep_their_last_digit() {
         if !number.is_finite() {
             continue;
         }
-        let text = with("/payload", &format!("{number:e}"));
+        let text = HELD.replacen('{', &format!("{{\"later\": {number:e},"), 1);
         let written = decode(&text).expect("is a record").encode().expect("is small");
         let written = String::from_utf8(written).expect("is text");
-        let (_, rest) = written.split_once("\"payload\":").expect("has a payload");
-        let written: f64 = rest.split(',').next().expect("ends").parse().expect("is a number");
+        let (_, rest) = written.split_once("\"later\":").expect("keeps the field");
+        let written: f64 =
+            rest.split([',', '}']).next().expect("ends").parse().expect("is a number");
         assert_eq!(written.to_bits(), number.to_bits(), "{number:e}");
     }
 }
