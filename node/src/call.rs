@@ -11,21 +11,17 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture, pending, poll_fn};
 use leaselock::ErrorKind;
+use napi::Env;
 use napi::bindgen_prelude::{ToNapiValue, Unknown};
-use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
-use napi::{Env, Status};
 use napi_derive::napi;
 use serde::Serialize;
 
+use crate::listener::{Listener, Notifier, notifier};
 use crate::thread::{self, Owned};
 use crate::{errors, options};
 
 /// How long an aborted call waits for its cleanup, which goes on in the background after that.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A JavaScript function that any thread may call. Unless it is weak, it keeps the process alive.
-pub(crate) type Listener<const IS_WEAK: bool> =
-    ThreadsafeFunction<(), (), (), Status, false, IS_WEAK>;
 
 /// Makes the JavaScript value of a result.
 type Output = Box<dyn for<'env> FnOnce(&'env Env) -> napi::Result<Unknown<'env>>>;
@@ -131,15 +127,6 @@ pub fn sleep(ms: f64) -> Call {
         next_turn.await;
         thread::at_most(options::duration(ms), pending::<()>()).await;
         Ok(())
-    })
-}
-
-pub(crate) type Notifier = Box<dyn Fn() + Send>;
-
-pub(crate) fn notifier<const IS_WEAK: bool>(listener: Listener<IS_WEAK>) -> Notifier {
-    // The call fails only if the JavaScript thread has ended.
-    Box::new(move || {
-        listener.call((), ThreadsafeFunctionCallMode::NonBlocking);
     })
 }
 

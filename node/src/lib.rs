@@ -20,6 +20,7 @@ mod election;
 mod errors;
 mod fence;
 mod guard;
+mod listener;
 mod lock;
 mod once;
 mod options;

@@ -14,7 +14,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::call::{Listener, Notifier, notifier};
+use crate::listener::{Listener, Notifier, notifier};
 
 /// The targets of the events that no error and no guard reports, each with its code in Node.js.
 /// The command prints the same ones even with `-q`.
