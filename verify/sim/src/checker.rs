@@ -4,6 +4,7 @@
 //!
 //! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
 
+mod attempts;
 mod calls;
 mod grants;
 mod guards;
@@ -14,6 +15,8 @@ mod ledger;
 mod local_handoff;
 mod multi_lock;
 mod once;
+mod periods;
+mod plain_holds;
 mod priority;
 mod progress;
 mod pruning;
@@ -43,6 +46,7 @@ use ledger::table::Table;
 use ledger::users::{TrackedCall, TrackedGuard};
 
 pub(crate) use ledger::grants::LEASE_STORE_CALL;
+pub(crate) use ledger::keys::RunFacts;
 pub(crate) use ledger::latches::{LatchCall, Latches};
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
@@ -85,6 +89,9 @@ pub(crate) struct Checker {
     /// Whether no request of the run has a fault, and all its clocks agree.
     is_calm: bool,
     listings_tell_ages: bool,
+    answers_have_dates: bool,
+    /// The length of a period, if the work of the keys has a schedule.
+    period: Option<Duration>,
     pub(crate) latches: Latches,
     shards: ShardGroup,
 }
@@ -93,7 +100,9 @@ impl Checker {
     pub(crate) fn new(plan: &Plan, options: &Options) -> Self {
         let locks = (0..plan.locks)
             .map(|number| TrackedLock::new(Kind::Lock, format!("{}.lock", Plan::name(number))))
-            .chain(plan.once.map(|_| TrackedLock::new(Kind::Once, format!("{}.once", Plan::ONCE))))
+            .chain(plan.once_keys().map(|number| {
+                TrackedLock::new(Kind::Once, format!("{}.once", plan.name_of(number)))
+            }))
             .chain(
                 plan.all_session_locks()
                     .iter()
@@ -119,6 +128,8 @@ impl Checker {
             tickets: Tickets::new(),
             is_calm: plan.is_calm,
             listings_tell_ages: plan.store.dates_objects,
+            answers_have_dates: plan.store.cloud.is_some(),
+            period: plan.once.and_then(|once| once.period),
             latches: Latches::new(plan),
             shards: ShardGroup::default(),
         }

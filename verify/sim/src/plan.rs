@@ -6,10 +6,12 @@
 
 mod draw;
 pub(crate) mod faults;
+mod keys;
 mod pruning;
 mod schedule;
 mod uneven;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use leaselock::internals::record::Kind;
@@ -97,8 +99,29 @@ pub(crate) enum Part {
 /// Work that runs once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OncePlan {
+    /// Number of keys.
+    pub(crate) keys: usize,
+    /// Percentage of rounds that use a key.
+    pub(crate) share: u32,
     /// How long the store keeps its results.
     pub(crate) retention: Option<Duration>,
+    /// The length of a period, in whole seconds, if the work has a schedule.
+    pub(crate) period: Option<Duration>,
+    /// The limits of most calls. The others have none.
+    pub(crate) limits: Option<AttemptLimits>,
+    /// Percentage of the rounds on a key that hold it as a plain lock.
+    pub(crate) plain_holds: u32,
+    /// Lets half of those rounds hand the key on inside their process.
+    pub(crate) handoff: Option<HandoffPlan>,
+    /// Whether operators forget keys and break their holders.
+    pub(crate) has_operators: bool,
+}
+
+/// A caller's limits on repeating work that has gone wrong. The default has none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AttemptLimits {
+    pub(crate) max_attempts: Option<u32>,
+    pub(crate) retry_after: Duration,
 }
 
 /// Users that hand a lock on inside their process.
@@ -262,6 +285,7 @@ impl Plan {
         let mut participants =
             vec![format!("TTL {:?}, {:?}, {:?}", self.ttl, self.latency, self.habits)];
         participants.extend(self.scene.map(|scene| format!("{scene:?}")));
+        participants.extend(self.once.map(|once| format!("{once:?}")));
         participants.push(format!("{:?}", self.store));
         participants.extend(
             self.processes.iter().enumerate().map(|(n, process)| format!("p{n} {process:?}")),
@@ -272,8 +296,8 @@ impl Plan {
     /// The object that holders of the first lock write.
     pub(crate) const TABLE: &'static str = "table/manifest";
 
-    /// Name of the work that runs once.
-    pub(crate) const ONCE: &'static str = "delta";
+    /// The keys of work that runs once.
+    const ONCE: [&'static str; 2] = ["delta", "delta/epsilon"];
 
     /// Name of the group of workers.
     pub(crate) const SHARDS: &'static str = "crew";
@@ -317,7 +341,12 @@ impl Plan {
 
     /// Number of the first lock under a session, among all locks.
     pub(crate) fn first_session_lock(&self) -> usize {
-        self.locks + usize::from(self.once.is_some())
+        self.once_keys().end
+    }
+
+    /// Numbers of the keys of work that runs once, among all locks.
+    pub(crate) fn once_keys(&self) -> Range<usize> {
+        self.locks..self.locks + self.once.map_or(0, |once| once.keys)
     }
 
     /// Name of a plain lock.
@@ -325,8 +354,11 @@ impl Plan {
         ["alpha", "beta/gamma"][lock]
     }
 
-    /// Name of a lock that an operator can break, by its number.
+    /// Name of a lock or a key that an operator can break, by its number.
     pub(crate) fn name_of(&self, which: usize) -> &'static str {
+        if self.once_keys().contains(&which) {
+            return Self::ONCE[which - self.locks];
+        }
         match self.all_session_locks().get(which.wrapping_sub(self.first_session_lock())) {
             Some(member) => member.name(),
             None => Self::name(which),

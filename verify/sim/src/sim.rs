@@ -19,7 +19,7 @@ use crate::plan::Plan;
 use crate::plan::faults::{FaultKind, Target};
 use crate::process::Process;
 use crate::trace::{Kind, Timeline};
-use crate::workload::{User, break_lease, prune, shut_down};
+use crate::workload::{User, break_lease, forget, prune, shut_down};
 use crate::world::{Shared, World, lock};
 
 /// Result of a run.
@@ -217,6 +217,12 @@ impl Sim<'_> {
                 let store = running.operator();
                 let (name, clock) = (self.plan.name_of(which), running.clock.clone());
                 running.spawn(break_lease(store, clock, name, force));
+                self.step(process);
+            }
+            FaultKind::Forget { process, lock: which } => {
+                let Some(running) = &mut self.processes[process] else { return };
+                let store = running.operator();
+                running.spawn(forget(store, running.clock.clone(), which));
                 self.step(process);
             }
             FaultKind::Prune { process } => {

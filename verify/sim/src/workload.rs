@@ -40,6 +40,7 @@ use crate::trace::Kind;
 use crate::world::{World, lock};
 use lock_or_election::{AnyGuard, LockOrElection};
 
+pub(crate) use once::forget;
 pub(crate) use pruner::prune;
 
 /// One user of one store.
@@ -121,9 +122,7 @@ impl User {
             if self.plan.multi_lock && plain_locks > 0 && !self.is_shut_down() {
                 self.final_multi_lock().await;
             }
-            if self.plan.once.is_some() && !self.is_shut_down() {
-                self.final_run().await;
-            }
+            self.final_keys().await;
             self.final_session_locks().await;
             if !self.is_shut_down() {
                 self.final_quorum_lock().await;
@@ -151,8 +150,10 @@ impl User {
         if self.plan.has_crowd() || (self.plan.session_locks.is_some() && self.rng.chance(70)) {
             return self.session_lock_round().await;
         }
-        if self.plan.once.is_some() && self.rng.chance(50) {
-            return self.once_round().await;
+        if let Some(plan) = self.plan.once
+            && self.rng.chance(plan.share)
+        {
+            return self.key_round(plan).await;
         }
         if self.plan.latches.is_some() && self.rng.chance(70) {
             return self.latch_round().await;
@@ -163,7 +164,8 @@ impl User {
         if let Some(plan) = self.plan.local_handoff
             && self.rng.chance(plan.share)
         {
-            return self.handoff_round(plan).await;
+            let which = self.rng.below(self.plan.locks);
+            return self.handoff_round(plan, which).await;
         }
         if self.plan.multi_lock && self.rng.chance(30) {
             return self.multi_lock_round().await;
@@ -175,6 +177,11 @@ impl User {
             self.inspect_locks().await;
         }
         let which = self.rng.below(self.plan.locks);
+        self.lock_round(which).await;
+    }
+
+    /// Acquires a plain lock, and holds it for some time.
+    async fn lock_round(&mut self, which: usize) {
         let mode = self.rng.one_of(&[
             Mode::Forever,
             Mode::Forever,
@@ -254,7 +261,7 @@ impl User {
         let label = options.group.map_or_else(|| format!("c{call}"), HandoffGroup::label);
         let wanted = if options.campaigns {
             LockOrElection::Election(
-                self.store.election(Plan::name(which)).ttl(options.ttl).owner(label),
+                self.store.election(self.plan.name_of(which)).ttl(options.ttl).owner(label),
             )
         } else {
             LockOrElection::Lock(options.lock.clone().owner(label))
@@ -532,7 +539,7 @@ impl User {
     }
 
     fn lock(&self, which: usize) -> Lock {
-        let lock = self.store.lock(Plan::name(which)).ttl(self.ttl());
+        let lock = self.store.lock(self.plan.name_of(which)).ttl(self.ttl());
         lock.local_handoff(self.plan.hands_off(self.process))
     }
 

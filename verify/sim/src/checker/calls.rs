@@ -42,6 +42,7 @@ impl Checker {
             limited,
             group,
             uses_lease_store: false,
+            work: None,
             began,
             state,
         };
@@ -72,6 +73,7 @@ impl Checker {
         match outcome {
             Outcome::Held => self.counts.add("calls that found the lock held"),
             Outcome::Done => self.counts.add("calls that found the work done"),
+            Outcome::Refused => {}
             Outcome::Dropped => self.counts.add("calls dropped"),
             Outcome::Failed(kind) => {
                 self.counts.add(&format!("calls failed: {kind:?}"));
@@ -102,8 +104,8 @@ impl Checker {
                 ["a recording", "the table", LEASE_STORE_CALL].contains(&what)
             }
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
-            ErrorKind::TokenMismatch { .. } => what == "a break",
-            ErrorKind::NotHeld => what == "a break" || what == "a resize",
+            ErrorKind::TokenMismatch { .. } => what == "a break" || what == "forgetting",
+            ErrorKind::NotHeld => ["a break", "a resize", "forgetting"].contains(&what),
             ErrorKind::LimitMismatch { .. } => what == "an acquisition" || what == "a resize",
             _ => false,
         };

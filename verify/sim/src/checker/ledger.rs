@@ -3,6 +3,7 @@
 
 pub(super) mod grants;
 pub(super) mod history;
+pub(super) mod keys;
 pub(super) mod latches;
 pub(super) mod locks;
 pub(super) mod sessions;

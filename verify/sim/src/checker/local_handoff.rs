@@ -4,6 +4,7 @@
 //! their guards. Each token must have been reserved by a write, and tokens must rise. A process may
 //! pass a lease on for only a limited time, and must hand on or release a lease that has no holder.
 
+use leaselock::internals::record::Kind;
 use leaselock::{HolderId, LeaseStatus, LossReason};
 
 use super::Checker;
@@ -78,6 +79,9 @@ impl Checker {
         let (reserved, began) = (handoff.reserved, handoff.began);
         let host = &hosts[process];
         self.counts.add("hand-offs inside a process");
+        if self.locks[lock].record.as_ref().is_some_and(|record| record.kind == Kind::Once) {
+            self.counts.add("hand-offs of a key");
+        }
         if !is_held(status) && !host.shutting_down {
             self.violate(now, "a lock that is handed on is held", || {
                 format!("p{process} acquired {token}: {:?}", status.phase)

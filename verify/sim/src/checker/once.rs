@@ -1,64 +1,178 @@
-//! Checks work that runs once, by comparing the results in the record with what users are told.
+//! Checks work that runs once, by comparing the results in the record with what users have done,
+//! and with what they are told.
 //!
-//! Only the current holder may record a result, and the result must stay for its retention. A
-//! result that is reported as recorded must have been in the record. One that is reported as
-//! refused must never get there, not even by a late write. Each run has a result of its own, by
-//! which we know it also when it is recorded under a later entry, with another token.
+//! A recorded success belongs to work that ran to its end, for that key and period. Only the current
+//! holder may record it, and it must stay until its retention or period is over, or an operator
+//! forgets it. A result that is reported as recorded must have been in the record. One that is
+//! reported as refused must never get there, not even by a late write. Each run has a result of its
+//! own, by which we know it also when it is recorded under a later entry, with another token.
+//!
+//! This module also passes the events of a key on to `attempts`, `periods` and `plain_holds`.
 
-use std::time::Duration;
-
-use leaselock::internals::record::{Payload, Record};
+use leaselock::ErrorKind;
+use leaselock::internals::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
 
 use super::Checker;
-use super::ledger::locks::Recorded;
+use super::ledger::keys::{Recorded, RunFacts, TrackedRun, WorkCall};
+use super::ledger::users::{Outcome, TrackedCall, Writer, call_of};
 use crate::clock::Time;
+use crate::host::Host;
+use crate::plan::AttemptLimits;
+
+/// One applied write of the record of a key.
+pub(super) struct KeyWrite<'a> {
+    pub(super) lock: usize,
+    pub(super) process: usize,
+    pub(super) before: Option<&'a Record>,
+    pub(super) after: &'a Record,
+    /// Whether it is an operator's `forget`.
+    pub(super) forgets: bool,
+}
+
+impl KeyWrite<'_> {
+    /// The entry that it has removed.
+    pub(super) fn left(&self) -> Option<&HolderEntry> {
+        self.before?.holders.first().filter(|entry| self.after.entry(entry.id).is_none())
+    }
+
+    /// The entry that it has added.
+    pub(super) fn entered(&self) -> Option<&HolderEntry> {
+        let was_there = |id| self.before.is_some_and(|before| before.entry(id).is_some());
+        self.after.holders.first().filter(|entry| !was_there(entry.id))
+    }
+
+    pub(super) fn changes_period(&self) -> bool {
+        let start = |record: &Record| record.period.as_ref().map(|period| period.start);
+        self.before.and_then(start) != start(self.after)
+    }
+}
 
 impl Checker {
-    /// Checks what a write does to the result in the record.
-    pub(super) fn judge_results(&mut self, now: Time, lock: usize, process: usize, new: &Record) {
-        let tracked = &self.locks[lock];
-        let before = tracked.record.as_ref().and_then(|record| record.done.as_ref());
-        if before == new.done.as_ref() {
-            return;
-        }
-        if before.is_some() {
-            self.judge_end_of_result(now, lock, process);
-        }
-        let Some(done) = &new.done else { return };
-        let token = done.token.get();
-        let holder = self.locks[lock].record.as_ref().and_then(|record| record.holders.first());
-        let holder = holder.map(|lease| lease.token.get());
-        if holder != Some(token) {
-            self.violate(now, "only the holder in the record records a result", || {
-                format!("p{process} recorded for {token} where {holder:?} was")
-            });
-        }
-        let results = &mut self.locks[lock].results;
-        let result = done.result.value().map(Payload::to_json).unwrap_or_default();
-        let refused = results.refused.contains(&result);
-        results.recorded.push(Recorded {
-            token,
-            result,
-            retention: done.retention,
-            from: now,
-            until: None,
+    pub(crate) fn call_asks_for_work(
+        &mut self,
+        now: Time,
+        call: usize,
+        limits: AttemptLimits,
+        hosts: &[Host],
+    ) {
+        let call = &mut self.calls[call];
+        call.work = Some(WorkCall { limits, host_time: hosts[call.process].clock.wall(now) });
+    }
+
+    /// Whether the entry was made for the work of its key. This goes by what its caller has asked
+    /// for, because the mark in the record is among the things to check.
+    pub(super) fn is_run(&self, entry: &HolderEntry) -> bool {
+        call_of(&entry.owner).is_some_and(|call| self.calls[call].work.is_some())
+    }
+
+    /// Checks a write that replaces the record `before` of a key.
+    pub(super) fn key_written(
+        &mut self,
+        now: Time,
+        lock: usize,
+        writer: Writer,
+        before: Option<&Record>,
+        after: &Record,
+    ) {
+        let has_new_line_of_forget = after.history.last().is_some_and(|line| {
+            matches!(line.ended, EndReason::Forgotten | EndReason::Reset)
+                && before.is_some_and(|before| before.history_entry(line.id).is_none())
         });
-        self.counts.add("results recorded");
-        if refused {
-            self.violate(now, "a refused result is never in the record", || {
-                format!("token {token}")
+        let forgets = writer.operator && has_new_line_of_forget;
+        let write = KeyWrite { lock, process: writer.process, before, after, forgets };
+
+        self.judge_plain_holds(now, &write);
+        self.judge_change_of_period(now, &write);
+        self.judge_attempts(now, &write);
+        self.judge_results(now, &write);
+
+        if let Some(entry) = write.entered().filter(|entry| self.is_run(entry)) {
+            let period = after.period.as_ref().map(|period| period.start);
+            let missed_periods = self.missed_before(lock, period);
+            let work = &mut self.locks[lock].work;
+            let facts =
+                RunFacts { period, missed_periods, failed_attempts: work.failed_attempts() };
+            let last_failure = work.failures.last().copied();
+            work.runs.insert(entry.id, TrackedRun { entered: now, facts, last_failure });
+
+            if after.done.is_some() {
+                let what = || entry.owner.label.clone();
+                self.violate(now, "no run begins while its work is done", what);
+            }
+        }
+    }
+
+    /// A pruner is about to remove the record of `lock`, which need not be a key.
+    pub(super) fn key_pruned(&mut self, now: Time, lock: usize, process: usize) {
+        let Some(record) = &self.locks[lock].record else { return };
+        let (has_result, has_period) = (record.done.is_some(), record.period.is_some());
+        if has_period {
+            self.violate(now, "no period is passed over without a report", || {
+                format!("p{process} pruned the count of missed periods")
             });
+        }
+        if has_result {
+            self.counts.add("results pruned");
+            self.judge_expiry_of_result(now, lock, process);
+        }
+
+        let work = &mut self.locks[lock].work;
+        work.reset_attempts(now);
+        if let Some(last) = work.recorded.last_mut() {
+            last.until.get_or_insert(now);
+            last.gone.get_or_insert(now);
+        }
+    }
+
+    /// Checks what a write does to the result in the record.
+    fn judge_results(&mut self, now: Time, write: &KeyWrite<'_>) {
+        let identify = |done: &OnceResult| (done.token, done.result.clone(), done.retention);
+        let before = write.before.and_then(|record| record.done.as_deref());
+        let after = write.after.done.as_deref();
+
+        if before.map(identify) != after.map(identify) {
+            if before.is_some() {
+                self.judge_end_of_result(now, write);
+            }
+            if let Some(done) = after {
+                self.judge_new_result(now, write, done);
+            }
+        }
+
+        let last_success = write.after.period.as_ref().and_then(|it| it.last_success.as_ref());
+        let last_token = last_success.map(|success| success.done.token.get());
+        for recorded in &mut self.locks[write.lock].work.recorded {
+            if recorded.until.is_some() && Some(recorded.token) != last_token {
+                recorded.gone.get_or_insert(now);
+            }
+        }
+    }
+
+    fn judge_end_of_result(&mut self, now: Time, write: &KeyWrite<'_>) {
+        if write.forgets {
+            self.counts.add("results forgotten");
+        } else if !write.changes_period() {
+            self.judge_expiry_of_result(now, write.lock, write.process);
+            if !write.entered().is_some_and(|entry| self.is_run(entry)) {
+                let what = || format!("p{} did so without a run", write.process);
+                self.violate(now, "a plain hold never erases a result", what);
+            }
+        }
+        if let Some(last) = self.locks[write.lock].work.recorded.last_mut() {
+            last.until = Some(now);
         }
     }
 
     /// Checks that a result leaves the record only after its retention, by the store's clock.
-    pub(super) fn judge_end_of_result(&mut self, now: Time, lock: usize, process: usize) {
-        let Some(result) = self.locks[lock].results.recorded.last_mut() else { return };
-        result.until = Some(now);
-        let micros =
-            self.store_clock.wall(now).micros() - self.store_clock.wall(result.from).micros();
-        let age = Duration::from_micros(micros.unsigned_abs());
+    fn judge_expiry_of_result(&mut self, now: Time, lock: usize, process: usize) {
+        let Some(result) = self.locks[lock].work.recorded.last() else { return };
+        let age = self.store_clock.wall(now).since(self.store_clock.wall(result.from));
         let (token, retention) = (result.token, result.retention);
+        let is_plain = |id| !self.locks[lock].work.runs.contains_key(id);
+        let mut holds = self.locks[lock].acquisitions.iter();
+        if holds.any(|(id, hold)| hold.applied > result.from && is_plain(id)) {
+            self.counts.add("results expired after a plain hold");
+        }
         self.counts.add("results expired");
         if retention.is_none_or(|time| age < time) {
             self.violate(now, "a result stays in the record for its retention", || {
@@ -67,27 +181,136 @@ impl Checker {
         }
     }
 
-    /// A call reported that the work is done.
-    pub(crate) fn reported_done(&mut self, now: Time, call: usize, token: u64, result: &str) {
-        let (lock, process, began) =
-            (self.calls[call].lock, self.calls[call].process, self.calls[call].began);
-        let was_in_record = self.locks[lock].results.recorded.iter().any(|recorded| {
-            recorded.token == token
-                && recorded.result == result
-                && recorded.until.is_none_or(|until| until >= began)
-        });
-        self.counts.add("results returned");
-        if !was_in_record {
-            self.violate(now, "a reported result is in the record", || {
-                format!("p{process} received {result} of {token}")
+    fn judge_new_result(&mut self, now: Time, write: &KeyWrite<'_>, done: &OnceResult) {
+        let (token, process) = (done.token.get(), write.process);
+        let holder = write.before.and_then(|record| record.holders.first());
+        if holder.is_some_and(|entry| !self.is_run(entry)) {
+            self.violate(now, "a plain hold is never a success", || format!("token {token}"));
+        }
+        let holder = holder.map(|lease| lease.token.get());
+        if holder != Some(token) {
+            self.violate(now, "only the holder in the record records a result", || {
+                format!("p{process} recorded for {token} where {holder:?} was")
             });
         }
+
+        let result = done.result.value().map(Payload::to_json).unwrap_or_default();
+        let period = write.after.period.as_ref().map(|period| period.start);
+        let work = &self.locks[write.lock].work;
+        let run = work.succeeded.get(&result).and_then(|id| work.runs.get(id)).copied();
+        let is_refused = work.refused.contains(&result);
+        if run.is_none_or(|run| run.facts.period != period) {
+            let promise =
+                "a recorded success belongs to work that ran to its end, for that key and period";
+            self.violate(now, promise, || format!("{result} for {period:?}, by {run:?}"));
+        }
+        if is_refused {
+            self.violate(now, "a refused result is never in the record", || {
+                format!("token {token}")
+            });
+        }
+
+        self.counts.add("results recorded");
+        if run.is_some_and(|run| self.was_taken_without_work(write.lock, run.entered)) {
+            self.counts.add("results recorded after a hold without work");
+        }
+        self.period_succeeded(now, write.lock, period);
+        let retention = done.retention;
+        let recorded =
+            Recorded { token, result, retention, period, from: now, until: None, gone: None };
+        self.locks[write.lock].work.recorded.push(recorded);
+    }
+
+    /// Whether another call has had an entry `since` then, under which no work ran.
+    fn was_taken_without_work(&self, lock: usize, since: Time) -> bool {
+        let tracked = &self.locks[lock];
+        tracked.acquisitions.iter().any(|(id, acquisition)| {
+            let is_unused = acquisition.ended == Some(EndReason::Abandoned);
+            acquisition.applied > since && (is_unused || !tracked.work.runs.contains_key(id))
+        })
+    }
+
+    /// A call has got a run with this `guard`.
+    pub(crate) fn work_begins(
+        &mut self,
+        now: Time,
+        call: usize,
+        guard: usize,
+        told: RunFacts,
+        hosts: &[Host],
+    ) {
+        let (lock, id) = (self.guards[guard].lock, self.guards[guard].id);
+        // `guard_begins` has reported a guard that never had an entry.
+        let Some(run) = self.locks[lock].work.runs.get(&id).copied() else { return };
+        self.judge_period_of_run(now, call, run.facts, told, hosts);
+        self.judge_new_attempt(now, call, run, told, hosts);
+    }
+
+    /// The work of a run has come to its end, and is about to be recorded.
+    pub(crate) fn work_succeeded(&mut self, guard: usize, result: &str) {
+        let guard = &self.guards[guard];
+        self.locks[guard.lock].work.succeeded.insert(format!("{result:?}"), guard.id);
+    }
+
+    /// Checks the error with which a call for work has ended, and returns the call's outcome.
+    pub(crate) fn judge_refusal(
+        &mut self,
+        now: Time,
+        call: usize,
+        error: &leaselock::Error,
+        hosts: &[Host],
+    ) -> Outcome {
+        match error.kind() {
+            ErrorKind::GaveUp => self.judge_giving_up(now, call),
+            ErrorKind::InvalidOptions if self.period.is_some() => {
+                self.judge_distrust_of_clocks(now, call, hosts);
+            }
+            ErrorKind::Busy => {
+                self.judge_busy_beside_result(now, call, hosts);
+                self.judge_end_of_wait(now, call);
+                return Outcome::Held;
+            }
+            kind => return Outcome::Failed(kind),
+        }
+        Outcome::Refused
+    }
+
+    /// A call reported that the work is done.
+    pub(crate) fn reported_done(
+        &mut self,
+        now: Time,
+        call: usize,
+        token: u64,
+        result: &str,
+        hosts: &[Host],
+    ) {
+        let TrackedCall { lock, process, began, .. } = self.calls[call];
+        let found = self.locks[lock].work.recorded.iter().find(|recorded| {
+            recorded.token == token
+                && recorded.result == result
+                && recorded.gone.is_none_or(|gone| gone >= began)
+        });
+        self.counts.add("results returned");
+        let Some(&Recorded { period, retention, from, until, .. }) = found else {
+            return self.violate(now, "a reported result is in the record", || {
+                format!("p{process} received {result} of {token}")
+            });
+        };
+
+        if let Some(start) = period {
+            self.judge_own_period(now, call, start, hosts);
+            self.counts.add(match until {
+                Some(_) => "results returned after their period",
+                None => "results returned in their period",
+            });
+        }
+        self.judge_returned_result(now, call, from, retention, hosts);
     }
 
     /// A run reported that its result is in the record.
     pub(crate) fn reported_recorded(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
-        let mut recorded = self.locks[lock].results.recorded.iter();
+        let mut recorded = self.locks[lock].work.recorded.iter();
         if !recorded.any(|recorded| recorded.token >= token && recorded.result == result) {
             self.violate(now, "a reported result is in the record", || {
                 format!("{result} of {token} was acknowledged")
@@ -95,17 +318,28 @@ impl Checker {
         }
     }
 
-    /// A run reported that its result is not in the record.
+    /// A run reported that its result is not in the record, and never will be.
     pub(crate) fn reported_refused(&mut self, now: Time, guard: usize, result: &str) {
-        let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
-        let results = &mut self.locks[lock].results;
-        results.refused.insert(result.to_owned());
-        let there = results.recorded.iter().any(|recorded| recorded.result == result);
+        let (lock, id) = (self.guards[guard].lock, self.guards[guard].id);
+        let token = self.token_of(guard);
+        let work = &mut self.locks[lock].work;
+        work.refused.insert(result.to_owned());
+        let is_there = work.recorded.iter().any(|recorded| recorded.result == result);
+        let entered = work.runs.get(&id).map_or(now, |run| run.entered);
+        let has_later_result = work.recorded.last().is_some_and(|last| last.from > entered);
+        let has_left_period = work.period_changed.is_some_and(|at| at > entered);
+
         self.counts.add("results refused");
-        if there {
+        if is_there {
             self.violate(now, "a refused result is never in the record", || {
                 format!("token {token}")
             });
+        }
+        if has_left_period {
+            self.counts.add("results refused after their period");
+        } else if !has_later_result {
+            let promise = "a success yields only to another success, or to a later period";
+            self.violate(now, promise, || format!("{result} of {token}"));
         }
     }
 }

@@ -22,10 +22,7 @@ impl Checker {
         let Some(lock) = self.lock_of(key) else {
             return self.violate(now, "only records are deleted conditionally", || key.to_owned());
         };
-        if self.locks[lock].record.as_ref().is_some_and(|record| record.done.is_some()) {
-            self.counts.add("results pruned");
-            self.judge_end_of_result(now, lock, process);
-        }
+        self.key_pruned(now, lock, process);
 
         let tracked = &mut self.locks[lock];
         tracked.deleted = Some(now);

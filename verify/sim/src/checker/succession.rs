@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leaselock::HolderId;
-use leaselock::internals::record::{HolderEntry, Kind};
+use leaselock::internals::record::HolderEntry;
 
 use super::Checker;
 use super::guards::trusts;
@@ -68,7 +68,7 @@ impl Checker {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return };
         let is_vacant = record.holders.iter().all(|lease| self.is_under_lost_ticket(lease, hosts));
-        if is_vacant && tracked.kind != Kind::Once && tracked.quorum_role == QuorumRole::None {
+        if is_vacant && tracked.quorum_role == QuorumRole::None {
             // A process that has handed the lock on among its tasks leaves it to others for a poll.
             self.expect_successor(now, lock, false, POLL + BENEFIT_OF_DOUBT, hosts, events);
         }
@@ -145,10 +145,13 @@ impl Checker {
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
             let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
+            // Such a call does not contend while its pause after a failed attempt lasts.
+            let is_too_early = call.work.is_some_and(|it| !it.limits.retry_after.is_zero());
             call.lock == lock
                 && call.mode == Mode::Forever
                 && !is_behind_guard
                 && call.with.is_none()
+                && !is_too_early
                 && call.state == CallState::Pending
                 && call.began < since
                 && call.incarnation == host.incarnation

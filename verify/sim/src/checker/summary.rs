@@ -3,29 +3,38 @@
 use bytes::Bytes;
 use leaselock::internals::record::{Kind, Mode, Record};
 
+use crate::clock::EPOCH;
+
 /// Summary of a record.
 pub(crate) fn summary(body: &Bytes) -> String {
     let kinds = [Kind::Lock, Kind::Once, Kind::Session];
     let shows_queue = |record: &Record| {
         record.wanted_since.is_some() || record.holders.iter().any(|lease| lease.ticket.is_some())
     };
-    match kinds.into_iter().find_map(|kind| Record::decode_of(kind, body).ok()) {
-        None => format!("{} bytes", body.len()),
-        Some(record) if record.holders.len() > 1 || shows_queue(&record) => {
-            summary_of_holders(&record)
+    let Some(record) = kinds.into_iter().find_map(|kind| Record::decode_of(kind, body).ok()) else {
+        return format!("{} bytes", body.len());
+    };
+
+    let mut text = match record.holders.first() {
+        _ if record.holders.len() > 1 || shows_queue(&record) => summary_of_holders(&record),
+        None => format!("free, token {}", record.token),
+        Some(lease) => {
+            let (label, renewals) = (&lease.owner.label, lease.renewals);
+            format!("{label} token {} renewals {renewals}", lease.token)
         }
-        Some(record) => match (record.holders.first(), &record.done) {
-            (None, Some(done)) => {
-                let result = done.result.value().map(leaselock::Payload::to_json);
-                format!("done, {} of token {}", result.unwrap_or_default(), done.token)
-            }
-            (None, None) => format!("free, token {}", record.token),
-            (Some(lease), _) => {
-                let (label, renewals) = (&lease.owner.label, lease.renewals);
-                format!("{label} token {} renewals {renewals}", lease.token)
-            }
-        },
+    };
+    if let Some(done) = &record.done {
+        let result = done.result.value().map(leaselock::Payload::to_json);
+        text += &format!(", done: {} of token {}", result.unwrap_or_default(), done.token);
     }
+    if record.attempts > 0 {
+        text += &format!(", {} failed", record.attempts);
+    }
+    if let Some(period) = &record.period {
+        let start = (period.start.micros() - EPOCH) / 1_000_000;
+        text += &format!(", period from {start} s after {} missed", period.missed);
+    }
+    text
 }
 
 /// Summary of a record with several holders, or with a sign of its queue.

@@ -65,8 +65,10 @@ impl Checker {
             });
         }
         self.sessions.note_marks(writer, &record);
-        self.judge_results(now, lock, process, &record);
         let previous = self.locks[lock].record.take();
+        if self.locks[lock].kind == Kind::Once {
+            self.key_written(now, lock, writer, previous.as_ref(), &record);
+        }
         self.judge_holders(now, lock, writer, previous.as_ref(), &record);
         if self.shows_life(previous.as_ref(), &record, hosts) {
             self.locks[lock].used = now;

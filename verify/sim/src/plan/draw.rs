@@ -75,15 +75,18 @@ impl Plan {
         plan.add_late_renewals(&mut stream(seed, &[41]));
         plan.add_lease_stores();
 
-        let calm_runs = if plan.session_locks.is_some() { 12 } else { 2 };
-        match uneven {
-            Some(uneven) => {
-                if uneven.apply(&mut plan) {
-                    plan.add_faults();
-                }
+        let calm_runs = if plan.session_locks.is_some() || plan.once.is_some() { 12 } else { 2 };
+        let has_faults = match uneven {
+            Some(uneven) => uneven.apply(&mut plan),
+            None if stream(seed, &[23]).chance(calm_runs) => {
+                plan.calm_down();
+                false
             }
-            None if stream(seed, &[23]).chance(calm_runs) => plan.calm_down(),
-            None => plan.add_faults(),
+            None => true,
+        };
+        plan.vary_keys(&mut stream(seed, &[50]));
+        if has_faults {
+            plan.add_faults();
         }
         plan
     }
@@ -97,6 +100,7 @@ impl Plan {
         faults.extend(schedule::queue_faults(self, &mut rng(24)));
         faults.extend(schedule::crowd_faults(self, &mut rng(25)));
         faults.extend(schedule::slow_table(self, &mut rng(26)));
+        faults.extend(schedule::key_faults(self, &mut rng(51)));
         // Short-lived users shut their own stores down.
         faults.retain(|fault| match fault.kind {
             FaultKind::ShutDown { process, .. } => !self.processes[process].is_short_lived,
@@ -176,7 +180,16 @@ fn once(rng: &mut SmallRng, ttl: Duration) -> Option<OncePlan> {
     };
     // A record stores whole milliseconds.
     let whole = |time: Duration| Duration::from_millis(time.as_millis() as u64);
-    rng.chance(25).then_some(OncePlan { retention: retention.map(whole) })
+    rng.chance(25).then_some(OncePlan {
+        keys: 1,
+        share: 50,
+        retention: retention.map(whole),
+        period: None,
+        limits: None,
+        plain_holds: 0,
+        handoff: None,
+        has_operators: false,
+    })
 }
 
 /// Draws from a stream of its own, too.

@@ -48,6 +48,8 @@ pub(crate) enum FaultKind {
     Prune { process: usize },
     /// An operator breaks a lease, from this process.
     Break { process: usize, lock: usize, force: bool },
+    /// An operator forgets the key with this number, from this process.
+    Forget { process: usize, lock: usize },
     /// The network is faulty for one process, or for all.
     Network { process: Option<usize>, length: Duration, network_faults: NetworkFaults },
     /// As `Network`, but only for some requests.

@@ -15,8 +15,7 @@ const IN_A_ROW: usize = 12;
 
 impl User {
     /// Acquires a lock a few times in a row.
-    pub(super) async fn handoff_round(&mut self, plan: HandoffPlan) {
-        let which = self.rng.below(self.plan.locks);
+    pub(super) async fn handoff_round(&mut self, plan: HandoffPlan, which: usize) {
         let mut left = 1 + self.rng.below(IN_A_ROW);
         while left > 0 && !self.faults_ended() && !self.is_shut_down() {
             left -= 1;

@@ -1,20 +1,58 @@
-//! Work that runs once. Users start it, run it for some time, and record a result or fail.
+//! Work that runs once, perhaps in each period. Users start it, run it for some time, and record a
+//! result or fail. They also hold its key as a plain lock, and operators forget it.
 
 use std::pin::pin;
 use std::time::Duration;
 
-use leaselock::once::{Once, Run, Start};
-use leaselock::{LeasePhase, Result};
+use leaselock::once::{Forget, Once, Run, Start};
+use leaselock::schedule::Schedule;
+use leaselock::{LeasePhase, Result, Store};
 
 use super::User;
-use crate::checker::{Mode, Outcome};
-use crate::plan::Plan;
+use crate::checker::{Mode, Outcome, RunFacts};
+use crate::plan::{AttemptLimits, OncePlan};
+use crate::process::SimClock;
 use crate::rng::Draw;
 use crate::trace::Kind;
+use crate::world::lock;
+
+/// A run, with its guard's number in the checker, and the result that its work will have.
+struct Work {
+    run: Run,
+    number: usize,
+    result: String,
+}
 
 impl User {
+    /// Uses one of the keys, for its work or as a plain lock.
+    pub(super) async fn key_round(&mut self, plan: OncePlan) {
+        let which = self.plan.once_keys().start + self.rng.below(plan.keys);
+        if !self.rng.chance(plan.plain_holds) {
+            return self.once_round(plan, which).await;
+        }
+        match plan.handoff {
+            Some(handoff) if self.rng.chance(handoff.share) => {
+                self.handoff_round(handoff, which).await;
+            }
+            _ => self.lock_round(which).await,
+        }
+    }
+
+    /// After the end of faults, each key can be held, and its work gets done.
+    pub(super) async fn final_keys(&mut self) {
+        let Some(plan) = self.plan.once else { return };
+        for which in self.plan.once_keys() {
+            if plan.plain_holds > 0 && !self.is_shut_down() {
+                self.final_lock(which).await;
+            }
+            if !self.is_shut_down() {
+                self.final_run(plan, which).await;
+            }
+        }
+    }
+
     /// Starts the work, and runs it unless it is done or another process runs it.
-    pub(super) async fn once_round(&mut self) {
+    async fn once_round(&mut self, plan: OncePlan, which: usize) {
         let mode = self.rng.one_of(&[
             Mode::Forever,
             Mode::Forever,
@@ -23,20 +61,32 @@ impl User {
             Mode::Until,
             Mode::Dropped,
         ]);
-        if let Some((run, number, result)) = self.start_run(mode).await {
-            let longest = self.habits.hold;
-            let time = self.rng.up_to(longest);
-            self.run_and_record(run, number, result, time).await;
-        }
+        let limits = match plan.limits {
+            Some(limits) if self.rng.chance(85) => limits,
+            _ => AttemptLimits::default(),
+        };
+        let Some(work) = self.start_run(plan, which, mode, limits).await else { return };
+
+        // Work that always outlasts its period would never find that period done.
+        let longest = match plan.period {
+            Some(period) if self.rng.chance(50) => period / 4,
+            _ => self.habits.hold,
+        };
+        let time = self.rng.up_to(longest);
+        self.run_and_record(work, time, plan.limits.is_some()).await;
     }
 
-    /// After the end of faults, the work must get done.
-    pub(super) async fn final_run(&mut self) {
-        let Some((run, number, result)) = self.start_run(Mode::Forever).await else { return };
-        if !self.check_run(&run, number) {
-            return self.finish_lost_run(run, number, &result).await;
+    async fn final_run(&mut self, plan: OncePlan, which: usize) {
+        let started = self.start_run(plan, which, Mode::Forever, AttemptLimits::default()).await;
+        let Some(work) = started else { return };
+        if !self.check_run(&work) {
+            return self.finish_lost_run(work).await;
         }
-        self.with_world(|world| world.guard_releasing(number));
+        let Work { run, number, result } = work;
+        self.with_world(|world| {
+            world.guard_releasing(number);
+            world.checker.work_succeeded(number, &result);
+        });
         let finished = run.finish(&result).await;
         self.with_world(|world| {
             world.run_finished(number, &result, &finished);
@@ -46,9 +96,16 @@ impl User {
         });
     }
 
-    async fn start_run(&mut self, mode: Mode) -> Option<(Run, usize, String)> {
-        let call = self.begin_call(self.plan.locks, mode, false);
-        let once = self.once().owner(format!("c{call}"));
+    async fn start_run(
+        &mut self,
+        plan: OncePlan,
+        which: usize,
+        mode: Mode,
+        limits: AttemptLimits,
+    ) -> Option<Work> {
+        let call = self.begin_call(which, mode, false);
+        self.with_world(|world| world.call_asks_for_work(call, limits));
+        let once = self.once(plan, which, limits).owner(format!("c{call}"));
         let limit = self.draw_timeout();
         let started: Option<Result<Start>> = match mode {
             Mode::Forever => Some(once.start().await),
@@ -65,61 +122,84 @@ impl User {
             }
         };
         let outcome = match started {
-            Some(Ok(Start::Run(run))) => {
-                let number = self.register_guard(call, run.guard(), self.ttl());
-                return Some((run, number, format!("r{call}")));
+            // The caller has gone just as the run arrived, as a cancelled task of Python can.
+            Some(Ok(Start::Run(run))) if mode == Mode::Dropped && self.rng.chance(20) => {
+                drop(run.release_unused());
+                self.with_world(|world| world.count("runs released unused"));
+                Outcome::Dropped
             }
+            Some(Ok(Start::Run(run))) => return Some(self.begin_work(call, run)),
             Some(Ok(Start::Done(done))) => {
                 let token = done.token.get();
                 let result = done.result.map(|result| result.to_json()).unwrap_or_default();
                 self.with_world(|world| world.reported_done(call, token, &result));
                 Outcome::Done
             }
-            Some(Err(error)) => Outcome::of_error(&error),
+            Some(Err(error)) => self.with_world(|world| world.judge_refusal(call, &error)),
             None => Outcome::Dropped,
         };
         self.with_world(|world| world.call_ends(call, outcome));
         None
     }
 
+    fn begin_work(&self, call: usize, run: Run) -> Work {
+        let guard = run.guard();
+        let number = self.register_guard(call, guard, self.ttl());
+        let told = RunFacts {
+            period: guard.period().map(|period| period.start().into()),
+            missed_periods: guard.missed_periods(),
+            failed_attempts: run.attempt() - 1,
+        };
+        self.with_world(|world| world.work_begins(call, number, told));
+        Work { run, number, result: format!("r{call}") }
+    }
+
     /// Runs the work for some time, and then mostly records a result.
-    async fn run_and_record(&mut self, run: Run, number: usize, result: String, time: Duration) {
+    async fn run_and_record(&mut self, work: Work, time: Duration, fails_often: bool) {
         let until = self.clock_now().plus(time);
         loop {
-            self.sit_out_pause(run.guard().watch()).await;
-            if !self.check_run(&run, number) {
-                return self.finish_lost_run(run, number, &result).await;
+            self.sit_out_pause(work.run.guard().watch()).await;
+            if !self.check_run(&work) {
+                return self.finish_lost_run(work).await;
             }
             if self.faults_ended() || self.clock_now() >= until {
                 break;
             }
-            let longest = self.habits.check_interval;
+            let longest = self.habits.check_interval.min(time);
             let pause = self.rng.up_to(longest);
             let (lost, clock, faults_ended) =
-                (run.guard().lost(), self.clock.clone(), self.end_of_faults());
+                (work.run.guard().lost(), self.clock.clone(), self.end_of_faults());
             tokio::select! {
                 biased;
-                _ = lost => return self.finish_lost_run(run, number, &result).await,
+                _ = lost => return self.finish_lost_run(work).await,
                 () = clock.sleep(pause) => {}
                 () = faults_ended => {}
             }
         }
+
+        let Work { run, number, result } = work;
         let (process, user) = (self.process, self.number);
         self.with_world(|world| {
             world.note(Some(process), Kind::Idle, || format!("u{user} ends its run"));
             world.guard_releasing(number);
         });
-        match self.rng.below(10) {
+        match self.rng.below(if fails_often { 6 } else { 10 }) {
             0 => {
+                self.with_world(|world| world.guard_failed(number));
                 drop(run);
                 self.with_world(|world| world.guard_released(number, None));
             }
-            choice @ (1 | 2) => {
-                let release =
-                    if choice == 1 { run.abandon().await } else { run.fail("on purpose").await };
+            1 => {
+                let release = run.abandon().await;
+                self.with_world(|world| world.guard_released(number, Some(&release)));
+            }
+            2 => {
+                self.with_world(|world| world.guard_failed(number));
+                let release = run.fail("on purpose").await;
                 self.with_world(|world| world.guard_released(number, Some(&release)));
             }
             3 => {
+                self.with_world(|world| world.checker.work_succeeded(number, &result));
                 let limit = self.rng.up_to(self.plan.round_trip());
                 let clock = self.clock.clone();
                 let mut finishing = pin!(run.finish(&result));
@@ -135,14 +215,16 @@ impl User {
                 }
             }
             _ => {
+                self.with_world(|world| world.checker.work_succeeded(number, &result));
                 let finished = run.finish(&result).await;
                 self.with_world(|world| world.run_finished(number, &result, &finished));
             }
         }
     }
 
-    /// Reports a lost run. Its work has finished all the same, and is recorded late.
-    async fn finish_lost_run(&mut self, run: Run, number: usize, result: &String) {
+    /// Reports a lost run. Mostly its work has finished all the same, and is recorded late.
+    async fn finish_lost_run(&mut self, work: Work) {
+        let Work { run, number, result } = work;
         match run.guard().watch().status().phase {
             LeasePhase::Lost(reason) => self.with_world(|world| world.guard_lost(number, &reason)),
             phase => {
@@ -156,30 +238,59 @@ impl User {
                 });
             }
         }
-        let finished = run.finish(result).await;
+        if self.rng.chance(20) {
+            return self.with_world(|world| world.count("runs cancelled by a loss"));
+        }
+
+        self.with_world(|world| world.checker.work_succeeded(number, &result));
+        let finished = run.finish(&result).await;
         self.with_world(|world| {
-            world.judge_recording(number, result, &finished);
+            world.judge_recording(number, &result, &finished);
             if finished.is_ok() {
                 world.count("results recorded after a loss");
             }
         });
     }
 
-    fn check_run(&self, run: &Run, number: usize) -> bool {
-        let is_held = run.guard().is_held();
-        self.with_world(|world| world.guard_checked(number, is_held));
+    fn check_run(&self, work: &Work) -> bool {
+        let is_held = work.run.guard().is_held();
+        self.with_world(|world| world.guard_checked(work.number, is_held));
         is_held
     }
 
-    fn once(&self) -> Once {
-        let mut once = self.store.once(Plan::ONCE).ttl(self.ttl());
+    fn once(&self, plan: OncePlan, which: usize, limits: AttemptLimits) -> Once {
+        let key = self.plan.name_of(which);
+        let mut once = match plan.period {
+            Some(period) => {
+                let schedule = Schedule::parse(&format!("{}s", period.as_secs()), Some("UTC"));
+                self.store.once_per(key, schedule.expect("whole seconds are a schedule"))
+            }
+            None => self.store.once(key),
+        };
+        once = once.ttl(self.ttl()).retry_after(limits.retry_after);
+        if let Some(limit) = limits.max_attempts {
+            once = once.max_attempts(limit);
+        }
         // No fault outlasts the default, so no success would ever be left to a later call.
         if self.process.is_multiple_of(2) {
             once = once.record_timeout(Duration::ZERO);
         }
-        match self.plan.once.and_then(|plan| plan.retention) {
+        match plan.retention {
             Some(time) => once.retention(time),
             None => once,
         }
+    }
+}
+
+/// An operator forgets the key with the number `which`.
+pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
+    let once = store.once(lock(&clock.world).plan.name_of(which));
+    let order = Forget::force().reason("the simulation").by("an operator");
+    let result = once.forget(order).await;
+
+    let mut world = lock(&clock.world);
+    match result {
+        Ok(_) => world.count("keys forgotten"),
+        Err(error) => world.judge_error(clock.process, "forgetting", error.kind()),
     }
 }

@@ -11,10 +11,10 @@ use leaselock::latch::LatchInfo;
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 
 use super::World;
-use crate::checker::{Claim, LatchCall, Mode, Observer, Outcome};
+use crate::checker::{Claim, LatchCall, Mode, Observer, Outcome, RunFacts};
 use crate::clock::Time;
 use crate::events::{Check, Event};
-use crate::plan::Plan;
+use crate::plan::{AttemptLimits, Plan};
 use crate::trace::Kind;
 
 impl World {
@@ -148,9 +148,24 @@ impl World {
         }
     }
 
+    /// A call that has just begun asks for the work of its key, and not for a plain hold.
+    pub(crate) fn call_asks_for_work(&mut self, call: usize, limits: AttemptLimits) {
+        self.checker.call_asks_for_work(self.now, call, limits, &self.hosts);
+    }
+
+    /// A call has got a run with this `guard`.
+    pub(crate) fn work_begins(&mut self, call: usize, guard: usize, told: RunFacts) {
+        self.checker.work_begins(self.now, call, guard, told, &self.hosts);
+    }
+
+    /// A call for the work of a key has failed.
+    pub(crate) fn judge_refusal(&mut self, call: usize, error: &leaselock::Error) -> Outcome {
+        self.checker.judge_refusal(self.now, call, error, &self.hosts)
+    }
+
     /// A call reports that the work is done.
     pub(crate) fn reported_done(&mut self, call: usize, token: u64, result: &str) {
-        self.checker.reported_done(self.now, call, token, result);
+        self.checker.reported_done(self.now, call, token, result, &self.hosts);
     }
 
     /// A run tried to record its result.

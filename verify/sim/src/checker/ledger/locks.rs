@@ -1,13 +1,13 @@
 //! The locks, and every acquisition that the store has seen in their records.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use leaselock::HolderId;
 use leaselock::clock::WallTime;
 use leaselock::internals::record::{EndReason, Kind, Record};
 
 use super::history::Recording;
+use super::keys::TrackedWork;
 use super::users::HandoffGroup;
 use crate::clock::Time;
 
@@ -33,7 +33,8 @@ pub(crate) struct TrackedLock {
     /// The entries that its last late creation has brought.
     pub(crate) late_entries: Vec<HolderId>,
     pub(crate) recording: Recording,
-    pub(crate) results: Results,
+    /// What has become of its work, if it is a key.
+    pub(crate) work: TrackedWork,
     /// Whether its history need not be that of a lock: several users may hold it, or its record was
     /// deleted or broken while held.
     pub(crate) history_unchecked: bool,
@@ -72,7 +73,7 @@ impl TrackedLock {
             was_pruned: false,
             late_entries: Vec::new(),
             recording: Recording::default(),
-            results: Results::default(),
+            work: TrackedWork::default(),
             history_unchecked: false,
             is_polled: false,
             largest_limit: 0,
@@ -136,21 +137,4 @@ impl HandoffLease {
     pub(crate) fn new(group: HandoffGroup, token: u64) -> Self {
         Self { group, reserved: token, began: None, left: None, lost: false }
     }
-}
-
-/// Every result that was ever in the record.
-#[derive(Debug, Default)]
-pub(crate) struct Results {
-    pub(crate) recorded: Vec<Recorded>,
-    /// The results of runs that learned that they are not in the record.
-    pub(crate) refused: BTreeSet<String>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Recorded {
-    pub(crate) token: u64,
-    pub(crate) result: String,
-    pub(crate) retention: Option<Duration>,
-    pub(crate) from: Time,
-    pub(crate) until: Option<Time>,
 }

@@ -7,6 +7,7 @@ use leaselock::inspect::Owner;
 use leaselock::internals::record::{self, HolderEntry};
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch};
 
+use super::keys::WorkCall;
 use crate::clock::Time;
 use crate::plan::faults::breaks_now;
 
@@ -27,6 +28,8 @@ pub(crate) struct TrackedCall {
     pub(crate) group: Option<HandoffGroup>,
     /// Whether it is a call of a `LeaseStore`, which ignores the queue and cannot clean up.
     pub(crate) uses_lease_store: bool,
+    /// Set if it asks for the work of a key.
+    pub(crate) work: Option<WorkCall>,
     pub(crate) began: Time,
     pub(crate) state: CallState,
 }
@@ -59,6 +62,8 @@ pub(crate) enum Outcome {
     Held,
     /// The work is done.
     Done,
+    /// The work may not run, for a reason that the checker has confirmed.
+    Refused,
     /// The caller dropped the future.
     Dropped,
     /// The call failed.

@@ -1,0 +1,138 @@
+//! Checks plain holds of keys, which exclude the work and have no other effect on it.
+//!
+//! A key is one lock to the checker, so `guards` finds a plain hold that overlaps a run. `once` and
+//! `attempts` find one that changes a result or the count of attempts. This module checks the rest,
+//! and counts the cases in which those promises were put to the test.
+
+use std::time::Duration;
+
+use leaselock::internals::record::{EndReason, Kind};
+
+use super::Checker;
+use super::ledger::users::{CallState, TrackedCall};
+use super::once::KeyWrite;
+use crate::clock::Time;
+use crate::host::Host;
+
+/// For how long a result may outlast its retention, because the store's times are coarse.
+const RETENTION_MARGIN: Duration = Duration::from_secs(9);
+
+/// A caller's wall clock has to agree that a result has expired. Clocks this near each other do.
+const NEAR: Duration = Duration::from_secs(2);
+
+impl Checker {
+    pub(super) fn judge_plain_holds(&mut self, now: Time, write: &KeyWrite<'_>) {
+        let held = write.before.and_then(|record| record.holders.first());
+        if let Some(entry) = held.filter(|entry| !self.is_run(entry))
+            && (write.forgets || write.changes_period())
+        {
+            self.counts.add(match write.forgets {
+                true => "keys forgotten under a plain hold",
+                false => "periods begun under a plain hold",
+            });
+            if write.after.entry(entry.id).is_none() {
+                let promise = "`forget` and a new period leave a plain holder alone";
+                self.violate(now, promise, || entry.owner.label.clone());
+            }
+        }
+        if write.forgets && held.is_some_and(|entry| self.is_run(entry)) {
+            self.violate(now, "`forget` never touches a run", || format!("p{}", write.process));
+        }
+
+        self.count_entry_of_key(write);
+        self.count_end_of_hold(write);
+    }
+
+    fn count_entry_of_key(&mut self, write: &KeyWrite<'_>) {
+        let Some(entry) = write.entered().filter(|entry| !self.is_run(entry)) else { return };
+        if write.after.kind == Kind::Lock {
+            self.counts.add("plain holds before the first run");
+        }
+        if write.after.done.is_some() {
+            self.counts.add("plain holds beside a result");
+        }
+        if write.after.attempts > 0 {
+            self.counts.add("plain holds between attempts");
+        }
+        if write.after.kind == Kind::Once && entry.ticket.is_some() {
+            self.counts.add("plain holds of a key from its queue");
+        }
+    }
+
+    fn count_end_of_hold(&mut self, write: &KeyWrite<'_>) {
+        let Some(entry) = write.left() else { return };
+        let was_run = self.is_run(entry);
+        let is_other_sort_waiting = self.calls.iter().rev().any(|call| {
+            call.lock == write.lock
+                && call.state == CallState::Pending
+                && call.work.is_some() != was_run
+        });
+        if is_other_sort_waiting {
+            self.counts.add(match was_run {
+                true => "runs that held back a plain hold",
+                false => "plain holds that held back a run",
+            });
+        }
+
+        if let Some(end) = write.after.history_entry(entry.id)
+            && !was_run
+            && write.after.kind == Kind::Once
+            && end.ended != EndReason::Abandoned
+        {
+            self.counts.add(&format!("plain holds of a key ended: {}", end.ended));
+        }
+    }
+
+    /// Checks that a call was not told "busy" while its result was in the record all the time.
+    pub(super) fn judge_busy_beside_result(&mut self, now: Time, call: usize, hosts: &[Host]) {
+        let TrackedCall { lock, began, .. } = self.calls[call];
+        let Some(last) = self.locks[lock].work.recorded.last() else { return };
+        let age = self.store_clock.measure(now - last.from);
+        let is_valid = last.until.is_none() && last.retention.is_none_or(|time| age < time);
+        let is_its_period = match (last.period, self.period, self.times_meant(now, call, hosts)) {
+            (Some(start), Some(period), Some(meant)) => {
+                start <= *meant.start() && *meant.end() < start.plus(period)
+            }
+            _ => true,
+        };
+        if last.from < began && is_valid && is_its_period {
+            let what = format!("c{call} was busy beside {}", last.result);
+            self.violate(now, "a plain hold never delays a result", || what);
+        }
+    }
+
+    /// Checks that a call has not got a result long after its `retention`, which began at
+    /// `recorded`. Each write of a plain holder makes the record look new.
+    pub(super) fn judge_returned_result(
+        &mut self,
+        now: Time,
+        call: usize,
+        recorded: Time,
+        retention: Option<Duration>,
+        hosts: &[Host],
+    ) {
+        let TrackedCall { lock, process, began, work: Some(work), .. } = self.calls[call] else {
+            return;
+        };
+        let record = self.locks[lock].record.as_ref();
+        let holder = record.and_then(|record| record.holders.first());
+        if holder.is_some_and(|entry| !self.is_run(entry)) {
+            self.counts.add("results returned during a plain hold");
+        }
+
+        let Some(retention) = retention else { return };
+        let Some(done) = record.and_then(|record| record.done.as_ref()) else { return };
+        let by_store = self.store_clock.wall(began);
+        let age = by_store.since(self.store_clock.wall(recorded));
+        let is_near = work.host_time.since(by_store).max(by_store.since(work.host_time)) < NEAR;
+        let is_sure = self.answers_have_dates
+            && is_near
+            && work.host_time.since(done.at) > retention
+            && hosts[process].troubled_until() <= began;
+        if is_sure && age > retention + RETENTION_MARGIN + self.round_trip {
+            self.violate(now, "a plain hold never prolongs a retention", || {
+                format!("c{call} got a result after {age:?} of {retention:?}")
+            });
+        }
+    }
+}
