@@ -101,7 +101,7 @@ impl Checker {
         let locks = (0..plan.locks)
             .map(|number| TrackedLock::new(Kind::Lock, format!("{}.lock", Plan::name(number))))
             .chain(plan.once_keys().map(|number| {
-                TrackedLock::new(Kind::Once, format!("{}.once", plan.name_of(number)))
+                TrackedLock::new(Kind::Once, format!("{}.lock", plan.name_of(number)))
             }))
             .chain(
                 plan.all_session_locks()

@@ -36,12 +36,18 @@ impl Checker {
             .acquisitions
             .iter()
             .filter(|(other, past)| **other != id && (since..=own.applied).contains(&past.applied));
+        // A run hears of the last run. A plain hold in between must not hide how that has ended.
+        let is_run = tracked.work.runs.contains_key(&id);
+        let before = before.filter(|(other, _)| !is_run || tracked.work.runs.contains_key(other));
         // An abandoned hold had no guard, which is checked when it ends. So it says nothing about work.
         let mut before: Vec<_> = before.collect();
         before.sort_by_key(|(_, past)| past.token);
         let last =
             before.into_iter().rev().find(|(_, past)| past.ended != Some(EndReason::Abandoned));
         let is_right = match (&told, last) {
+            (Some(told), Some((_, past))) if is_run && told.ended == EndReason::Forgotten => {
+                told.token.get() == past.token
+            }
             (Some(told), Some((last, past))) => {
                 told.id == *last && past.ended.as_ref().is_none_or(|how| told.ended == *how)
             }

@@ -253,7 +253,7 @@ impl Checker {
     }
 
     /// Checks the error with which a call for work has ended, and returns the call's outcome.
-    pub(crate) fn judge_refusal(
+    pub(crate) fn judge_failed_start(
         &mut self,
         now: Time,
         call: usize,
@@ -262,12 +262,15 @@ impl Checker {
     ) -> Outcome {
         match error.kind() {
             ErrorKind::GaveUp => self.judge_giving_up(now, call),
-            ErrorKind::InvalidOptions if self.period.is_some() => {
+            // A store that fails its check has the same kind of error, and must not be excused.
+            ErrorKind::UnfitStore
+                if self.period.is_some() && error.to_string().contains("clocks") =>
+            {
                 self.judge_distrust_of_clocks(now, call, hosts);
             }
             ErrorKind::Busy => {
                 self.judge_busy_beside_result(now, call, hosts);
-                self.judge_end_of_wait(now, call);
+                self.judge_end_of_wait(now, call, hosts);
                 return Outcome::Held;
             }
             kind => return Outcome::Failed(kind),

@@ -58,6 +58,7 @@ impl Checker {
         self.counts.add(if write.forgets { "periods forgotten" } else { "periods begun" });
         let work = &mut self.locks[write.lock].work;
         work.period_changed = Some(now);
+        work.latest_period = work.latest_period.max(new);
         if old.is_none() || new.is_none() {
             work.unsuccessful_from = new;
         }
@@ -179,13 +180,24 @@ impl Checker {
     }
 
     /// Checks a call that was told "busy". Without a limit, only the end of its period ends its wait.
-    pub(super) fn judge_end_of_wait(&mut self, now: Time, call: usize) {
-        if !matches!(self.calls[call].mode, Mode::Forever | Mode::Dropped) {
+    pub(super) fn judge_end_of_wait(&mut self, now: Time, call: usize, hosts: &[Host]) {
+        let TrackedCall { lock, process, began, mode, .. } = self.calls[call];
+        if !matches!(mode, Mode::Forever | Mode::Dropped) {
             return;
         }
+        let is_over = |(period, meant): (Duration, RangeInclusive<WallTime>)| {
+            let into_period = meant.start().micros() % period.as_micros() as i64;
+            let end = WallTime::from_micros(meant.start().micros() - into_period).plus(period);
+            // A host whose clock is ahead may have begun the next period.
+            let latest_begun = self.locks[lock].work.latest_period;
+            meant.end().plus(hosts[process].clock.measure(now - began)) >= end
+                || latest_begun >= Some(end)
+        };
+        let is_over = self.period.zip(self.times_meant(now, call, hosts)).is_some_and(is_over);
+
         self.counts.add("waits that ended with their period");
-        if self.period.is_none() {
-            self.violate(now, "a call fails only for a reason", || format!("c{call} was busy"));
+        if !is_over {
+            self.violate(now, "a call waits until its period is over", || format!("c{call}"));
         }
     }
 }

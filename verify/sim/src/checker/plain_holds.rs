@@ -39,6 +39,12 @@ impl Checker {
             self.violate(now, "`forget` never touches a run", || format!("p{}", write.process));
         }
 
+        if let Some(entry) = write.after.holders.iter().find(|it| it.is_run != self.is_run(it)) {
+            self.violate(now, "the record tells runs from plain holds", || {
+                entry.owner.label.clone()
+            });
+        }
+
         self.count_entry_of_key(write);
         self.count_end_of_hold(write);
     }

@@ -7,7 +7,7 @@ use crate::clock::EPOCH;
 
 /// Summary of a record.
 pub(crate) fn summary(body: &Bytes) -> String {
-    let kinds = [Kind::Lock, Kind::Once, Kind::Session];
+    let kinds = [Kind::Lock, Kind::Session];
     let shows_queue = |record: &Record| {
         record.wanted_since.is_some() || record.holders.iter().any(|lease| lease.ticket.is_some())
     };

@@ -50,8 +50,9 @@ impl Checker {
         if before.is_some() != self.locks[lock].record.is_some() {
             self.violate(now, "the checker knows which records exist", || key.to_owned());
         }
-        if record.kind != self.locks[lock].kind {
-            let kinds = (self.locks[lock].kind, record.kind);
+        let kind = self.kind_after_write(lock, &record);
+        if record.kind != kind {
+            let kinds = (kind, record.kind);
             self.violate(now, "a name has one kind", || format!("p{process}: {kinds:?}"));
         }
         if record.holders.len() > 1 && matches!(record.kind, Kind::Lock | Kind::Once) {
@@ -84,6 +85,15 @@ impl Checker {
         if entered && !self.locks[lock].is_polled {
             self.check_losses_reported(now, lock, hosts);
         }
+    }
+
+    /// The kind that `record` must have. A key is a plain lock until its first run or period.
+    fn kind_after_write(&self, lock: usize, record: &Record) -> Kind {
+        let tracked = &self.locks[lock];
+        let has_had_work = tracked.record.as_ref().is_some_and(|before| before.kind == Kind::Once)
+            || record.period.is_some()
+            || record.holders.iter().any(|entry| self.is_run(entry));
+        if tracked.kind == Kind::Once && !has_had_work { Kind::Lock } else { tracked.kind }
     }
 
     /// Whether a write does more than remove expired entries, or admit waiters that are gone.

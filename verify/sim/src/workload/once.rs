@@ -135,7 +135,7 @@ impl User {
                 self.with_world(|world| world.reported_done(call, token, &result));
                 Outcome::Done
             }
-            Some(Err(error)) => self.with_world(|world| world.judge_refusal(call, &error)),
+            Some(Err(error)) => self.with_world(|world| world.judge_failed_start(call, &error)),
             None => Outcome::Dropped,
         };
         self.with_world(|world| world.call_ends(call, outcome));
@@ -150,7 +150,11 @@ impl User {
             missed_periods: guard.missed_periods(),
             failed_attempts: run.attempt() - 1,
         };
-        self.with_world(|world| world.work_begins(call, number, told));
+        let previous = guard.previous();
+        self.with_world(|world| {
+            world.work_begins(call, number, told);
+            world.checker.judge_previous(world.now, number, previous);
+        });
         Work { run, number, result: format!("r{call}") }
     }
 

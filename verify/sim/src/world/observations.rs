@@ -159,8 +159,8 @@ impl World {
     }
 
     /// A call for the work of a key has failed.
-    pub(crate) fn judge_refusal(&mut self, call: usize, error: &leaselock::Error) -> Outcome {
-        self.checker.judge_refusal(self.now, call, error, &self.hosts)
+    pub(crate) fn judge_failed_start(&mut self, call: usize, error: &leaselock::Error) -> Outcome {
+        self.checker.judge_failed_start(self.now, call, error, &self.hosts)
     }
 
     /// A call reports that the work is done.

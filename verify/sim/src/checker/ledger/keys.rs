@@ -29,6 +29,8 @@ pub(crate) struct TrackedWork {
     /// The start of the first period that has had no success since the last one, or since the
     /// first call or the last `forget`.
     pub(crate) unsuccessful_from: Option<WallTime>,
+    /// The start of the latest period that the record has ever had.
+    pub(crate) latest_period: Option<WallTime>,
     /// When the record's period last changed.
     pub(crate) period_changed: Option<Time>,
 }
