@@ -288,6 +288,63 @@ pub(crate) const ALL: &[Mutant] = &[
         &[edit("src/primitives/once/success.rs", "if success.has_outlived_retention(target) ||", "if true ||")],
     ),
     library(
+        "success-for-a-later-period",
+        "a success that has lost its entry is recorded for whichever period has begun",
+        &[
+            edit(
+                "src/protocol/once.rs",
+                "if current.period_start() != period {",
+                "if false && current.period_start() != period {",
+            ),
+            edit(
+                "src/primitives/once/success.rs",
+                "record.period_start() != self.period",
+                "false && record.period_start() != self.period",
+            ),
+        ],
+    ),
+    library(
+        "store-clock-wins",
+        "a call goes by the store's clock if its own is far from that",
+        &[edit(
+            "src/primitives/once/periods.rs",
+            "return Ok(own.max(by_store));\n    }",
+            "return Ok(own.max(by_store));\n    } else if true { return Ok(by_store); }",
+        )],
+    ),
+    library(
+        "busy-ends-recording",
+        "a success that has lost its entry is given up if anybody holds the key",
+        &[edit(
+            "src/primitives/once/success.rs",
+            "if !self.is_superseded(target) =>",
+            "if false && !self.is_superseded(target) =>",
+        )],
+    ),
+    library(
+        "unbegun-periods-not-missed",
+        "a period in which nobody has called does not count as missed",
+        &[edit("src/protocol/period.rs", "count_since(previous.end)", "if true { 0 } else { count_since(previous.end) }")],
+    ),
+    library(
+        "plain-hold-is-attempt",
+        "a plain hold of a key that goes wrong counts as an attempt",
+        &[edit(
+            "src/record/document.rs",
+            "if hold.is_run && hold.ended.may_be_half_done()",
+            "if (hold.is_run || true && self.kind == Kind::Once) && hold.ended.may_be_half_done()",
+        )],
+    ),
+    library(
+        "plain-hold-prolongs-result",
+        "a retention counts from the last write of a plain holder",
+        &[edit(
+            "src/protocol/expiry/mod.rs",
+            "done.written_by_store(store.last_modified)",
+            "if true { store.last_modified } else { done.written_by_store(store.last_modified) }",
+        )],
+    ),
+    library(
         "no-retention-margin",
         "a result expires without a margin for the store's clock",
         &[edit(
