@@ -74,8 +74,10 @@ impl Checker {
             return;
         }
         self.counts.add("attempts after a pause");
-        // The caller may go by the date of the failure, or by the clock of the store or its own.
-        let by_date = host.clock.wall(now).since(failure.date);
+        // "A host's wrong clock can shorten the wait", but only by as much as it is ahead of the
+        // store's, or of the one that has dated the failure.
+        let by_date =
+            host.clock.wall(now).since(failure.date.min(self.store_clock.wall(failure.at)));
         let passed = now - failure.at;
         let age = by_date.max(host.clock.measure(passed)).max(self.store_clock.measure(passed));
         if age < work.limits.retry_after {

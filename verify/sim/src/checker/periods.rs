@@ -190,7 +190,9 @@ impl Checker {
             let end = WallTime::from_micros(meant.start().micros() - into_period).plus(period);
             // A host whose clock is ahead may have begun the next period.
             let latest_begun = self.locks[lock].work.latest_period;
-            meant.end().plus(hosts[process].clock.measure(now - began)) >= end
+            let began_at = (*meant.start()).max(self.store_clock.wall(began).plus(DATE_ERROR));
+            let passed = hosts[process].clock.measure(now - began);
+            began_at.plus(passed.max(self.store_clock.measure(now - began))) >= end
                 || latest_begun >= Some(end)
         };
         let is_over = self.period.zip(self.times_meant(now, call, hosts)).is_some_and(is_over);

@@ -131,10 +131,16 @@ impl Checker {
         let by_store = self.store_clock.wall(began);
         let age = by_store.since(self.store_clock.wall(recorded));
         let is_near = work.host_time.since(by_store).max(by_store.since(work.host_time)) < NEAR;
-        let is_sure = self.answers_have_dates
+        // "If the store's time is unknown, results stay forever." A process distrusts it for an hour
+        // once that has run differently from its own clock.
+        let host = &hosts[process];
+        let knows_time = self.answers_have_dates
+            && host.disturbed_at.is_none()
+            && host.clock.measure(now) == self.store_clock.measure(now);
+        let is_sure = knows_time
             && is_near
             && work.host_time.since(done.at) > retention
-            && hosts[process].troubled_until() <= began;
+            && host.troubled_until() <= began;
         if is_sure && age > retention + RETENTION_MARGIN + self.round_trip {
             self.violate(now, "a plain hold never prolongs a retention", || {
                 format!("c{call} got a result after {age:?} of {retention:?}")

@@ -90,6 +90,11 @@ impl Checker {
     /// The kind that `record` must have. A key is a plain lock until its first run or period.
     fn kind_after_write(&self, lock: usize, record: &Record) -> Kind {
         let tracked = &self.locks[lock];
+        // A call undoes a creation that may still arrive by creating a free record of its own kind.
+        let is_created_free = tracked.record.is_none() && record.holders.is_empty();
+        if is_created_free && self.calls.iter().any(|it| it.lock == lock && it.work.is_some()) {
+            return record.kind;
+        }
         let has_had_work = tracked.record.as_ref().is_some_and(|before| before.kind == Kind::Once)
             || record.period.is_some()
             || record.holders.iter().any(|entry| self.is_run(entry));
@@ -222,9 +227,14 @@ impl Checker {
         let marked: Vec<_> = marks.map(|mark| mark.id).collect();
         let left: Vec<_> = left
             .map(|lease| {
-                let end = match marked.contains(&lease.id) {
-                    true => Some(EndReason::Broken),
-                    false => self.end_of(lease, call(&lease.id), writer),
+                // "If the break was first and the work returns before the run has stopped, its result
+                // is still recorded."
+                let end = if record.done.as_ref().is_some_and(|done| done.token == lease.token) {
+                    Some(EndReason::Finished)
+                } else if marked.contains(&lease.id) {
+                    Some(EndReason::Broken)
+                } else {
+                    self.end_of(lease, call(&lease.id), writer)
                 };
                 (lease.id, end, writer.may_free(lease))
             })

@@ -98,7 +98,8 @@ pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[0, 0, 1, 1, 2])).map(|_| draw_one(rng)).collect()
 }
 
-/// Operators that forget keys or break their holders, and keys whose writes are throttled.
+/// Operators that forget keys or break their holders, and keys whose writes are throttled for so long
+/// that a run loses its lease.
 pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(once) = plan.once.filter(|once| once.has_operators) else { return Vec::new() };
     let draw_one = |rng: &mut SmallRng| {
@@ -106,17 +107,17 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
         let lock = plan.once_keys().start + rng.below(once.keys);
         let kind = match rng.below(10) {
             0 | 1 => FaultKind::Break { process, lock, force: rng.chance(40) },
-            2 => FaultKind::Targeted {
+            2..=4 => FaultKind::Targeted {
                 process: Some(process),
                 target: Target::WritesOf(plan.name_of(lock)),
-                length: length(plan, rng),
-                network_faults: NetworkFaults::Storm(rng.one_of(&[60, 100])),
+                length: rng.between(plan.ttl, plan.ttl * 2),
+                network_faults: NetworkFaults::Storm(100),
             },
             _ => FaultKind::Forget { process, lock },
         };
         Fault { time: FaultTime::At(rng.up_to(plan.length)), kind }
     };
-    (0..rng.one_of(&[2, 5, 10])).map(|_| draw_one(rng)).collect()
+    (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
 }
 
 /// Pauses and breaks for a crowd. The other faults would rarely meet one.

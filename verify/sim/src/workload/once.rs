@@ -245,6 +245,11 @@ impl User {
         if self.rng.chance(20) {
             return self.with_world(|world| world.count("runs cancelled by a loss"));
         }
+        // Work that cannot be cancelled goes on, and others may come and go meanwhile.
+        if self.rng.chance(50) {
+            let rest = self.rng.up_to(self.ttl() * 2);
+            self.pause(rest).await;
+        }
 
         self.with_world(|world| world.checker.work_succeeded(number, &result));
         let finished = run.finish(&result).await;
