@@ -340,7 +340,7 @@ impl Record {
 
     /// The last hold under which work may have run. The next holder needs to know how it ended.
     pub(crate) fn previous(&self) -> Option<&SharedHistoryEntry> {
-        self.history.iter().rfind(|hold| hold.may_have_been_used())
+        self.history.iter().rfind(|hold| hold.concerns_next_holder())
     }
 
     /// As [`previous`](Self::previous), for the next run of a key. A plain hold in between must not
@@ -387,7 +387,7 @@ impl Record {
             hold.ended.is_success_of(self.kind) && !is_forgotten(hold.token, ends())
         };
         [
-            self.history.iter().rposition(|hold| hold.may_have_been_used()),
+            self.history.iter().rposition(|hold| hold.concerns_next_holder()),
             self.history.iter().rposition(|hold| hold.is_run && hold.may_have_been_used()),
             self.history.iter().rposition(|hold| self.is_failure(hold)),
             self.history.iter().rposition(is_success),

@@ -64,6 +64,12 @@ impl HistoryEntry {
         !matches!(self.ended, EndReason::Abandoned | EndReason::Reset)
     }
 
+    /// Whether the next plain holder hears of this hold, if it is the last. The line that `forget` adds
+    /// only concerns runs. It would hide that the holder before it has crashed.
+    pub(super) fn concerns_next_holder(&self) -> bool {
+        self.may_have_been_used() && self.ended != EndReason::Forgotten
+    }
+
     /// Whether this hold says how the job of a record of this `kind` is doing.
     pub(super) fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)

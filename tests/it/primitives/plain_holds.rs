@@ -203,6 +203,20 @@ async fn forget_leaves_the_holder_and_a_break_leaves_the_result() {
 }
 
 #[tokio::test]
+async fn forget_does_not_hide_a_failed_hold_from_the_next_holder() {
+    let world = World::new();
+    let key = world.key().await;
+    drop(call(&key, 1).await);
+    let failing = world.hold().await;
+    failing.mark_failed("by hand");
+    failing.release().await.expect("releases");
+
+    key.forget(Forget::force()).await.expect("forgets");
+
+    assert_eq!(world.hold().await.previous().expect("was held").ended, EndReason::Failed);
+}
+
+#[tokio::test]
 async fn detached_lease_holds_a_key_and_a_run_cannot_be_taken_for_one() {
     let world = World::new();
     let key = world.key().await;
