@@ -401,7 +401,7 @@ impl LockGuard {
     ///
     /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
     /// visible when it joins the queue, or after it has waited for half of its TTL. It can stay
-    /// visible after it has left, if it could not delete its ticket.
+    /// visible after it has left, if it could not delete its ticket, or its sign in the record.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

@@ -28,7 +28,11 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// the checker overlooked an id that a call gave up during a long outage, before it succeeded under another.
 /// 69,094,932: and that the ticket of a lost lease is admitted again if a person deletes the record.
 /// 69,114,543: and that a forced break empties the queue even if a waiter gets the free lock before its write.
+/// 6: `forget` hid from a plain holder of a key how the hold before had ended. 74,001,510: the checker overlooked
+/// the sign of a call that had waited for the work of a key, and was still removing that.
 const REGRESSIONS: &[u64] = &[
+    6,
+    74_001_510,
     12,
     126,
     505,
@@ -105,6 +109,8 @@ const RARE: &[&str] = &[
     "overdue shards held again",
     "pruners kept: payload",
     "pruners kept: result_forever",
+    "results recorded after a hold without work",
+    "results refused after their period",
 ];
 
 fn first_violation(seeds: u64, options: &Options) -> Option<Outcome> {

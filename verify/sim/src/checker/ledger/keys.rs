@@ -33,6 +33,8 @@ pub(crate) struct TrackedWork {
     pub(crate) latest_period: Option<WallTime>,
     /// When the record's period last changed.
     pub(crate) period_changed: Option<Time>,
+    /// The signs that calls for the work have left in the record while they waited.
+    pub(crate) signs: BTreeSet<WallTime>,
 }
 
 impl TrackedWork {
