@@ -918,8 +918,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "a holder takes the oldest hold on record for the last one",
         &[edit(
             "src/record/document.rs",
-            ".rfind(|hold| hold.may_have_been_used())",
-            ".find(|hold| hold.may_have_been_used())",
+            ".rfind(|hold| hold.concerns_next_holder())",
+            ".find(|hold| hold.concerns_next_holder())",
         )],
     ),
     library(
