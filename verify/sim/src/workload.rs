@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use leaselock::fencing::Claimed;
 use leaselock::lease_store::LeaseStore;
+use leaselock::once::Forget;
 use leaselock::quorum::Quorum;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LeaseStatus, Lock, LockGuard, LossReason, Payload,
@@ -40,7 +41,6 @@ use crate::trace::Kind;
 use crate::world::{World, lock};
 use lock_or_election::{AnyGuard, LockOrElection};
 
-pub(crate) use once::forget;
 pub(crate) use pruner::prune;
 
 /// One user of one store.
@@ -638,6 +638,19 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
     match result {
         Ok(_) => world.count("breaks"),
         Err(error) => world.judge_error(clock.process, "a break", error.kind()),
+    }
+}
+
+/// An operator forgets the key with the number `which`.
+pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
+    let once = store.once(lock(&clock.world).plan.name_of(which));
+    let order = Forget::force().reason("the simulation").by("an operator");
+    let result = once.forget(order).await;
+
+    let mut world = lock(&clock.world);
+    match result {
+        Ok(_) => world.count("keys forgotten"),
+        Err(error) => world.judge_error(clock.process, "forgetting", error.kind()),
     }
 }
 

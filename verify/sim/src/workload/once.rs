@@ -4,17 +4,15 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use leaselock::once::{Forget, Once, Run, Start};
+use leaselock::once::{Once, Run, Start};
 use leaselock::schedule::Schedule;
-use leaselock::{LeasePhase, Result, Store};
+use leaselock::{LeasePhase, Result};
 
 use super::User;
 use crate::checker::{Mode, Outcome, RunFacts};
 use crate::plan::{AttemptLimits, OncePlan};
-use crate::process::SimClock;
 use crate::rng::Draw;
 use crate::trace::Kind;
-use crate::world::lock;
 
 /// A run, with its guard's number in the checker, and the result that its work will have.
 struct Work {
@@ -288,18 +286,5 @@ impl User {
             Some(time) => once.retention(time),
             None => once,
         }
-    }
-}
-
-/// An operator forgets the key with the number `which`.
-pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
-    let once = store.once(lock(&clock.world).plan.name_of(which));
-    let order = Forget::force().reason("the simulation").by("an operator");
-    let result = once.forget(order).await;
-
-    let mut world = lock(&clock.world);
-    match result {
-        Ok(_) => world.count("keys forgotten"),
-        Err(error) => world.judge_error(clock.process, "forgetting", error.kind()),
     }
 }
