@@ -253,10 +253,10 @@ async fn check_http_requests(backend: Backend) {
     assert_eq!(methods(&proxy), ["GET"], "a refused attempt");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     methods(&proxy);
-    let ran = open().await.once("x").run(async |_| Ok::<_, ()>(7)).await;
+    let ran = open().await.once("y").run(async |_| Ok::<_, ()>(7)).await;
     assert!(matches!(ran, Ok(Outcome::Ran(7))));
     assert_eq!(methods(&proxy), [vec!["GET"; reads], vec!["PUT"; 2]].concat(), "a run");
-    let done = open().await.once("x").run(async |_| Ok::<_, ()>(8)).await;
+    let done = open().await.once("y").run(async |_| Ok::<_, ()>(8)).await;
     assert!(matches!(done, Ok(Outcome::AlreadyDone(7))));
     assert_eq!(methods(&proxy), ["GET"], "already done");
 }
