@@ -348,7 +348,7 @@ impl Lock {
     /// TTL. This is for supervisors that watch the holder from the outside.
     ///
     /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
-    /// process. Its entry in the lock, read-write lock or semaphore of this name goes to the
+    /// process. Its entry in the lock, key, read-write lock or semaphore of this name goes to the
     /// history as `expired`. If the entry was under a session, the session is deleted, which also
     /// ends every other lock under it. One call removes one entry, with those that share its ticket,
     /// and it is no error if there is none.
@@ -375,6 +375,7 @@ impl Lock {
     /// Nothing checks that the holder is dead, and the lock is free at once. **You vouch that the
     /// process and all work that it has started have stopped.** Otherwise two holders work at the
     /// same time. If in doubt, use [`break_lease`](Self::break_lease), which waits for the holder.
+    /// The work of a key runs again if its process had only begun to record a success.
     ///
     /// # Errors
     /// The name is invalid, or the store refuses the write or still does not answer after twelve

@@ -244,15 +244,7 @@ impl Job<'_> {
     /// Call it only after a crash, and with no holders unless all processes of the child have
     /// ended. They would otherwise work alongside the next holder (hazard H42).
     pub(crate) async fn free_after_crash(&self, stores: &[Store], holders: &[HolderId]) {
-        let expire = async |store: &Store, name: &String| {
-            // Keys of `--once` and locks of the same name are separate records. In the wrong one we
-            // would not find our entry, and it would stay until it expires.
-            if self.args.once {
-                store.once(name).expire(holders).await
-            } else {
-                store.lock(name).expire(holders).await
-            }
-        };
+        let expire = async |store: &Store, name: &String| store.lock(name).expire(holders).await;
         let expiries =
             stores.iter().flat_map(|store| self.locks.iter().map(|name| expire(store, name)));
 

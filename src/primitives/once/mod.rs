@@ -24,7 +24,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::admin::break_lease::{self, Break, BreakOutcome};
-use crate::admin::expire::expire;
 use crate::admin::forget;
 pub use crate::admin::forget::{Forget, Forgotten};
 use crate::driver::{AcquireOutcome, LockTarget};
@@ -50,7 +49,6 @@ use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::Schedule;
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
 ///
@@ -736,40 +734,6 @@ impl Once {
     /// ```
     pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
         forget::run(&self.target, order).await
-    }
-
-    /// Ends a run whose process is known to be dead, so that the next caller need not wait for its
-    /// TTL: see [`Lock::expire`](crate::Lock::expire). It never erases a result.
-    ///
-    /// # Warning
-    /// Nothing checks that the run is dead. **You vouch that its process and all work that it has
-    /// started have stopped, and that it had not begun to finish or release the run.** Otherwise
-    /// the work runs twice, possibly at the same time. If in doubt, use
-    /// [`break_lease`](Self::break_lease), which waits for the run.
-    ///
-    /// # Errors
-    /// As [`Lock::expire`](crate::Lock::expire). The lease then expires by itself.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the write.
-    ///
-    /// # Examples
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// # fn has_exited(_: &leaselock::inspect::Owner) -> bool { false }
-    /// let once = store.once("imports/2026-11");
-    /// if let Some(runner) = once.inspect().await?.holders.first()
-    ///     && has_exited(&runner.owner) // for example, because this process has reaped it
-    /// {
-    ///     once.expire(&[runner.id]).await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
-        expire(&self.target, holders).await
     }
 
     /// Acquires the key, unless it has a result.
