@@ -74,7 +74,7 @@ pub(crate) async fn acquire(
         AcquireOutcome::Acquired(_) => metrics::count(metrics::ACQUIRED),
         AcquireOutcome::Busy(info) => {
             metrics::count(metrics::BUSY);
-            // The user has not asked for this end of the wait, so `quiet` does not hide it.
+            // A period without a run is a missed job and no ordinary "busy", so even `-q` reports it.
             if let Some(period) = &info.ended_period {
                 print_period_over(period, info);
             } else if !quiet {
@@ -134,9 +134,13 @@ async fn acquire_unless_deadlocked(
         let hint = "remove one of the two, or give the inner one another name";
         let error = CliError::new(exit::USAGE, deadlock.message()).hint(hint);
 
-        // A stored result needs no wait. Without one, the work could never run, so "busy" would
-        // only make its caller try again for ever, or skip it every time.
+        // The work could never run, so "busy" would only make its caller try again for ever, or skip
+        // it every time. Only a stored result can answer the call.
         if let AcquireRequest::Once(_) = request {
+            // We do not even try, because a call with a schedule would turn the outer lock into a key.
+            if deadlock.into_info().done.is_none() {
+                return Err(error);
+            }
             return match request.acquire(Some(Duration::ZERO)).await? {
                 AcquireOutcome::Busy(_) => Err(error),
                 outcome => Ok(outcome),
@@ -146,7 +150,7 @@ async fn acquire_unless_deadlocked(
         match (deadlock.blocker(), timeout) {
             // This can never succeed, and the caller is not prepared for "busy".
             (Blocker::Holder, None) => return Err(error),
-            // The attempt would end with "busy" anyway. It always will, so even `-q` says why.
+            // The wait would end with "busy", now and in every later run, so even `-q` says why.
             (Blocker::Holder, Some(_)) => {
                 error.print();
                 return Ok(AcquireOutcome::Busy(deadlock.into_info()));

@@ -89,6 +89,15 @@ fn stored_result_is_no_deadlock() {
     assert!(!sandbox.file("ran").exists());
 }
 
+#[test]
+fn refused_schedule_leaves_the_outer_name_a_lock() {
+    let sandbox = Sandbox::new();
+
+    assert_code(&below(&sandbox, "x", "run --once-per 1h x"), 64);
+
+    assert_eq!(sandbox.show("x")["kind"], "lock");
+}
+
 /// A store in which another process holds `db`.
 fn with_busy_lock() -> Sandbox {
     let sandbox = Sandbox::new();
