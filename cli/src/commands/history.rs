@@ -132,13 +132,16 @@ fn merged_table(history: &History) -> String {
 }
 
 /// Such as `41 succeeded, 3 went wrong, 1 running`. A holder that has expired has gone wrong, even
-/// if nobody has taken over yet.
+/// if nobody has taken over yet. The plain holds of keys are left out, or a pause that has run out
+/// would count as a failure of its job.
 fn totals(history: &History) -> String {
-    let well = history.ended.iter().filter(|it| it.hold.ended.is_success_of(it.kind)).count();
-    let expired = history.current.iter().filter(|it| it.state == LockState::Expired).count();
-    let wrong =
-        history.ended.iter().filter(|it| it.hold.ended.may_be_half_done()).count() + expired;
-    let running = history.current.len() - expired;
+    let ended = || history.ended.iter().filter(|it| it.kind != Kind::Once || it.hold.is_run);
+    let current = || history.current.iter().filter(|it| it.kind != Kind::Once || it.holder.is_run);
+
+    let well = ended().filter(|it| it.hold.ended.is_success_of(it.kind)).count();
+    let expired = current().filter(|it| it.state == LockState::Expired).count();
+    let wrong = ended().filter(|it| it.hold.ended.may_be_half_done()).count() + expired;
+    let running = current().count() - expired;
     format!("{well} succeeded, {wrong} went wrong, {running} running")
 }
 

@@ -70,3 +70,14 @@ fn pause_hides_no_failure_and_its_break_erases_no_success() {
 
     assert_eq!(sandbox.state("etl"), "done");
 }
+
+#[test]
+fn failed_run_by_hand_is_no_failure_of_the_job() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&scheduled(&[], "true")), 0);
+    assert_code(&sandbox.output(&["run", "etl", "--", "false"]), 1);
+
+    let totals = stderr(&sandbox.output(&["history", "--since", "1h"]));
+
+    assert!(totals.contains("1 succeeded, 0 went wrong"), "{totals}");
+}
