@@ -20,10 +20,14 @@ pub(crate) fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
     }
 
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
-    Error::new(ErrorKind::WrongKind, message).with_hint(
-        "a name keeps the kind of its first use: choose another name, or leave this one unused for \
-         an hour, and then delete it with `leaselock prune --older-than 1h NAME`",
-    )
+    // Pruning keeps the success of a key, or its work would run again.
+    let hint = if found == Kind::Once {
+        "choose another name"
+    } else {
+        "choose another name, or leave this one unused for an hour, and then delete it with \
+         `leaselock prune --older-than 1h NAME`, which selects all names that start so"
+    };
+    Error::new(ErrorKind::WrongKind, message).with_hint(hint)
 }
 
 /// The caller has asked for a semaphore with `limit` permits, but its record says `stored`.
