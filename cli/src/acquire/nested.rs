@@ -133,7 +133,8 @@ impl SelfDeadlock {
 /// The values of `variable` that outer commands have given to their children, read from `/proc`. The
 /// nearest command comes first.
 ///
-/// Our own environment is not enough, because `sudo` and `env -i` remove the variable.
+/// Our own environment is not enough, because `sudo` and `env -i` remove the variable. That of the
+/// outer command's child still has it, unless that very process has replaced it, as `env -i` does.
 #[cfg(unix)]
 fn given_by_ancestors(variable: &str) -> Vec<String> {
     use nix::unistd::getppid;

@@ -311,7 +311,7 @@ impl AcquireRequest {
             Self::Locks(_, each) => {
                 join_all(each.iter().map(Lock::flush)).await;
             }
-            // The end of a period drops an acquisition, which may have a write in flight.
+            // A call that has given up at the end of its period may still have a write in flight.
             Self::Once(once) => once.flush().await,
             // Quorums have no queue, and a worker waits for shards as a member of its group.
             Self::Shards(_) | Self::Quorum(_) => {}

@@ -151,7 +151,7 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
 async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
     match store.lock(&args.lock).inspect().await {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
-        // These include holders that have expired, since anyone may take over from them.
+        // A holder that has expired counts as gone from here on, since anyone may take over.
         Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
             "it may be run again".to_owned()
         }

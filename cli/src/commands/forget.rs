@@ -70,7 +70,7 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
 async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
-    // The state would not do, because a plain holder makes it `held` and is not in our way.
+    // We look for a run and not for the state `held`, because a plain holder does not hinder us.
     let is_running = info.holders.iter().any(|holder| holder.is_run);
     if !is_running
         && info.attempts > 0
@@ -111,7 +111,7 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
         }
         // `forget` cannot edit a record that it cannot parse.
         LockState::Unreadable => "`leaselock break KEY --force` replaces the record",
-        // The key has never had a success or a failure, so its name may be mistyped.
+        // There is nothing to forget under this name, which may be mistyped.
         _ => "`leaselock ls --once` lists the keys",
     }
 }

@@ -228,7 +228,8 @@ impl<'a> Listing<'a> {
 }
 
 /// Explains an empty answer. It names the store and the prefix, because a mistake in either looks
-/// just like a store in which nothing is held. `is_empty` says that there was not even an idle record.
+/// just like a store in which nothing is held. `is_empty` says that no record was listed at all,
+/// as opposed to none that we show.
 pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> String {
     let what = if args.once || args.failed { "keys of --once" } else { "locks" };
     let finding = if is_empty {

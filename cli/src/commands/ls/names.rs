@@ -17,9 +17,9 @@ pub(super) async fn print(
     store: &Store,
 ) -> Result<u8, CliError> {
     let mut names = selection(args, store).names();
-    let mut has_found = false;
+    let mut is_empty = true;
     while let Some(listed) = names.try_next().await? {
-        has_found = true;
+        is_empty = false;
         // A valid name has no control characters, so it is safe to print, and takes one line.
         let line = if args.json {
             serde_json::to_string(&listed)
@@ -32,8 +32,8 @@ pub(super) async fn print(
         }
     }
 
-    if !has_found && !args.json && !global.quiet {
-        format::print_status(&nothing_found(args, store, true));
+    if is_empty && !args.json && !global.quiet {
+        format::print_status(&nothing_found(args, store, is_empty));
     }
     Ok(0)
 }
