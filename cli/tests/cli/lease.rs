@@ -182,8 +182,7 @@ fn waiting_command_starts_only_after_the_broken_one_has_ended() {
             "trap 'sleep 1; touch ended; exit' TERM; echo > began; while :; do sleep 0.1; done",
         );
         line_of(&sandbox.file("began"));
-        let once = if kind == ["--once"] { kind } else { &[] };
-        let broken = sandbox.output(&[&["break", "a", "--force"], once].concat());
+        let broken = sandbox.output(&["break", "a", "--force"]);
         assert_code(&run("test -e ended").output(), 0);
         assert_code(&first.output(), 120);
         assert!(stdout(&broken).contains("must stop"), "{kind:?}: {}", stdout(&broken));

@@ -117,7 +117,7 @@ fn locks_match_the_document() {
         schema.check("lock", &serde_json::from_str(line).unwrap());
     }
     assert_eq!(stdout(&listed).lines().count(), 2);
-    assert_eq!(schema.prints("name", &sandbox, &["ls", "--names", "--json", "k"])["once"], true);
+    assert_eq!(schema.prints("name", &sandbox, &["ls", "--names", "--json", "k"])["name"], "k");
 }
 
 #[test]
