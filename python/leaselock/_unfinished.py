@@ -30,11 +30,7 @@ def refuse_pending(result: T) -> T:
             "wait for it inside the work, or use run_async"
         )
 
-    # Work that starts several things usually returns them in a list.
-    parts: list[Any] = [result]
-    if isinstance(result, (list, tuple, set, dict)):
-        parts += result.values() if isinstance(result, dict) else result
-    for part in parts:
+    for part in _parts_of(result):
         if _is_pending(part):
             raise TypeError(
                 f"the work returned a {type(part).__name__} that has not run to its end, so it does not count as "
@@ -106,6 +102,28 @@ async def _result_of_thread(future: Future[T]) -> T:
         except asyncio.CancelledError:
             future.cancel()
     return waiting.result()
+
+
+def _parts_of(result: Any) -> list[Any]:
+    """The result, and all that its collections contain at any depth.
+
+    Work that starts several things usually returns them in a list, or as the keys of a dict.
+    """
+    import collections
+
+    dict_views = (type({}.keys()), type({}.values()), type({}.items()))
+    parts = [result]
+    # A collection can contain itself.
+    entered = set()
+    # The loop also visits what is added on the way.
+    for part in parts:
+        is_collection = isinstance(part, (list, tuple, set, frozenset, dict, collections.deque, *dict_views))
+        if is_collection and id(part) not in entered:
+            entered.add(id(part))
+            parts += part
+            if isinstance(part, dict):
+                parts += part.values()
+    return parts
 
 
 def _is_instance(value: Any, module: str, name: str) -> bool:

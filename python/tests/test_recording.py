@@ -5,7 +5,7 @@ import multiprocessing.pool
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 
 import pytest
 
@@ -99,6 +99,18 @@ def test_running_process_is_not_done(store):
 
     with pytest.raises(leaselock.ResultMissing):
         store.once("k").run(lambda: process)
+
+
+def test_future_is_found_wherever_the_result_has_it(store):
+    future = Future()
+    circular = [future]
+    circular.insert(0, circular)
+
+    assert_unfinished(store, {future: "a"})
+    assert_unfinished(store, {"uploads": [("a", future)]})
+    assert_unfinished(store, {"a": future}.values())
+    assert_unfinished(store, wait([future], timeout=0))
+    assert_unfinished(store, circular)
 
 
 def test_running_thread_is_not_done(store):
