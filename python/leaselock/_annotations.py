@@ -63,8 +63,8 @@ def _names_in(function: Any) -> dict[str, Any]:
 
     names = dict(function.__globals__)
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
-        names.pop(name, None)
-        with contextlib.suppress(ValueError):  # The variable has no value yet.
+        names.pop(name, None)  # The variable hides a global one, even before it has a value.
+        with contextlib.suppress(ValueError):
             names[name] = cell.cell_contents
     return names
 
@@ -106,11 +106,13 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
     if not isinstance(cls, type):
         return None
     if hasattr(cls, "__await__") or cls.__module__.startswith("concurrent.futures"):
-        # `run_async` waits for it, and stores its result.
+        # `run_async` waits for it, and stores its result. The standard classes have its type last.
         is_standard = cls.__module__.startswith(("collections", "asyncio", "_asyncio", "concurrent"))
         return first_of(arguments[-1:]) if is_standard else None
     if issubclass(cls, dict) and hasattr(cls, "__total__"):  # A `TypedDict`.
-        return first_of(cls.__annotations__.values(), dict(getattr(sys.modules.get(cls.__module__), "__dict__", {})))
+        required = getattr(cls, "__required_keys__", ())
+        fields = [field for key, field in cls.__annotations__.items() if key in required]
+        return first_of(fields, dict(getattr(sys.modules.get(cls.__module__), "__dict__", {})))
     if not _may_be_instance_of(cls, JSON_CLASSES):
         return f"a value of the type {cls.__name__}"
 

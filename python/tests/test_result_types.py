@@ -37,6 +37,10 @@ class Dated(TypedDict):
     at: "datetime.date"
 
 
+class PerhapsDated(TypedDict, total=False):
+    at: datetime.date
+
+
 class Tree(TypedDict):
     children: list["Tree"]
 
@@ -65,6 +69,7 @@ MAYBE_STORABLE = [
     *(Optional[int], Union[Receipt, dict], dict[str, Any], dict[Any, int], dict[Status, int], Mapping[str, int]),
     *(collections.OrderedDict, Sequence[int], Literal["Receipt"], Annotated[int, Receipt], TypeVar("T")),
     *(Awaitable[int], asyncio.Future, "dict", "Unknown", "list[Unknown]", "not Python at all", 7),
+    PerhapsDated,
 ]
 
 
