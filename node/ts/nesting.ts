@@ -86,7 +86,7 @@ export async function waitFor<T>(
     return await call(start, { signal });
   }
 
-  // The caller has not awaited us yet.
+  // The caller can only await us once we have returned our promise. After a pause, the stack trace shows whether it does.
   await sleep(0, signal);
   const name = blockedName(target, awaitingHolders());
   if (name !== undefined) throw deadlock(name);
@@ -125,6 +125,7 @@ function blockedName(target: Target, holders: readonly Holder[]): string | undef
 
     const heldOn = rivals.filter((holder) => holder.target.names.has(name)).flatMap((holder) => holder.target.stores);
     const free = target.stores.filter((store) => !heldOn.some((held) => held.hasSameRecords(store)));
+    // A single store is a quorum of one.
     const hasMajority = 2 * free.length > target.stores.length;
     if (!hasMajority) return name;
   }

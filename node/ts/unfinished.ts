@@ -18,7 +18,8 @@ export function describeUnfinished(value: object): string | undefined {
     return "an iterator, whose callbacks have not run yet: call its toArray() in the work";
   }
   // A worker of node:cluster has its child in `process`.
-  if (isRunningChild(members) || (typeof members.isDead === "function" && isRunningChild(Object(members.process)))) {
+  const child = typeof members.isDead === "function" ? Object(members.process) : members;
+  if (isUnfinishedChild(child)) {
     return "a child process that has not run to its end: await its end in the work, as with promisify(execFile)";
   }
   if (typeof members.terminate === "function" && typeof members.threadId === "number" && members.threadId !== -1) {
@@ -37,7 +38,7 @@ export function describeUnfinished(value: object): string | undefined {
   return undefined;
 }
 
-function isRunningChild(child: Members): boolean {
+function isUnfinishedChild(child: Members): boolean {
   if (typeof child.kill !== "function" || child.signalCode !== null) return false;
   // Without a pid, the program could not be started.
   return child.exitCode === null || child.pid === undefined;
