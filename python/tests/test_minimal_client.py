@@ -208,7 +208,7 @@ def test_entry_under_a_live_session_does_not_expire(world, monkeypatch, has_rule
 def command_under_its_ticket(world, name):
     """Starts a command that waits for the lock, and is admitted by a release. It holds it until its input ends."""
     first = leaselock.open(world.url, check=False).lock(name, ttl=TTL).acquire()
-    key = minimal_client.key_of(name, "lock")
+    key = minimal_client.key_of(name)
     holder = world.start("hold", "--fair", "--ttl", "60s", name)
     eventually("the command waits", lambda: world.record(key).get("wanted_since"))
     first.release()

@@ -219,8 +219,10 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     receipts["killed"] = survivor.pay("killed")
 
     assert provider.charges == dict.fromkeys(receipts, 1)
-    for user, receipt in receipts.items():
+    assert provider.requests["broken"] == 1, "the success was recorded once the other run had expired"
+    for user in "under way", "frozen", "killed":
         assert provider.requests[user] >= 2, "the accident has repeated the work, so only the key saved it"
+    for user, receipt in receipts.items():
         assert survivor.pay(user) == receipt
 
 
