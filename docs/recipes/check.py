@@ -130,7 +130,8 @@ def text(name):
 
 def in_one_period(recipe):
     """Replaces the schedule after --once-per by one of ten years, because a period must not end in the middle of a check."""
-    return re.sub(r"""(--once-per,? )('[^']*'|"[^"]*"|\w+)""", r"\g<1>3650d", recipe)
+    schedule = "3650d" if "--zone" in recipe else "3650d --zone Europe/Berlin"
+    return re.sub(r"""(--once-per,? )('[^']*'|"[^"]*"|\w+)""", rf"\g<1>{schedule}", recipe)
 
 
 def expect(found, expected, what):
