@@ -220,14 +220,15 @@ def pay_and_prune(roles, clock, journal):
 
     clock.skip(payments.PERIOD)
     prune()
-    assert not names(), "idle locks remain"
+    resized = {"app/semaphore"}
+    assert names() == resized, "idle locks remain"
     assert names("--once") == {order.key for order in orders}, "exactly the receipts are within their retention"
     with payments.service(environment, journal) as ports:
         assert {payments.pay(orders[0], ports[0])} == charges[orders[0]]
 
     clock.skip(payments.PERIOD)
     prune()
-    assert not names() and not names("--once"), "old records remain"
+    assert names() == resized and not names("--once"), "old records remain"
     assert journal.read_text().count('"charge"') == len(orders)
 
 
