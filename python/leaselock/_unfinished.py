@@ -111,7 +111,7 @@ def _parts_of(result: Any) -> list[Any]:
     """
     import collections
 
-    dict_views = (type({}.keys()), type({}.values()), type({}.items()))
+    dict_views: tuple[type, ...] = (type({}.keys()), type({}.values()), type({}.items()))
     parts = [result]
     # A collection can contain itself.
     entered = set()
