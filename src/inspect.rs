@@ -171,10 +171,9 @@ pub struct HolderInfo {
     /// as a plain lock, which only keeps that work from running.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The session of the lease, if there is one: a [`Session`](crate::Session), or the ticket with
-    /// which the holder has waited. The session is renewed in place of the lease, so the times
-    /// below are those of the acquisition.
-    pub session: Option<HolderId>,
+    /// The id of the ticket with which the holder has waited, if that is still renewed in place of the
+    /// lease. The times below are then those of the acquisition.
+    pub ticket: Option<HolderId>,
     /// The length of the lease after each renewal.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
@@ -197,8 +196,6 @@ pub struct HolderInfo {
     /// The estimated time to the end of the lease, by the store's clock, if that is known.
     #[serde(rename = "remaining_ms", serialize_with = "ms")]
     pub remaining: Option<Duration>,
-    /// The name from [`identity`](crate::Lock::identity).
-    pub identity: Option<String>,
     /// Who holds the lease.
     pub owner: Owner,
 }
@@ -431,7 +428,7 @@ fn expiry_evidence(
 
 /// Whether the lease of `entry` had already expired when we learned the store's time.
 fn has_expired(entry: &HolderEntry, evidence: StoreTime) -> bool {
-    // An entry that only its session keeps alive is never rewritten, so its age says nothing.
+    // An entry that only its ticket keeps alive is never rewritten, so its age says nothing.
     if entry.own_ttl().is_none() {
         return false;
     }
@@ -441,7 +438,7 @@ fn has_expired(entry: &HolderEntry, evidence: StoreTime) -> bool {
 }
 
 /// Estimates the time until the TTL of `entry` has passed, by the store's clock. `None` if a time
-/// is unknown, or if the entry lasts as long as a session, whose record we have not read.
+/// is unknown, or if the entry lasts as long as a ticket, whose record we have not read.
 fn estimate_remaining(
     entry: &HolderEntry,
     last_modified: Option<WallTime>,
@@ -546,7 +543,7 @@ impl HolderInfo {
             mode: entry.mode,
             permits: entry.permits,
             is_run: entry.is_run,
-            session: entry.session,
+            ticket: entry.ticket_id(),
             ttl: entry.ttl,
             renewals: entry.renewals,
             acquired_at: entry.acquired_at.into(),
@@ -555,7 +552,6 @@ impl HolderInfo {
             renewing: entry.is_renewed(),
             broken: record.break_of(entry.id).is_some(),
             remaining,
-            identity: entry.identity.as_ref().map(|identity| identity.name.clone()),
             owner: entry.owner.known.clone(),
         }
     }
@@ -615,9 +611,9 @@ mod tests {
     }
 
     #[test]
-    fn entry_under_a_session_has_no_remaining_time() {
+    fn entry_under_a_ticket_has_no_remaining_time() {
         let mut record = held_record();
-        record.holders[0].session = Some(HolderId::from_random(1));
+        record.holders[0].ticket = Some(crate::protocol::testing::writer(1));
 
         assert_eq!(read_after(&record, Duration::from_secs(10)).holders[0].remaining, None);
     }
@@ -638,8 +634,7 @@ mod tests {
         // Apart from these fields, a holder looks exactly as it does in the record.
         let holder = info["holders"][0].as_object_mut().expect("is there");
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
-        assert_eq!(holder.remove("session"), Some(serde_json::Value::Null));
-        assert_eq!(holder.remove("identity"), Some(serde_json::Value::Null));
+        assert_eq!(holder.remove("ticket"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("renewing"), Some(true.into()));
         assert_eq!(holder.remove("broken"), Some(false.into()));
         assert_eq!(info["holders"], stored["holders"]);

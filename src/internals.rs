@@ -9,10 +9,7 @@ use std::sync::Arc;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
-use crate::lease_store::LeaseStore;
 use crate::record::Kind;
-use crate::runtime::clock::Clock;
-use crate::runtime::rng::SeededRandomness;
 #[cfg(feature = "__http")]
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
@@ -49,16 +46,6 @@ pub fn id_at_token(id: HolderId, token: FencingToken) -> HolderId {
 /// Whether the same name leads to the same object on the store for both kinds.
 pub fn share_keys(one: Kind, other: Kind) -> bool {
     one.shares_keys_with(other)
-}
-
-/// A [`LeaseStore`] whose ids, nonces and pauses follow from `seed`, so that a simulation repeats.
-pub fn seeded_lease_store(
-    objects: Arc<dyn ObjectStore>,
-    clock: Arc<dyn Clock>,
-    seed: u64,
-) -> LeaseStore {
-    let rng = Arc::new(SeededRandomness::new(seed));
-    LeaseStore::with_randomness(objects, Path::default(), move || clock.now(), rng)
 }
 
 /// The state machine of one record, and the types of its inputs and outputs.

@@ -7,8 +7,8 @@
 //! # What is promised, and what is not
 //!
 //! 1. **A lock has at most one holder in the store,** whatever the clocks say. Two processes can
-//!    still overlap after a deleted record, a break that frees the lock at once, a shared identity,
-//!    a `fork` or a clone.
+//!    still overlap after a deleted record, a break that frees the lock at once, a `fork` or a
+//!    clone.
 //! 2. **Every holder gets a larger [token](LockGuard::token) than all before it.** After a deletion
 //!    of the record, a token can repeat in rare cases.
 //! 3. **A holder knows of its loss before another process gets the lock,** if clocks count pauses
@@ -16,7 +16,7 @@
 //!    renewals delay [`LockGuard::lost`]. A process can still freeze after [`LockGuard::is_held`],
 //!    and write late.
 //! 4. **The lock of a crashed holder becomes available again,** if the store answers. By default, a
-//!    waiter gets it 31 to 36 s after the last renewal, or later if the holder used a session or
+//!    waiter gets it 31 to 36 s after the last renewal, or later if the holder came from
 //!    the queue. Fast hand-offs between hosts and an exact order are not promised.
 //! 5. **A [fence](fencing) refuses the writes of earlier holders** once a newer one has claimed the
 //!    object, if all its writers use a fence and nobody deletes it.
@@ -53,19 +53,14 @@
 //! - [`Lock::fair`]: a lock that serves its waiters in order.
 //! - [`Store::rwlock`]: several readers together, or one writer.
 //! - [`Store::semaphore`]: a limited number of permits.
-//! - [`Store::session`]: one lease for thousands of locks of one process.
 //! - [`Store::lock_all`]: several locks together, all of them or none.
 //! - [`quorum`]: a lock over several independent stores, which survives the failure of a minority.
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
 //!   [`lead_until`](election::Election::lead_until) runs a service that can shut down gracefully.
-//! - [`Store::shards`]: live workers divide numbered shards among themselves.
-//! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
-//! - [`Store::barrier`]: a latch for each round.
-//! - [`Store::check`], [`Listing::history`] and [`Store::waits`]: whether a job has succeeded in time,
-//!   what ran last night, and who waits for whom.
+//! - [`Store::check`], [`Listing::history`] and [`Store::waiters`]: whether a job has succeeded in time,
+//!   what ran last night, and who waits.
 //! - [`Store::prune`]: deletes the records of names that are no longer used.
-//! - [`lease_store`]: a lease as plain data, without threads or timers, for storage engines.
 //! - [`block_on`]: all of this in programs without async.
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
 //!   outage.
@@ -88,9 +83,7 @@
 //! # Platforms
 //!
 //! The library works on Unix and on Windows. Windows has no directory store: a `file://` URL fails
-//! with [`ErrorKind::InvalidUrl`] there, and the module `directory` is missing. Only on Linux does a
-//! release wake the waiters in other processes of the host. Elsewhere they notice it at their next
-//! poll.
+//! with [`ErrorKind::InvalidUrl`] there, and the module `directory` is missing.
 //!
 //! # Features
 //!
@@ -103,7 +96,7 @@
 //! not in libraries: the first store that is opened installs ring for the process, unless a
 //! provider is already installed.
 
-// Much of the library serves the directory store, or the wake-up pipes.
+// Some of the library serves only the directory store.
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
 #[cfg(not(any(unix, windows)))]
@@ -126,7 +119,6 @@ pub mod inspect;
 #[doc(hidden)]
 pub mod internals;
 mod lease;
-pub mod lease_store;
 // The items of some private modules are `pub` only so that `internals` can export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod machine;
@@ -147,10 +139,11 @@ mod types;
 
 pub use admin::break_lease::{Break, BreakOutcome};
 pub use admin::listing::Listing;
-pub use admin::{check, history, prune, waits};
+pub use admin::{check, history, prune};
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
 pub use lease::guard::{LockGuard, ReleaseOutcome};
+pub use lease::holding::{HeldLock, Holding};
 pub use lease::options::{DeadIf, LockOptions, PollPolicy};
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 #[cfg(unix)]
@@ -162,8 +155,7 @@ pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
-pub use primitives::session::{Session, SessionBuilder};
-pub use primitives::{each, election, latch, once, quorum, shards};
+pub use primitives::{each, election, once, quorum};
 pub use record::Payload;
 pub use record::escape::escape;
 pub use runtime::clock;
@@ -200,20 +192,12 @@ mod pages {
     mod semaphores {}
     #[doc = include_str!("../docs/tools/several-locks.md")]
     mod several_locks {}
-    #[doc = include_str!("../docs/tools/sessions.md")]
-    mod sessions {}
-    #[doc = include_str!("../docs/tools/shards.md")]
-    mod shards {}
     #[doc = include_str!("../docs/tools/elections.md")]
     mod elections {}
-    #[doc = include_str!("../docs/tools/latches.md")]
-    mod latches {}
     #[doc = include_str!("../docs/tools/quorums.md")]
     mod quorums {}
     #[doc = include_str!("../docs/tools/detached-leases.md")]
     mod detached_leases {}
     #[doc = include_str!("../docs/tools/dead-holders.md")]
     mod dead_holders {}
-    #[doc = include_str!("../docs/tools/lease-store.md")]
-    mod lease_store {}
 }

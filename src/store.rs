@@ -19,20 +19,18 @@ use tokio::sync::oneshot;
 use crate::admin::check::Check;
 use crate::admin::listing::Listing;
 use crate::admin::prune::{self, PruneOptions, PruneReport};
-use crate::admin::waits::{self, Waits};
-use crate::driver::client::{Client, Features, ShutdownReport};
+use crate::admin::waiters;
+use crate::driver::client::{Client, ShutdownReport};
 use crate::fencing::Objects;
+use crate::inspect::LockInfo;
 use crate::primitives::each::Each;
 use crate::primitives::election::Election;
-use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::{Once, UnrecordedSuccesses};
 use crate::primitives::quorum::Quorum;
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
-use crate::primitives::session::SessionBuilder;
-use crate::primitives::shards::Shards;
 use crate::record::Kind;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::rng::SeededRandomness;
@@ -159,14 +157,14 @@ impl Store {
     /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic
     /// updates. Their paths start where the names of locks start: at the [`prefix`](Self::prefix).
     pub fn objects(&self) -> Objects {
-        Objects::new(Some(Arc::clone(&self.client)), Arc::clone(&self.client.store))
+        Objects::new(Arc::clone(&self.client), Arc::clone(&self.client.store))
     }
 
     /// Objects on another store, of any kind. Keep and reuse the result: the library checks the
     /// store once for each result.
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
-        Objects::new(Some(Arc::clone(&self.client)), Arc::new(store))
+        Objects::new(Arc::clone(&self.client), Arc::new(store))
     }
 
     /// The read-write lock called `name`: several readers hold it together, or one writer alone.
@@ -177,17 +175,6 @@ impl Store {
     /// The semaphore called `name` with `limit` permits, from 1 to 65,536.
     pub fn semaphore(&self, name: impl Into<String>, limit: u32) -> Semaphore {
         Semaphore::new(self.client.target(Kind::Semaphore, name), limit)
-    }
-
-    /// The group called `name`, whose live workers share `count` numbered parts of some work, 1 to
-    /// 4,096.
-    pub fn shards(&self, name: impl Into<String>, count: u32) -> Shards {
-        Shards::new(Arc::clone(&self.client), name.into(), count)
-    }
-
-    /// A session: one lease of this process for any number of locks and permits.
-    pub fn session(&self) -> SessionBuilder {
-        SessionBuilder::new(Arc::clone(&self.client))
     }
 
     /// Work that runs once under `key`. The key is like the name of a lock, but independent of the
@@ -243,18 +230,6 @@ impl Store {
         self.once(key).per(schedule)
     }
 
-    /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024.
-    /// The first use checks both arguments, and fails if the name belongs to a lock.
-    pub fn latch(&self, name: impl Into<String>, needed: u32) -> Latch {
-        Latch::new(Arc::clone(&self.client), name.into(), needed)
-    }
-
-    /// The barrier called `name`, where `parties` members wait for each other: 1 to 1,024. The
-    /// first use checks both arguments.
-    pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
-        Barrier::new(self.latch(name, parties))
-    }
-
     /// The election called `name`. It is the lock with that name, and the lock's holder leads. The
     /// first use checks the name.
     pub fn election(&self, name: impl Into<String>) -> Election {
@@ -265,8 +240,8 @@ impl Store {
     /// for a directory. You may keep other objects below it.
     ///
     /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock
-    /// `x` of `s3://lake/a` share a record but not their sessions, so each refuses the record as
-    /// unreadable while the other holds it under a session or comes from its queue.
+    /// `x` of `s3://lake/a` share a record but not their queues, so each refuses the record as
+    /// unreadable while its holder comes from the other's queue.
     pub fn prefix(&self) -> &Path {
         &self.client.store.prefix
     }
@@ -384,19 +359,22 @@ impl Store {
         Check::new(Arc::clone(&self.client), name.into())
     }
 
-    /// Finds out who waits for the locks and keys whose names start with `prefix`, what these waiters
-    /// hold, and which of them are in a deadlock. [The module](crate::waits) says whom it can see.
+    /// The locks whose names start with `prefix` and whose [queues](LockInfo::waiters) have waiters,
+    /// sorted by name.
     ///
-    /// It lists all waiters of the store, and reads the records that they wait for, but no others. A
-    /// waiter that was killed may still appear for a minute or two, and in a deadlock for 30 seconds.
+    /// It lists the queues of the store, and reads only the records that somebody waits for. A waiter
+    /// that only polls has no ticket, and is not seen. That goes for the callers of a key, the
+    /// candidates of an election, a quorum, and a plain lock for up to half of its TTL. A waiter that
+    /// was killed may still appear for about a minute.
     ///
     /// # Errors
     /// A listing or a read has failed, or was denied.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn waits(&self, prefix: &str) -> Result<Waits> {
-        waits::find(&self.client, prefix).await
+    pub async fn waiters(&self, prefix: &str) -> Result<Vec<LockInfo>> {
+        let store = Arc::clone(&self.client.store);
+        self.client.call_cancellable(waiters::find(store, prefix.to_owned())).await
     }
 
     /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.
@@ -404,7 +382,7 @@ impl Store {
     /// A record stays in the store after its release, so names such as `payments/42` pile up. This
     /// deletes those that are free and have long been unused, and results of [`once`](Self::once)
     /// that are past their retention too. [`PruneOptions`] says what else can go. With an empty
-    /// `prefix`, it also deletes old sessions, tickets and scratch objects below `.leaselock/`.
+    /// `prefix`, it also deletes old tickets and scratch objects below `.leaselock/`.
     ///
     /// It is safe while the locks are in use, and beside other pruners, because a record is only
     /// deleted if it has not changed since it was read. A pruned name can be used again. It has lost
@@ -457,8 +435,7 @@ impl Store {
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
     /// those that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
     /// where it awaits. The history says `interrupted` for every guard that still exists, so release
-    /// or drop those whose work is done first, and let workers of shards
-    /// [leave](crate::shards::ShardWorker::leave).
+    /// or drop those whose work is done first.
     ///
     /// A run of [`once`](Self::once) is the exception, because the next caller would repeat work
     /// that was cut off. It keeps its key and records its success as usual, so let it end before
@@ -673,7 +650,7 @@ impl StoreBuilder {
     }
 
     /// Lets the library go on renewing a lease after its deadline, until the store answers or the
-    /// guard ends. Off by default. It applies to every guard and session of this store, and to a
+    /// guard ends. Off by default. It applies to every guard of this store, and to a
     /// quorum if all its stores have it.
     ///
     /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
@@ -688,10 +665,8 @@ impl StoreBuilder {
     /// work continue only when the [watch](crate::LockGuard::watch) reports that the lease is held
     /// again. There is no timeout, so drop the guard when you have waited long enough.
     ///
-    /// A lock under a session is still lost if the pause begins before that session's first
-    /// renewal, which is usually a third of the TTL after it was opened. The same goes for a shard,
-    /// and for a reader or a permit among more than four holders. Their session is the ticket that
-    /// they took when they began to wait.
+    /// A reader or a permit among more than four holders is still lost if the pause begins before
+    /// the first renewal of its ticket, which is usually a third of the TTL after it began to wait.
     pub fn late_renewals(mut self, on: bool) -> Self {
         self.allows_late_renewals = on;
         self
@@ -709,7 +684,7 @@ impl StoreBuilder {
     /// dropped before the next is opened. Stores are equal if they have the same URL, options,
     /// environment variables, root certificates and provider of credentials, and if no file with
     /// credentials has changed in between. The process remembers the last 16, and keeps their
-    /// providers alive. Locks, sessions and a [shutdown](Store::shutdown) are never shared. A store
+    /// providers alive. Locks and a [shutdown](Store::shutdown) are never shared. A store
     /// with [`TaskRuntime::Current`] or a [clock](Self::clock) of your own shares nothing.
     ///
     /// # Errors
@@ -735,15 +710,7 @@ impl StoreBuilder {
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
 
-        // Processes of one host can wake each other through pipes, but not on Windows. For that they
-        // must know that they use the same store, and a store in memory or of the user's own has no
-        // identity to compare. A test with a clock of its own decides itself when waiters poll.
-        let is_shared_with_host = cfg!(unix) && store.identity.is_some() && !self.has_custom_clock;
-        // The program's own runtime may have no I/O driver for the pipes.
-        let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;
-
-        let features = Features { has_wakeups, allows_late_renewals: self.allows_late_renewals };
-        let client = Client::new(store, url, tasks, features, &variables);
+        let client = Client::new(store, url, tasks, self.allows_late_renewals, &variables);
         Ok(Store::with_client(client))
     }
 }

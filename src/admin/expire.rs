@@ -6,36 +6,34 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::driver::update::RecordAccess;
 use crate::driver::{LockTarget, list, tickets};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Update};
-use crate::record::{EndReason, HolderEntry, key};
+use crate::record::{EndReason, HolderEntry};
 use crate::storage::is_transient;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// Removes the entry that `holders` identifies from the record of `target`, and deletes its
-/// session. Without such an entry, it removes the tickets that `holders` names from the queue.
+/// ticket. Without such an entry, it removes the tickets that `holders` names from the queue.
 pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
     let record = target.record()?;
-    let has_queue = target.kind.has_queue();
     let holders = holders.to_vec();
     let store = Arc::clone(&target.client.store);
 
-    // We remember the session as soon as any attempt sees the entry. If that attempt is applied but
-    // its response is lost, the next one finds no entry, and could no longer tell which session to
+    // We remember the ticket as soon as any attempt sees the entry. If that attempt is applied but
+    // its response is lost, the next one finds no entry, and could no longer tell which ticket to
     // delete.
-    let dead_session = Arc::new(OnceLock::new());
+    let dead_ticket = Arc::new(OnceLock::new());
     let remove_entry = {
-        let dead_session = Arc::clone(&dead_session);
+        let dead_ticket = Arc::clone(&dead_ticket);
         let holders = holders.clone();
         move |snapshot: &Snapshot, now| {
             let Some(current) = snapshot.record() else { return Ok(None) };
             let Some(dead) = current.holders.iter().find(|entry| is_listed(entry, &holders)) else {
                 return Ok(None);
             };
-            let _ = dead_session.set(dead.session_address());
+            let _ = dead_ticket.set(dead.ticket.clone());
 
             // Other tasks of the process may share its ticket. Once that is deleted, their crash
             // would look like a release.
@@ -59,18 +57,12 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
             }
         }
 
-        match dead_session.get() {
-            Some(Some(ticket)) if ticket.ticket.is_some() => {
-                tickets::remove_with_entry(&store, &record, record.key(), ticket).await;
-            }
-            // A session without a record counts as ended. Deleting it therefore also frees whatever
-            // else the dead process held under it.
-            Some(Some(session)) => {
-                let key = key::session_key(&store.prefix, record.key(), session);
-                store.delete(&key, DEFAULT_REQUEST_TIMEOUT).await;
+        match dead_ticket.get() {
+            Some(Some(ticket)) => {
+                tickets::remove_with_entry(&record, ticket).await;
             }
             // The process may still have been waiting.
-            None if has_queue => {
+            None => {
                 let from = record.last_seen().and_then(|current| current.queue_from);
                 let listing =
                     list::tickets(&store, record.key(), from, None, DEFAULT_REQUEST_TIMEOUT).await;
@@ -81,21 +73,19 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
                 };
                 for listed in listing {
                     if holders.contains(&listed.ticket.id) {
-                        let ticket = listed.ticket.address();
-                        tickets::remove_vouched(&store, &record, record.key(), &ticket).await?;
+                        tickets::remove_vouched(&record, &listed.ticket).await?;
                     }
                 }
             }
-            Some(None) | None => {}
+            Some(None) => {}
         }
         Ok(())
     };
     target.client.call(work).await
 }
 
-/// Whether `entry` belongs to the dead process. An entry under a session is also identified by
-/// the session, since the lease that the process reported may be the session's, as for a worker
-/// with shards.
+/// Whether `entry` belongs to the dead process. An entry under a ticket is also identified by
+/// that ticket, since the process may have been admitted after it last reported its ids.
 fn is_listed(entry: &HolderEntry, holders: &[HolderId]) -> bool {
-    holders.contains(&entry.id) || entry.session.is_some_and(|session| holders.contains(&session))
+    holders.contains(&entry.id) || entry.ticket_id().is_some_and(|ticket| holders.contains(&ticket))
 }

@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use crate::admin::break_lease::operator_name;
 use crate::driver::LockTarget;
-use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
 use crate::protocol::once;

@@ -59,7 +59,7 @@ impl Listing {
     /// Lists only the records that were written within the last `age`, and reads no others.
     ///
     /// This can leave out a lock that is held. Acquisitions, renewals and releases write the
-    /// record, but a lease under a session or in a crowd is renewed elsewhere, and one with a long
+    /// record, but a holder in a crowd renews only its ticket, and one with a long
     /// TTL is renewed rarely.
     ///
     /// The store's time of each write is compared with the clock of this host. If the store's

@@ -4,7 +4,7 @@
 //! - [`forget`] erases the result of work that runs once.
 //! - [`prune`] deletes the records that nobody needs any more.
 //! - [`listing`] finds the records below a prefix, and changes nothing. Neither do [`history`],
-//!   which merges their histories, [`check`], which judges one, and [`waits`], which finds deadlocks.
+//!   which merges their histories, [`check`], which judges one, and [`waiters`], which lists the queues.
 
 pub(crate) mod break_lease;
 pub mod check;
@@ -13,4 +13,4 @@ pub(crate) mod forget;
 pub mod history;
 pub(crate) mod listing;
 pub mod prune;
-pub mod waits;
+pub(crate) mod waiters;

@@ -4,13 +4,11 @@
 //! reply. That future can therefore be dropped at any moment without abandoning a write. The handle
 //! then tells the machine to undo whatever it has written (hazards H2, H16).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
-use crate::driver::own_sessions::SessionHandle;
 use crate::driver::record::RecordHandle;
 use crate::machine::{AcquireRequest, OpId, Wait};
 use crate::record::HolderEntry;
@@ -27,12 +25,11 @@ pub(crate) struct AcquireHandle {
 }
 
 impl AcquireHandle {
-    /// Gives `request` to the machine of `record`, under the caller's `session` if it has one. With
-    /// a `resumed` entry, the request continues that detached lease.
+    /// Gives `request` to the machine of `record`. With a `resumed` entry, the request continues
+    /// that detached lease.
     pub(super) fn start(
         record: RecordHandle,
         request: AcquireRequest,
-        session: Option<&Arc<SessionHandle>>,
         resumed: Option<&HolderEntry>,
     ) -> Self {
         if !request.config.store_clock {
@@ -40,9 +37,8 @@ impl AcquireHandle {
         }
 
         let (reply_to, reply) = oneshot::channel();
-        let op = record.drive(Spawn::Inline, |locked| {
-            locked.begin_acquisition(request, session, resumed, reply_to)
-        });
+        let op = record
+            .drive(Spawn::Inline, |locked| locked.begin_acquisition(request, resumed, reply_to));
         Self { record, pending: op.flatten(), reply }
     }
 

@@ -1,7 +1,7 @@
 //! What the ids in one record's machine stand for.
 //!
 //! The machine is plain data, so that the model checker can copy and compare it. It knows callers,
-//! guards and sessions only by id. [`Attachments`] has the channels and handles behind
+//! guards and tickets only by id. [`Attachments`] has the channels and handles behind
 //! those ids. They are locked together with the machine.
 
 use std::collections::BTreeMap;
@@ -10,21 +10,15 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
-use crate::driver::own_sessions::SessionHandle;
 use crate::driver::services::ShutdownToken;
+use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::update::{Decide, Updated};
-use crate::driver::wakeup::Subscription;
 use crate::lease::guard::ReleaseOutcome;
 use crate::lease::state::LeaseState;
 use crate::machine::OpId;
 use crate::runtime::clock::BootTime;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
-
-/// Records are only packed if their session has more handles than this. Packing costs time at each
-/// input, and the memory that it saves only matters when there are many records. Each record under
-/// a session has one handle, so the handles count the records. The value is a judgment call.
-const MANY_RECORDS: usize = 64;
 
 /// Where the outcome of a release goes. `None` if nobody waits, as when the guard was dropped.
 pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;
@@ -42,11 +36,10 @@ pub(super) enum Caller {
 pub(super) struct Attachments {
     callers: BTreeMap<OpId, Caller>,
     guards: Vec<BoundGuard>,
-    /// These handles keep the sessions open while acquisitions or entries rely on them.
-    sessions: Vec<Arc<SessionHandle>>,
+    /// These handles keep the tickets open while acquisitions or entries rely on them.
+    tickets: Vec<Arc<TicketHandle>>,
     /// The callers of `flush`. Dropping a sender tells its caller that the wait is over.
     flushes: Vec<oneshot::Sender<()>>,
-    wakeups: Subscription,
     /// Held while the machine has writes that a shutdown must wait for.
     shutdown_token: Option<ShutdownToken>,
     /// The deadline under which the timer has this record.
@@ -58,12 +51,6 @@ struct BoundGuard {
     /// The id of the acquisition that created the guard.
     op: OpId,
     state: Arc<LeaseState>,
-}
-
-/// The attachments of a record that is merely held under a session.
-pub(super) struct PackedBindings {
-    guard: BoundGuard,
-    session: Arc<SessionHandle>,
 }
 
 impl Attachments {
@@ -135,39 +122,31 @@ impl Attachments {
         self.guards.iter().map(|guard| &guard.state)
     }
 
-    /// Keeps `session` open until [`take_unused_session`](Self::take_unused_session) returns it.
-    /// One handle is enough, however many acquisitions use it. Further ones would take memory, and
-    /// keep the record from being packed.
-    pub(super) fn keep_session(&mut self, session: &Arc<SessionHandle>) {
-        if self.session(session.id).is_none() {
-            self.sessions.push(Arc::clone(session));
-        }
+    /// Keeps `ticket` open until [`take_unused_ticket`](Self::take_unused_ticket) returns it.
+    pub(super) fn keep_ticket(&mut self, ticket: Arc<TicketHandle>) {
+        self.tickets.push(ticket);
     }
 
-    /// Our handle of the session `id`. `None` unless this record keeps that session open.
-    pub(super) fn session(&self, id: HolderId) -> Option<&Arc<SessionHandle>> {
-        self.sessions.iter().find(|session| session.id == id)
+    /// Our handle of the ticket `id`. `None` unless this record keeps that ticket open.
+    pub(super) fn ticket(&self, id: HolderId) -> Option<&Arc<TicketHandle>> {
+        self.tickets.iter().find(|ticket| ticket.id == id)
     }
 
-    /// The session under which the guard `op` holds its lease. `None` if the lease has its own
+    /// The ticket under which the guard `op` holds its lease. `None` if the lease has its own
     /// renewals, or if the guard has been removed.
-    pub(super) fn session_of_guard(&self, op: OpId) -> Option<&Arc<SessionHandle>> {
-        self.session_of(self.guard(op)?)
+    pub(super) fn ticket_of_guard(&self, op: OpId) -> Option<&Arc<TicketHandle>> {
+        let guard = self.guard(op)?;
+        self.tickets.iter().find(|ticket| guard.is_under(&ticket.state))
     }
 
-    /// The session under which the lease of `guard` is held, if this record still keeps it open.
-    pub(super) fn session_of(&self, guard: &LeaseState) -> Option<&Arc<SessionHandle>> {
-        self.sessions.iter().find(|session| guard.is_under(&session.state))
-    }
-
-    /// Removes one session that is no longer used. It may be the last handle, whose drop releases
-    /// the session, so the caller must keep it until the record is unlocked.
-    pub(super) fn take_unused_session(
+    /// Removes one ticket that is no longer used. It may be the last handle, whose drop releases
+    /// the ticket, so the caller must keep it until the record is unlocked.
+    pub(super) fn take_unused_ticket(
         &mut self,
         is_used: impl Fn(HolderId) -> bool,
-    ) -> Option<Arc<SessionHandle>> {
-        let index = self.sessions.iter().position(|session| !is_used(session.id))?;
-        Some(self.sessions.swap_remove(index))
+    ) -> Option<Arc<TicketHandle>> {
+        let index = self.tickets.iter().position(|ticket| !is_used(ticket.id))?;
+        Some(self.tickets.swap_remove(index))
     }
 
     /// Notes a caller that waits until nothing is left to give back.
@@ -185,12 +164,6 @@ impl Attachments {
     /// Removes all callers of `flush`. They go on when the result is dropped.
     pub(super) fn take_flushes(&mut self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.flushes)
-    }
-
-    /// The record's subscription to the pipes by which other processes of this host announce a
-    /// release.
-    pub(super) fn wakeups(&mut self) -> &mut Subscription {
-        &mut self.wakeups
     }
 
     /// Keeps a shutdown waiting. `new_token` is only called if we have no token yet.
@@ -214,39 +187,6 @@ impl Attachments {
     /// found again by this value.
     pub(super) fn set_deadline(&mut self, deadline: Option<BootTime>) {
         self.deadline = deadline;
-    }
-
-    /// The compact form, which has room for just one guard and one session. `None` if it would lose
-    /// something, or if the session has too few records for packing to pay.
-    ///
-    /// It names every field, so that the compiler asks about a new one.
-    pub(super) fn pack(&self) -> Option<PackedBindings> {
-        let Self {
-            guards,
-            sessions,
-            flushes,
-            deadline,
-            // These only exist while the machine is busy, and a record is only packed if its machine
-            // is idle too.
-            callers: _,
-            wakeups: _,
-            shutdown_token: _,
-        } = self;
-
-        // Without the deadline, we could not find our entry in the timer again.
-        if deadline.is_some() || !flushes.is_empty() {
-            return None;
-        }
-        let ([guard], [session]) = (&guards[..], &sessions[..]) else { return None };
-        if Arc::strong_count(session) <= MANY_RECORDS {
-            return None;
-        }
-        Some(PackedBindings { guard: guard.clone(), session: Arc::clone(session) })
-    }
-
-    /// Restores the attachments for the next input. All else was empty when they were packed.
-    pub(super) fn unpack(packed: PackedBindings) -> Self {
-        Self { guards: vec![packed.guard], sessions: vec![packed.session], ..Self::default() }
     }
 }
 

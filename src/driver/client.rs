@@ -1,7 +1,6 @@
 //! What the rest of the library calls: a [`Client`] for an opened store, and a [`LockTarget`] for
 //! one lock in it. This file also puts the parts of the driver together.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,19 +10,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::acquire::AcquireHandle;
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
-use crate::driver::notices::{Notices, Wanted};
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::{Driver, RecordHandle, RecordUse};
-pub(crate) use crate::driver::services::Features;
 use crate::driver::services::Services;
-use crate::driver::sessions::SessionHandle;
-pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
-use crate::driver::{execute, list, sessions, telemetry};
+use crate::driver::{execute, list, telemetry};
 use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
-use crate::lease::holding::{Holding, Nesting, waits_for_itself};
+use crate::lease::holding::{HeldLock, Holding, Nesting, waits_for_itself};
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LockOptions};
-use crate::lease::primitive::{Primitive, ensure_supported_under_session};
+use crate::lease::primitive::Primitive;
 use crate::lease::state::LeaseState;
 use crate::machine::{AcquireRequest, Role, Update, Wait};
 use crate::protocol::admission::Access;
@@ -40,6 +35,9 @@ use crate::types::token::FencingToken;
 /// Without a limit, a store that does not respond could keep the program from exiting.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The variable in which `leaselock run` tells its child which locks it runs under.
+const HELD_BY_OUTER_COMMANDS: &str = "LEASELOCK_HELD";
+
 /// The state that all handles of one opened store share.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -49,7 +47,8 @@ pub(crate) struct Client {
     pub(crate) detached_tasks: Tasks,
     services: Arc<Services>,
     driver: Arc<Driver>,
-    notices: Notices,
+    /// The locks of the commands that this process runs under.
+    inherited: Vec<HeldLock>,
 }
 
 impl Client {
@@ -57,11 +56,12 @@ impl Client {
         store: RecordStore,
         url: String,
         tasks: Tasks,
-        features: Features,
+        allows_late_renewals: bool,
         variables: &Variables,
     ) -> Self {
         let store = Arc::new(store);
-        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
+        let services =
+            Arc::new(Services::new(Arc::clone(&store), tasks.clone(), allows_late_renewals));
 
         // A store that is verified from the start is never checked.
         if !store.is_verified() {
@@ -86,7 +86,9 @@ impl Client {
             detached_tasks: tasks,
             services,
             driver,
-            notices: Notices::new(variables),
+            inherited: HeldLock::from_lines(
+                variables.exact(HELD_BY_OUTER_COMMANDS).unwrap_or_default(),
+            ),
         }
     }
 
@@ -104,7 +106,6 @@ impl Client {
             primitive,
             name: name.into(),
             access: Access::EXCLUSIVE,
-            session: None,
         }
     }
 
@@ -114,19 +115,6 @@ impl Client {
     /// The name is invalid.
     pub(crate) fn record(&self, kind: Kind, name: &str) -> Result<RecordHandle> {
         self.driver.record(kind, name)
-    }
-
-    /// Opens a new session.
-    ///
-    /// # Errors
-    /// The options are invalid, or the session's record could not be written within `wait`.
-    pub(crate) async fn open_session(
-        &self,
-        options: &LockOptions,
-        wait: Wait,
-    ) -> Result<Arc<SessionHandle>> {
-        Primitive::Session.ensure_supports(options)?;
-        sessions::open(&self.driver, options, wait).await
     }
 
     /// Reads the record of this kind and name from the store, for display. It bypasses the machine
@@ -139,9 +127,10 @@ impl Client {
     /// Whether the hold of `name` with this token cannot end before the calling task returns, because
     /// that task is a part of its work.
     pub(crate) fn is_held_by_caller(&self, name: &str, token: FencingToken) -> bool {
-        let scopes = self.notices.scopes_of_caller();
-        let mut held = scopes.iter().flat_map(|scope| scope.still_held());
-        held.any(|lock| lock.is_certain && lock.name == name && lock.token == token)
+        let scopes = Holding::enclosing();
+        let in_scope = scopes.iter().flat_map(|scope| scope.still_held());
+        let mut held = in_scope.chain(self.inherited.iter().cloned());
+        held.any(|lock| lock.name == name && lock.token == token)
     }
 
     /// The store's time if it costs no request, and otherwise our own.
@@ -224,16 +213,6 @@ impl Client {
         self.services.closing()
     }
 
-    /// Makes a guard that a shutdown of this store will release.
-    pub(crate) fn guard(
-        &self,
-        kind: Kind,
-        state: Arc<LeaseState>,
-        backend: Arc<dyn LeaseBackend>,
-    ) -> LockGuard {
-        self.services.guards.new_guard(kind, state, backend)
-    }
-
     /// The backend of each guard of `name` whose lease has not ended.
     pub(crate) fn leases_named(&self, name: &str) -> Vec<Arc<dyn LeaseBackend>> {
         self.services.guards.leases_named(name)
@@ -250,11 +229,6 @@ impl Client {
     /// What this process is doing with each of its records.
     pub(crate) fn record_uses(&self) -> Vec<RecordUse> {
         self.driver.record_uses()
-    }
-
-    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
-    pub(crate) async fn release_all(&self, is_chosen: impl Fn(Kind, &LeaseState) -> bool) {
-        self.services.guards.release_all(None, is_chosen, &mut ShutdownReport::default()).await;
     }
 
     /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
@@ -281,16 +255,12 @@ impl Client {
         let mut report = ShutdownReport::default();
         let flushed = async {
             // The program has not said that the work under these guards is over.
-            let cause = Some(Explanation::interrupted("the store was shut down"));
+            let cause = Explanation::interrupted("the store was shut down");
 
-            // Sessions come last, because the locks under them would be lost instead of released.
-            // They are no locks of the program, so the report does not count them.
-            //
             // A run of `once` keeps its key. We cannot stop its work, and the next caller would
             // repeat that.
-            let is_lock = |kind, _: &LeaseState| !matches!(kind, Kind::Session | Kind::Once);
+            let is_lock = |kind| kind != Kind::Once;
             self.services.guards.release_all(cause, is_lock, &mut report).await;
-            self.release_all(|kind, _| kind == Kind::Session).await;
 
             // Guards that were dropped earlier and cancelled acquisitions may still be writing.
             self.services.wait_for_shutdown_tokens().await;
@@ -312,8 +282,6 @@ pub(crate) struct LockTarget {
     pub(crate) primitive: Primitive,
     pub(crate) name: String,
     pub(crate) access: Access,
-    /// The caller's session, if it wants to hold the lock under one.
-    pub(crate) session: Option<Arc<SessionHandle>>,
 }
 
 impl LockTarget {
@@ -370,30 +338,14 @@ impl LockTarget {
         has_just_read: bool,
     ) -> Result<AcquireOutcome> {
         let config = self.lease_config(options)?;
-        telemetry::report_attempt(self.kind);
+        telemetry::report_attempt();
 
         let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
-        let acquisition = async {
-            match &options.dead_if {
-                None => start()?.reply().await,
-                // Boxed, so that this rare and large future does not enlarge every acquisition.
-                Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
-            }
+        let outcome = match &options.dead_if {
+            None => start()?.reply().await?,
+            // Boxed, so that this rare and large future does not enlarge every acquisition.
+            Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await?,
         };
-        let notice = async {
-            let Self { name, kind, access, client, .. } = self;
-            let wanted = Wanted { name, kind: *kind, access: *access, owner: &config.owner, wait };
-            let _notice = client.notices.begin(&client.services, wanted);
-            std::future::pending::<Infallible>().await
-        };
-
-        // In this order, an acquisition that is answered at once starts no task for a notice.
-        let outcome = tokio::select! {
-            biased;
-            outcome = acquisition => outcome?,
-            never = notice => match never {},
-        };
-
         telemetry::report_if_busy(&outcome);
         Ok(outcome)
     }
@@ -410,7 +362,7 @@ impl LockTarget {
         let id = HolderId::from_random(self.client.store.rng.bits());
         let request =
             AcquireRequest { has_just_read, ..self.request(id, config, Role::Single, wait) };
-        Ok(AcquireHandle::start(self.record()?, request, self.session.as_ref(), None))
+        Ok(AcquireHandle::start(self.record()?, request, None))
     }
 
     /// Gives an acquisition to the record's machine. No earlier acquisition may have used `id`.
@@ -425,7 +377,7 @@ impl LockTarget {
         wait: Wait,
     ) -> Result<AcquireHandle> {
         let request = self.request(id, config, role, wait);
-        Ok(AcquireHandle::start(self.record()?, request, self.session.as_ref(), None))
+        Ok(AcquireHandle::start(self.record()?, request, None))
     }
 
     fn request(
@@ -435,11 +387,7 @@ impl LockTarget {
         role: Role,
         wait: Wait,
     ) -> AcquireRequest {
-        let access = Access {
-            session: self.session.as_ref().map(|session| session.id),
-            queue: self.access.queue || config.fair,
-            ..self.access
-        };
+        let access = Access { queue: self.access.queue || config.fair, ..self.access };
         let since = self.client.store.clock.now();
         AcquireRequest {
             id,
@@ -475,8 +423,7 @@ impl LockTarget {
             has_just_read: false,
         };
 
-        let mut acquisition =
-            AcquireHandle::start(self.record()?, request, self.session.as_ref(), Some(entry));
+        let mut acquisition = AcquireHandle::start(self.record()?, request, Some(entry));
         match acquisition.reply().await? {
             AcquireOutcome::Acquired(guard) => {
                 guard.state.on_resumed();
@@ -501,43 +448,16 @@ impl LockTarget {
         self.record()?.rewrite(update, decide).await
     }
 
-    /// Whether the store's clock may prove an expiry, by `options` and by those of the session.
-    pub(crate) fn trusts_store_clock(&self, options: &LockOptions) -> bool {
-        let session = self.session.as_ref();
-        options.store_clock && session.is_none_or(|session| session.state.config.store_clock)
-    }
-
-    /// Validates the options, also against the primitive and the session that the lease is for.
+    /// Validates the options, also against the primitive that the lease is for.
     pub(crate) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
         self.primitive.ensure_supports(options)?;
         if self.kind == Kind::Semaphore {
             check_permits(self.access.permits, self.access.limit)?;
         }
 
-        let services = &self.client.services;
-        let config = match &self.session {
-            Some(session) => services.lease_config(&under_session(options, &session.state.config)?),
-            None => services.lease_config(options),
-        }?;
+        let config = self.client.services.lease_config(options)?;
         Ok(if self.primitive == Primitive::Election { for_candidate(&config) } else { config })
     }
-}
-
-/// The options of a lock, with what it inherits from the session that it is under.
-fn under_session(options: &LockOptions, session: &LeaseConfig) -> Result<LockOptions> {
-    ensure_supported_under_session(options)?;
-
-    // The entry's TTL must be that of its session, because contenders fall back on it if the
-    // session's record is corrupt. A shorter one would let them take over too early.
-    if let Some(own) = options.rounded_ttl()
-        && own != session.ttl
-    {
-        let message = format!("the TTL is {own:?}, but the session has {:?}", session.ttl);
-        return Err(Error::new(ErrorKind::InvalidOptions, message));
-    }
-
-    let store_clock = options.store_clock && session.store_clock;
-    Ok(LockOptions { ttl: Some(session.ttl), store_clock, ..options.clone() })
 }
 
 /// What a candidate of an election does differently from any other contender for its lock.

@@ -19,9 +19,9 @@ use crate::inspect::HolderInfo;
 use crate::lease::options::DeadIf;
 use crate::machine::{Snapshot, Update, Wait};
 use crate::protocol::admission::queue::ListedTicket;
-use crate::protocol::expiry::session;
+use crate::protocol::expiry::ticket;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
-use crate::record::{Mode, PendingBreak, SessionAddress};
+use crate::record::{HolderEntry, Mode, PendingBreak, Ticket};
 use crate::runtime::clock::timeout;
 use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
@@ -95,9 +95,7 @@ impl DeadIf {
     /// us out.
     async fn remove_dead(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
         // While the holders leave no room, a dead waiter is not in our way yet.
-        let has_room = record
-            .last_seen()
-            .is_some_and(|current| current.kind.has_queue() && current.has_room(Mode::Shared, 1));
+        let has_room = record.last_seen().is_some_and(|current| current.has_room(Mode::Shared, 1));
         let has_freed_any = self.release_dead_holders(record, waiter).await?;
         if has_room || has_freed_any {
             self.remove_dead_waiters(record).await?;
@@ -109,7 +107,7 @@ impl DeadIf {
     async fn remove_dead_waiters(&self, record: &RecordHandle) -> Result<()> {
         let store = record.store();
         let snapshot = record.snapshot();
-        let Some(current) = snapshot.record().filter(|it| it.kind.has_queue()) else {
+        let Some(current) = snapshot.record() else {
             return Ok(());
         };
         // If we cannot list the queue, the acquisition cannot either, and reports that itself.
@@ -122,10 +120,10 @@ impl DeadIf {
                 continue;
             }
             let is_ours =
-                record.drive(Spawn::Background, |locked| locked.machine().uses_session(ticket.id));
+                record.drive(Spawn::Background, |locked| locked.machine().uses_ticket(ticket.id));
             // A callback may go by the times, so a long wait must not look like an expired lease.
             let renewed_at = store.clock.now().wall.minus(age.unwrap_or_default());
-            let mut entry = ticket.to_entry(FencingToken::ZERO, renewed_at);
+            let mut entry = HolderEntry::admitted(ticket, FencingToken::ZERO, renewed_at);
             entry.acquired_at = ticket.since;
             if is_ours != Some(false) || !may_be_declared_dead(&entry) {
                 break;
@@ -141,7 +139,7 @@ impl DeadIf {
                 break;
             }
             tracing::warn!(lock = %record.name(), waiter = %ticket.owner(), "the waiter is dead");
-            tickets::remove_vouched(store, record, record.key(), &ticket.address()).await?;
+            tickets::remove_vouched(record, ticket).await?;
         }
         Ok(())
     }
@@ -169,7 +167,7 @@ impl DeadIf {
             // work at once.
             if timeout(clock, ANSWER_TIMEOUT, self.is_dead(holder.clone())).await == Ok(true) {
                 tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
-                force_release(record, holder, entry.session_address(), waiter).await?;
+                force_release(record, holder, entry.ticket.clone(), waiter).await?;
                 was_any_dead = true;
             }
         }
@@ -181,7 +179,7 @@ impl DeadIf {
 async fn force_release(
     record: &RecordHandle,
     dead: HolderInfo,
-    session: Option<SessionAddress>,
+    ticket: Option<Ticket>,
     waiter: &Owner,
 ) -> Result<()> {
     let breaks = [PendingBreak {
@@ -190,20 +188,20 @@ async fn force_release(
         reason: Some("found dead".to_owned()),
     }];
 
-    // The answer may be wrong. A holder under a session renews only the session, and never reads
+    // The answer may be wrong. A holder under a ticket renews only the ticket, and never reads
     // the lock. Unless we write the break there, it would never learn of its loss (hazard H48).
-    // We do that first, so that no renewal of the session can succeed unwarned once the entry is
-    // gone. It needs no check like `is_unchanged` below: an entry leaves its session before it can
+    // We do that first, so that no renewal of the ticket can succeed unwarned once the entry is
+    // gone. It needs no check like `is_unchanged` below: an entry leaves its ticket before it can
     // pass to another process, so this break reaches only the process that was declared dead.
-    if let Some(session) = &session {
+    if let Some(ticket) = &ticket {
         let breaks = breaks.clone();
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
-            Some(open) if !open.holders.is_empty() => Ok(session::add_breaks(open, &breaks)),
-            // The session has ended, or its record is corrupt and cannot be renewed. Its owner
-            // needs no notice then, because its locks end with the session.
+            Some(open) if !open.holders.is_empty() => Ok(ticket::add_breaks(open, &breaks)),
+            // The ticket has ended, or its record is corrupt and cannot be renewed. Its owner
+            // needs no notice then, because its entries end with the ticket.
             _ => Ok(None),
         };
-        record.session(session).update(Update::DEFAULT, add_breaks).await?;
+        record.ticket(ticket).update(Update::DEFAULT, add_breaks).await?;
     }
 
     let removal = record.rewrite(Update::DEFAULT, move |current, now| {
@@ -227,11 +225,10 @@ async fn force_release(
 
     // Its ticket goes too, unless other tasks of its process still hold the lock under that.
     if let Some(written) = removal.await?
-        && let Some(session) = session
-        && session.ticket.is_some()
-        && !written.has_entry_under(session.id)
+        && let Some(ticket) = ticket
+        && !written.has_entry_under(ticket.id)
     {
-        tickets::remove_with_entry(record.store(), record, record.key(), &session).await;
+        tickets::remove_with_entry(record, &ticket).await;
     }
     Ok(())
 }

@@ -41,15 +41,15 @@ impl Environment for DriverEnv<'_> {
         state.loss()
     }
 
-    fn session_end(&self, session: HolderId) -> Option<BootTime> {
-        // `None` tells the machine that the session has ended for good, or is not ours. We forget
-        // our own sessions only after their end.
-        let state = self.services.sessions.state(session)?;
-        // Writes that rely on the session may go on until the end of its validity.
+    fn ticket_end(&self, ticket: HolderId) -> Option<BootTime> {
+        // `None` tells the machine that the ticket has ended for good, or is not ours. We forget
+        // our own tickets only after their end.
+        let state = self.services.ticket_leases.state(ticket)?;
+        // Writes that rely on the ticket may go on until the end of its validity.
         if state.is_held() {
             Some(state.write_deadline())
         } else if state.is_live() {
-            // The session is overdue: we must not trust it now, but a late renewal may continue it.
+            // The ticket is overdue: we must not trust it now, but a late renewal may continue it.
             // A time in the past says so, whereas `None` would give up everything under it.
             Some(BootTime::default())
         } else {
@@ -57,8 +57,8 @@ impl Environment for DriverEnv<'_> {
         }
     }
 
-    fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
-        Some(self.services.sessions.state(session)?.last_write_sent())
+    fn ticket_valid_from(&self, ticket: HolderId) -> Option<ClockReading> {
+        Some(self.services.ticket_leases.state(ticket)?.last_write_sent())
     }
 
     fn apply_update(

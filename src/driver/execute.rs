@@ -13,18 +13,15 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use tokio::sync::SemaphorePermit;
 use tracing::Instrument;
 
 use crate::driver::record::RecordHandle;
-use crate::driver::sessions::{Freshness, SessionProbe};
 use crate::driver::store_time::initial_token;
-use crate::driver::wakeup::WakePipes;
+use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::driver::{list, tickets};
-use crate::machine::{Action, Query, QueryResult, Response, SessionState, Write};
-use crate::protocol::expiry::{SessionStatus, session};
-use crate::record::{Mode, Record, SessionAddress, Ticket};
-use crate::runtime::clock;
+use crate::machine::{Action, Query, QueryResult, Response, TicketState, Write};
+use crate::protocol::expiry::{TicketStatus, ticket};
+use crate::record::Ticket;
 use crate::runtime::tasks::Spawn;
 use crate::storage::{Priority, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
@@ -34,9 +31,9 @@ use crate::types::error::{Error, ErrorKind, Result, shut_down};
 /// is a judgment call between that and the cost of a spawn.
 const ACTIONS_PER_TASK: usize = 16;
 
-/// How many sessions one query reads at a time. The first waiter after a crowd has hundreds to
+/// How many tickets one query reads at a time. The first waiter after a crowd has hundreds to
 /// read, and the lock stands still meanwhile. More would be faster, but each needs a connection.
-const CONCURRENT_SESSION_READS: usize = 64;
+const CONCURRENT_TICKET_READS: usize = 64;
 
 /// How long a listing of a queue may take. Nobody waits that long for it, but even a late one lets the
 /// next write admit waiters, and make later listings shorter.
@@ -123,10 +120,6 @@ async fn run(record: &RecordHandle, mut action: Action) {
 
 /// Sends the requests of one action. Returns `None` for an action that has no response.
 async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
-    let Ok(_permit) = acquire_release_permit(record, action).await else {
-        return failure_response(action, "earlier releases took all the time");
-    };
-
     // A record has one write in flight at a time. So while it has a lease, its next renewal may
     // have to wait for any request of this record, and not only renewals are urgent.
     let priority = if record.has_lease_in_use() { Priority::Holder } else { Priority::Ordinary };
@@ -148,11 +141,6 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
         }
         Action::CloseTicket { ticket, deletes } => {
             let is_deleted = tickets::close(record, ticket, *deletes).boxed().await;
-            if record.snapshot().record().is_some_and(|it| may_let_others_in(it, ticket))
-                && let Some(pipes) = WakePipes::for_record(record.store(), record.key())
-            {
-                pipes.notify_all();
-            }
             Some(Response::TicketClosed(ticket.id, is_deleted))
         }
         Action::ListTickets(store_time, from) => {
@@ -164,50 +152,6 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
             tickets::remove_dead(record, dead, *timeout).boxed().await;
             None
         }
-    }
-}
-
-/// Whether a waiter may get into `record` because `ticket` has gone. No write of the record would
-/// wake it.
-fn may_let_others_in(record: &Record, ticket: &Ticket) -> bool {
-    // A holder in a crowd releases by deleting its ticket.
-    let was_holder = ticket.mode == Mode::Shared && record.has_entry_under(ticket.id);
-    // A reader or a permit that has room may have waited only because this ticket was ahead.
-    let has_room = record.kind.allows(Mode::Shared, 1) && record.has_room(Mode::Shared, 1);
-    was_holder || has_room
-}
-
-/// The action's timeout has passed before it was its turn.
-struct NoPermit;
-
-/// Waits for a permit if `action` is part of a release under a session. Others need none.
-///
-/// One session can have thousands of locks, which are often released together. Without a limit we
-/// would send thousands of requests at once, and open a connection for each.
-async fn acquire_release_permit<'r>(
-    record: &'r RecordHandle,
-    action: &Action,
-) -> Result<Option<SemaphorePermit<'r>>, NoPermit> {
-    // Other requests must not wait behind such a mass of releases, or a renewal, even that of the
-    // session itself, could come too late. The machine only tells us whether this record has such a
-    // release, so any other read or write of the same record meanwhile needs a permit too.
-    if !record.is_releasing_under_session() {
-        return Ok(None);
-    }
-
-    let clock = &*record.store().clock;
-    // We wait no longer than the request itself may take, so that the machine gets its response and
-    // can give up on the release.
-    let timeout = match action {
-        Action::Write(write) => write.policy.until.since(clock.now().boot),
-        Action::Read { timeout, .. } => *timeout,
-        // Queries and the actions for tickets are no part of the release itself.
-        _ => return Ok(None),
-    };
-    match clock::timeout(clock, timeout, record.services().release_permits.acquire()).await {
-        // The semaphore is never closed, so there is always a permit here.
-        Ok(permit) => Ok(permit.ok()),
-        Err(_elapsed) => Err(NoPermit),
     }
 }
 
@@ -233,7 +177,7 @@ async fn send_read(
 }
 
 /// Performs the machine's compare-and-swap. If it is applied, we also delete the record of a
-/// session that it has closed, or wake the waiters of this host that gain from it.
+/// ticket that it has closed.
 async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let store = record.store();
     let key = record.key();
@@ -247,22 +191,12 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let outcome =
         store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
 
-    // After any other outcome the write may not have happened. A deletion could then remove a
-    // session that is still open, and a wake-up might be for nothing. If it has happened after all,
-    // the session's record merely stays, and waiters find the change by their ordinary polls.
-    if matches!(outcome, WriteOutcome::Applied(_)) {
-        if write.closes_session {
-            // No session's name is used twice, so the records would only pile up. The record of a
-            // lock has to stay, because it holds the counter of the tokens.
-            store.delete(key, write.policy.request).await;
-        } else if let Some(before) = &write.before
-            && let Some(pipes) = WakePipes::for_record(store, key)
-        {
-            // This makes waiters on this host poll at once. `before` tells us whom to wake. Without
-            // it, the record was absent, so that nobody waited, or corrupt, and its waiters are
-            // left to their polls. A store that other processes cannot name has no pipes.
-            pipes.notify_waiters(before, &write.record);
-        }
+    // After any other outcome the write may not have happened, and a deletion could remove a ticket
+    // that is still open. If it has happened after all, the ticket's record merely stays.
+    if write.closes_ticket && matches!(outcome, WriteOutcome::Applied(_)) {
+        // No ticket's name is used twice, so the records would only pile up. The record of a lock
+        // has to stay, because it holds the counter of the tokens.
+        store.delete(key, write.policy.request).await;
     }
     outcome
 }
@@ -289,7 +223,7 @@ async fn answer_unless_closing(
 }
 
 /// Finds out what the machine needs to know beyond its own record. Some answers take writes, to a
-/// probe object or to the record of a session.
+/// probe object or to the record of a ticket.
 async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Result<QueryResult> {
     let store = record.store();
     match query {
@@ -311,44 +245,43 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
             tickets::extend(record, ticket).await?;
             Ok(QueryResult::TicketExtended(ticket.id))
         }
-        // Entries or tickets of other processes are in our way. If their sessions have expired, the
+        // Holders or waiters of other processes are in our way. If their tickets have expired, the
         // probes end them, so that the machine may safely remove the entries.
-        Query::Sessions { sessions, store_clock } => {
-            let checks = stream::iter(sessions.clone()).map(|(address, ttl)| {
+        Query::CheckTickets { tickets, store_clock } => {
+            let checks = stream::iter(tickets.clone()).map(|ticket| {
+                let ttl = ticket.ttl;
                 let probe =
-                    SessionProbe { lock: record.name(), ttl, store_clock: *store_clock, timeout };
-                check_session(record, address, probe)
+                    TicketProbe { lock: record.name(), ttl, store_clock: *store_clock, timeout };
+                check_ticket(record, ticket, probe)
             });
-            Ok(QueryResult::Sessions(
-                checks.buffered(CONCURRENT_SESSION_READS).try_collect().await?,
+            Ok(QueryResult::TicketsChecked(
+                checks.buffered(CONCURRENT_TICKET_READS).try_collect().await?,
             ))
         }
     }
 }
 
-/// Reads a session that the record of `lock` names, or a ticket in its queue, and ends it if it has
+/// Reads a ticket of a holder or a waiter of `lock`, and ends it if it has
 /// expired.
-async fn check_session(
+async fn check_ticket(
     lock: &RecordHandle,
-    address: SessionAddress,
-    probe: SessionProbe<'_>,
-) -> Result<(SessionAddress, SessionState)> {
-    // A ticket is deleted as soon as its owner is done, so an earlier read says little about it.
-    let freshness =
-        if address.ticket.is_some() { Freshness::AlwaysRead } else { Freshness::MayBeCached };
-    let record = lock.session(&address);
+    ticket: Ticket,
+    probe: TicketProbe<'_>,
+) -> Result<(Ticket, TicketState)> {
+    let record = lock.ticket(&ticket);
 
-    let state = match probe.run(&record, freshness).await? {
-        Some(liveness) => SessionState::Open(liveness),
-        None => match session::how_ended(record.snapshot().record()) {
-            SessionStatus::Closed => SessionState::Closed,
-            _ => SessionState::Ended,
+    // A ticket is deleted as soon as its owner is done, so an earlier read says little about it.
+    let state = match probe.run(&record, Freshness::AlwaysRead).await? {
+        Some(liveness) => TicketState::Open(liveness),
+        None => match ticket::how_ended(record.snapshot().record()) {
+            TicketStatus::Closed => TicketState::Closed,
+            _ => TicketState::Ended,
         },
     };
-    if address.ticket.is_some() && matches!(state, SessionState::Closed) {
+    if matches!(state, TicketState::Closed) {
         tickets::remove_closed(&record, probe.timeout);
     }
-    Ok((address, state))
+    Ok((ticket, state))
 }
 
 /// The response for an action that got none from the store, as after a panic in the user's own
@@ -357,8 +290,7 @@ fn failure_response(action: &Action, reason: &str) -> Option<Response> {
     let error = Error::new(ErrorKind::Unavailable, reason);
     match action {
         Action::Read { .. } => Some(Response::Read(Err(error))),
-        // A panic may have come after the write was sent, so we cannot say that it has failed. For
-        // a write that got no permit and was never sent, this is merely cautious.
+        // A panic may have come after the write was sent, so we cannot say that it has failed.
         Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
         Action::Query(..) => Some(Response::Query(Err(error))),
         Action::OpenTicket(ticket) => Some(Response::TicketOpened(ticket.id, Err(error))),

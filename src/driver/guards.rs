@@ -1,6 +1,6 @@
 //! The list of all guards of a store, except those of its tickets.
 //!
-//! Guards belong to the program, but a shutdown and the end of a session have to reach them without
+//! Guards belong to the program, but a shutdown and the news of a break have to reach them without
 //! its help. The list has only weak references, so dropping a guard works as if it were not listed.
 
 use std::collections::BTreeSet;
@@ -42,8 +42,7 @@ struct ListedGuard {
 }
 
 impl GuardList {
-    /// Makes a guard, and lists it, so that a shutdown or the closing of its session can release
-    /// it.
+    /// Makes a guard, and lists it, so that a shutdown can release it.
     pub(super) fn new_guard(
         &self,
         kind: Kind,
@@ -83,21 +82,20 @@ impl GuardList {
         leases
     }
 
-    /// Lets the records of the broken guards under `session` notice their breaks. They have no timers.
-    pub(super) fn wake_broken(&self, session: &Arc<LeaseState>) {
+    /// Lets the records of the broken guards under `ticket` notice their breaks. They have no timers.
+    pub(super) fn wake_broken(&self, ticket: &Arc<LeaseState>) {
         // One record may have a thousand of them, and looks at all whenever it is woken.
         let mut woken = BTreeSet::new();
         for guard in self.copy() {
             let Some(state) = guard.state.upgrade() else { continue };
-            if !state.is_under(session) {
+            if !state.is_under(ticket) {
                 continue;
             }
             state.refresh();
 
-            // A session that has ended keeps no entry alive. That is so after the break of a shard
-            // worker, whose shards must stay taken until their work has stopped (hazard H47).
+            // A ticket that has ended keeps no entry alive.
             if state.is_broken()
-                && session.is_live()
+                && ticket.is_live()
                 && let Some(backend) = guard.backend.upgrade()
                 && woken.insert(Arc::clone(&state.name))
             {
@@ -114,25 +112,22 @@ impl GuardList {
     /// counts as unconfirmed until the store has confirmed it.
     pub(super) async fn release_all(
         &self,
-        cause: Option<Explanation>,
-        is_chosen: impl Fn(Kind, &LeaseState) -> bool,
+        cause: Explanation,
+        is_chosen: impl Fn(Kind) -> bool,
         report: &mut ShutdownReport,
     ) {
         // Every guard must stop trusting its lease before any release is sent, because the next
-        // holder may start as soon as that is applied. One release can free the locks of several
-        // guards: that of a shard worker frees all its shards.
+        // holder may start as soon as that is applied.
         let mut ended = Vec::new();
         for guard in self.copy() {
             // If its state or its backend is gone, the guard was dropped or detached, and is not
             // ours to release.
             let Some(state) = guard.state.upgrade() else { continue };
-            if !is_chosen(guard.kind, &state) {
+            if !is_chosen(guard.kind) {
                 continue;
             }
             let Some(backend) = guard.backend.upgrade() else { continue };
-            if let Some(cause) = &cause {
-                state.mark_by_default(cause.clone());
-            }
+            state.mark_by_default(cause.clone());
             // We ask first, because work may return early as soon as its lease has ended.
             let kind = ReleaseKind::after(state.explanation());
             let beginning = state.begin_release();

@@ -18,7 +18,7 @@ use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::protocol::admission::queue::{ListedTicket, Listing};
-use crate::record::{HolderEntry, Record, SessionAddress, Ticket, key};
+use crate::record::{Record, Ticket, key};
 use crate::storage::{ListedRecord, Read, RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
@@ -138,7 +138,7 @@ fn can_expire(record: &Record) -> bool {
 /// Whether `record` gives a reason to list its queue.
 fn mentions_tickets(record: &Record) -> bool {
     let has_holder_under_ticket = record.holders.iter().any(|entry| entry.ticket.is_some());
-    record.kind.has_queue() && (record.wanted_since.is_some() || has_holder_under_ticket)
+    record.wanted_since.is_some() || has_holder_under_ticket
 }
 
 /// The tickets of the holders in `record` that no longer exist. We read each one that is not among
@@ -150,15 +150,13 @@ async fn deleted_tickets(
     listed: &[ListedTicket],
 ) -> Result<BTreeSet<HolderId>> {
     let listed: BTreeSet<_> = listed.iter().map(|listed| listed.ticket.id).collect();
-    let sessions = record.holders.iter().filter_map(HolderEntry::session_address);
-    let unlisted: BTreeSet<_> = sessions
-        .filter(|session| session.ticket.is_some() && !listed.contains(&session.id))
-        .collect();
+    let tickets = record.holders.iter().filter_map(|entry| entry.ticket.clone());
+    let unlisted: BTreeSet<_> = tickets.filter(|ticket| !listed.contains(&ticket.id)).collect();
 
-    let id_if_deleted = |ticket: SessionAddress| async move {
+    let id_if_deleted = |ticket: Ticket| async move {
         // A proxy's 404 would make a held lock look free (hazard H67).
         let expect_present = true;
-        let key = key::session_key(&store.prefix, key, &ticket);
+        let key = key::ticket_key(&store.prefix, key, &ticket);
         match store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await {
             Ok(read) => Ok(if read.version.is_none() { Some(ticket.id) } else { None }),
             // A reader that may only read records sees the holder as the record has it.

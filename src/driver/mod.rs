@@ -14,12 +14,12 @@
 //!
 //! - [`client`] has what the rest of the library calls.
 //! - [`execute`] sends the requests for the machine's actions.
-//! - [`tickets`], [`dead_if`], [`sessions`] and [`acquire`] are operations that take several
+//! - [`tickets`], [`dead_if`], [`ticket_probe`] and [`acquire`] are operations that take several
 //!   requests.
 //! - [`record`] is the core: it drives the machines. It reaches `execute` only through a callback
 //!   that `client` supplies.
 //! - [`environment`] and [`attachments`] are what surrounds one machine.
-//! - [`list`], [`notices`], [`timer`], [`wakeup`] and [`services`] serve a whole store, and know no machine.
+//! - [`list`], [`timer`] and [`services`] serve a whole store, and know no machine.
 //! - The other files are small parts of those.
 
 mod acquire;
@@ -30,23 +30,18 @@ mod environment;
 mod execute;
 mod guards;
 pub(crate) mod list;
-mod notices;
 mod outcome;
-mod own_sessions;
 mod panics;
 mod record;
-#[cfg(unix)]
-mod runtime_dir;
 mod services;
-pub(crate) mod sessions;
 mod slot_cache;
 mod store_time;
 mod telemetry;
+mod ticket_leases;
+pub(crate) mod ticket_probe;
 pub(crate) mod tickets;
 mod timer;
 pub(crate) mod update;
-#[cfg_attr(windows, path = "wakeup_windows.rs")]
-mod wakeup;
 
 pub(crate) use crate::driver::acquire::waiting_methods;
 pub(crate) use crate::driver::client::LockTarget;

@@ -9,7 +9,7 @@
 //! 2. [`LockedRecord::advance`] polls the machine until it has nothing more to do. It collects the
 //!    machine's actions, delivers its events, and sets the record's deadline in the timer.
 //! 3. The record is unlocked. Only now does the *deferred* work run: replying to callers, spawning
-//!    tasks, and dropping guards or sessions. Any of it may drive this record again, and would
+//!    tasks, and dropping guards or tickets. Any of it may drive this record again, and would
 //!    deadlock under the lock.
 //! 4. A task is started for each action. The store's response comes back to step 1.
 //!
@@ -25,34 +25,32 @@ use std::time::Duration;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
-use crate::driver::attachments::{Attachments, Caller, PackedBindings, ReleaseReply};
+use crate::driver::attachments::{Attachments, Caller, ReleaseReply};
 use crate::driver::environment::DriverEnv;
 use crate::driver::outcome::AcquireOutcome;
-use crate::driver::own_sessions::SessionHandle;
 use crate::driver::panics::{catch_panic, retry_on_panic};
 use crate::driver::services::Services;
 use crate::driver::slot_cache::{SlotCache, SlotId};
 use crate::driver::telemetry;
 use crate::driver::timer::{NewTask, Timed, Timer};
-use crate::driver::update::{MAX_ATTEMPTS, RecordAccess, Updated};
+use crate::driver::update::{MAX_ATTEMPTS, Updated};
 use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::lease::state::{LeaseState, LossReason, Occupancy};
 use crate::machine::{
-    AcquireRequest, Action, Context, Event, Grant, IdleMachine, NEVER, OpId, RecordMachine, Reply,
-    Response, Snapshot, Update, Wait,
+    AcquireRequest, Action, Context, Event, Grant, NEVER, OpId, RecordMachine, Reply, Response,
+    Snapshot, Update, Wait,
 };
-use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, key};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, key};
 use crate::runtime::backoff::RETRYING;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 use crate::storage::RecordStore;
 use crate::types::error::{Result, ended_early, shut_down};
-use crate::types::holder::HolderId;
 
 /// Starts a task that performs an action, and gives the response to the record. It is a callback
-/// because performing an action may drive other records, such as that of a session.
+/// because performing an action may drive other records, such as that of a ticket.
 pub(super) type StartAction = fn(&RecordHandle, Action, Spawn);
 
 /// The records of one opened store.
@@ -74,10 +72,6 @@ impl Driver {
         }
     }
 
-    pub(super) fn services(&self) -> &Arc<Services> {
-        &self.services
-    }
-
     /// The record of this kind and name. All handles of it share one machine.
     ///
     /// # Errors
@@ -92,11 +86,6 @@ impl Driver {
             }
         };
         Ok(RecordHandle { driver: Arc::clone(self), slot })
-    }
-
-    /// The record of a session, whether it is ours or that of another process.
-    pub(super) fn session_record(self: &Arc<Self>, id: HolderId) -> Result<RecordHandle> {
-        self.record(Kind::Session, &id.to_string())
     }
 
     /// What this process is doing with each of its records.
@@ -158,7 +147,6 @@ impl Slot {
                 has_waiting_call: active.attachments.has_waiting_call(),
                 has_wait_with_deadline: active.machine.has_wait_with_deadline(),
             },
-            SlotState::Packed(_) => RecordUse { key, is_held: true, ..RecordUse::default() },
             SlotState::Stopped => RecordUse { key, ..RecordUse::default() },
         }
     }
@@ -172,9 +160,6 @@ impl fmt::Debug for Slot {
 
 enum SlotState {
     Active(Box<ActiveRecord>),
-    /// The record is held under a session, and nothing else is going on. A process may have
-    /// thousands of these, so they are kept in a compact form between two inputs.
-    Packed(Box<PackedRecord>),
     /// No task can run for the record any more, and it ignores all inputs. This is final.
     Stopped,
 }
@@ -182,41 +167,6 @@ enum SlotState {
 struct ActiveRecord {
     machine: RecordMachine,
     attachments: Attachments,
-}
-
-struct PackedRecord {
-    machine: IdleMachine,
-    attachments: PackedBindings,
-}
-
-impl SlotState {
-    /// Unpacks the record if necessary, and returns it. `None` if it has stopped.
-    fn activate(&mut self, name: &Arc<str>, now: BootTime) -> Option<&mut ActiveRecord> {
-        *self = match std::mem::replace(self, Self::Stopped) {
-            Self::Packed(packed) => Self::Active(Box::new(ActiveRecord {
-                machine: RecordMachine::unpack(packed.machine, Arc::clone(name), now),
-                attachments: Attachments::unpack(packed.attachments),
-            })),
-            unchanged => unchanged,
-        };
-        match self {
-            Self::Active(active) => Some(active),
-            // It has just been unpacked, so only a stopped record gets here.
-            Self::Packed(_) | Self::Stopped => None,
-        }
-    }
-
-    /// Packs the record to save memory, if it is merely held by one guard under a session that has
-    /// many records. Each `pack` returns `None` if the compact form would lose something, such as a
-    /// deadline or a request in flight, and the record then stays as it is.
-    fn pack_if_idle(&mut self) {
-        if let Self::Active(active) = self
-            && let Some(attachments) = active.attachments.pack()
-            && let Some(machine) = active.machine.pack()
-        {
-            *self = Self::Packed(Box::new(PackedRecord { machine, attachments }));
-        }
-    }
 }
 
 /// One record of an opened store. While a handle exists, the record's machine is not evicted.
@@ -243,15 +193,15 @@ impl RecordHandle {
         &self.slot.key
     }
 
-    /// The record of a session that this record names, or of a ticket in its queue.
-    pub(crate) fn session(&self, session: &SessionAddress) -> Self {
-        let name = session.id.to_string();
+    /// The record of a ticket in this record's queue.
+    pub(crate) fn ticket(&self, ticket: &Ticket) -> Self {
+        let name = ticket.id.to_string();
         let mut slots = self.driver.slots.lock();
-        let slot = match slots.get(Kind::Session, &name) {
+        let slot = match slots.get(Kind::Ticket, &name) {
             Some(slot) => slot,
             None => {
-                let key = key::session_key(&self.store().prefix, self.key(), session);
-                slots.insert(Kind::Session, &name, |id, name| Slot::new(id, name, key))
+                let key = key::ticket_key(&self.store().prefix, self.key(), ticket);
+                slots.insert(Kind::Ticket, &name, |id, name| Slot::new(id, name, key))
             }
         };
         Self { driver: Arc::clone(&self.driver), slot }
@@ -300,7 +250,7 @@ impl RecordHandle {
             return None;
         };
 
-        let active = state.activate(&self.slot.name, now.boot)?;
+        let SlotState::Active(active) = &mut *state else { return None };
         let mut locked = LockedRecord::new(self, active, now);
         let output = input(&mut locked);
         // Unlike `input`, which must reach the machine only once and whose panic goes to our
@@ -310,7 +260,6 @@ impl RecordHandle {
         let output = retry_on_panic(|| locked.advance()).map(|()| output);
         let LockedRecord { actions, deferred, .. } = locked;
 
-        state.pack_if_idle();
         drop(state);
 
         // A panic in one piece of work must not cost another caller its reply.
@@ -336,10 +285,9 @@ impl RecordHandle {
     /// their channels closed. The next user of the name gets a new machine.
     pub(super) fn stop(&self) {
         // The old state is dropped at the end of this function, when the record is unlocked.
-        let mut state = std::mem::replace(&mut *self.slot.state.lock(), SlotState::Stopped);
-        // The clock may be what is broken, and this machine will never look at the time again, so
-        // any time will do. If the record had stopped already, all of the following has been done.
-        let Some(active) = state.activate(&self.slot.name, NEVER) else { return };
+        let state = std::mem::replace(&mut *self.slot.state.lock(), SlotState::Stopped);
+        // If the record had stopped already, all of the following has been done.
+        let SlotState::Active(active) = &state else { return };
 
         self.driver.slots.lock().remove(&self.slot.name, &self.slot);
         // Removing a deadline never needs a new task.
@@ -355,22 +303,11 @@ impl RecordHandle {
         self.drive(Spawn::Background, |_| {});
     }
 
-    /// Whether the machine is releasing an entry that is held under a session. Thousands of those
-    /// may be released at once, so their requests have to wait for a permit. A packed record is
-    /// idle and a stopped one sends nothing, so neither is releasing.
-    pub(super) fn is_releasing_under_session(&self) -> bool {
-        match &*self.slot.state.lock() {
-            SlotState::Active(active) => active.machine.releases_under_session(),
-            SlotState::Packed(_) | SlotState::Stopped => false,
-        }
-    }
-
-    /// Whether the machine holds a lease that it is not yet releasing. Only an active record sends
-    /// requests, so the answer for the others does not matter.
+    /// Whether the machine holds a lease that it is not yet releasing.
     pub(super) fn has_lease_in_use(&self) -> bool {
         match &*self.slot.state.lock() {
             SlotState::Active(active) => active.machine.has_lease_in_use(),
-            SlotState::Packed(_) | SlotState::Stopped => false,
+            SlotState::Stopped => false,
         }
     }
 
@@ -478,24 +415,22 @@ impl RecordHandle {
             self.store().read(self.key(), None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
         Ok(Snapshot::default().after_read(read))
     }
-}
 
-impl RecordAccess for RecordHandle {
-    fn session_record(&self, session: &SessionAddress) -> Self {
-        self.session(session)
-    }
-
-    async fn load(&self) -> Result<Snapshot> {
-        // A session that is absent counts as ended, so a proxy's 404 must not pass (hazard H67).
-        let expect_present = key::kind_of(self.key()) == Kind::Session;
+    /// Reads the record from the store, for an operator.
+    pub(crate) async fn load(&self) -> Result<Snapshot> {
+        // A ticket that is absent counts as ended, so a proxy's 404 must not pass (hazard H67).
+        let expect_present = key::kind_of(self.key()) == Kind::Ticket;
         self.read(Update { expect_present, ..Update::DEFAULT }).await
     }
 
-    async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
+    /// Writes `record` over the version of `expected`. Returns false if there is another version,
+    /// and the caller then has to load the record and decide again.
+    pub(crate) async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
         self.replace(expected, record.clone(), Update::DEFAULT).await
     }
 
-    async fn back_off(&self, failures: u32) -> bool {
+    /// Pauses after this many transient `failures` in a row. Returns false if it is time to give up.
+    pub(crate) async fn back_off(&self, failures: u32) -> bool {
         if failures >= MAX_ATTEMPTS {
             return false;
         }
@@ -584,24 +519,17 @@ impl<'a> LockedRecord<'a> {
         });
     }
 
-    /// Gives the machine an acquisition under the caller's `session`, if any. With a `resumed`
-    /// entry, it continues that detached lease. Returns `None` if a shutdown has begun.
+    /// Gives the machine an acquisition. With a `resumed` entry, it continues that detached lease.
+    /// Returns `None` if a shutdown has begun.
     pub(super) fn begin_acquisition(
         &mut self,
         request: AcquireRequest,
-        session: Option<&Arc<SessionHandle>>,
         resumed: Option<&HolderEntry>,
         reply_to: oneshot::Sender<Result<AcquireOutcome>>,
     ) -> Option<OpId> {
         // A shutdown first sets its flag, and then locks each record to cancel its acquisitions. We
         // check under the same lock, so either we see the flag or the shutdown sees us.
         self.record.services().ensure_open().ok()?;
-
-        // The machine knows the session only by its id. Our handle keeps it open, even if the
-        // caller drops its own.
-        if let Some(session) = session {
-            self.attachments.keep_session(session);
-        }
 
         let has_no_deadline = request.wait == Wait::Forever;
         let op = match resumed {
@@ -637,24 +565,24 @@ impl<'a> LockedRecord<'a> {
 
     /// Returns the channel for the machine's reply to a confirmation of `guard`.
     ///
-    /// The machine only confirms that the entry is in the record. Under a session that proves too
-    /// little, because the entry is worthless once the session has ended. So we confirm the session
+    /// The machine only confirms that the entry is in the record. Under a ticket that proves too
+    /// little, because the entry is worthless once the ticket has ended. So we confirm the ticket
     /// afterwards. It never opens again, so if it is open then, it was when the entry was read.
-    fn chain_session_confirmation(
+    fn chain_ticket_confirmation(
         &mut self,
         guard: OpId,
         reply_to: oneshot::Sender<Result<()>>,
     ) -> oneshot::Sender<Result<()>> {
-        // Without a session, the machine's reply is the whole answer.
-        let Some(session) = self.attachments.session_of_guard(guard).cloned() else {
+        // Without a ticket, the machine's reply is the whole answer.
+        let Some(ticket) = self.attachments.ticket_of_guard(guard).cloned() else {
             return reply_to;
         };
 
         let (entry_reply_to, entry_reply) = oneshot::channel();
         let confirm_both = async move {
             let result = match entry_reply.await {
-                Ok(Ok(())) => session.guard.confirm().await,
-                // The entry is not confirmed, so the session makes no difference.
+                Ok(Ok(())) => ticket.guard.confirm().await,
+                // The entry is not confirmed, so the ticket makes no difference.
                 Ok(Err(error)) => Err(error),
                 // The machine no longer has the lease. We close the guard's channel likewise.
                 Err(_closed) => return,
@@ -680,10 +608,6 @@ impl LockedRecord<'_> {
         // still trust their leases. A guard that had not heard of its renewal might say no.
         self.deliver_events();
         let timeout = loop {
-            // A waiter may only sleep after a request that was sent with the wake-up pipes open. If
-            // we open them before the poll, the next request counts, and no extra read is needed.
-            self.update_wakeups();
-
             let (action, timeout) =
                 self.with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout()));
             // A poll returns at most one action, so we poll until there is none. A timeout that is
@@ -693,10 +617,7 @@ impl LockedRecord<'_> {
             self.actions.extend(action);
             self.deliver_events();
 
-            // If this poll has made an acquisition wait, the pipes open only now, and the machine
-            // needs another poll to send that request.
-            let has_opened_pipes = self.update_wakeups();
-            if is_idle && !has_opened_pipes {
+            if is_idle {
                 break timeout;
             }
         };
@@ -714,53 +635,14 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Opens the wake-up pipes when acquisitions begin to wait for another process, and closes them
-    /// when none is left. Returns whether it has opened them in this call.
-    fn update_wakeups(&mut self) -> bool {
-        let record = self.record;
-        let subscription = self.attachments.wakeups();
-        // Wake-ups are off for a store in memory or of the user's own, which other processes cannot
-        // name, with a custom clock, and on the program's runtime, where listening would panic if
-        // it has no I/O driver. Waiters then only poll. And once no acquisition polls for its turn,
-        // open pipes would only cause reads, and use up one of the process's few listeners.
-        if !record.services().has_wakeups() || !self.machine.is_polling() {
-            subscription.end();
-            return false;
-        }
-        // We try only once for each wait, even if that has failed. And if all holders and waiters
-        // are ours, the machine learns of each release by itself, so pipes would be a waste.
-        if subscription.has_begun() || !self.machine.knows_other_processes() {
-            return false;
-        }
-
-        // The pipes are opened while the record is locked. Otherwise another thread could send a
-        // request before they are open, and the machine would take it for one that came after. The
-        // waiter would then sleep through a release in between. If there is no listener, it just
-        // goes on polling.
-        let Some(listener) = subscription.begin(record.store(), record.key()) else { return false };
-        self.machine.on_wakeups_enabled();
-
-        let record = record.clone();
-        self.defer(move || {
-            let services = Arc::clone(record.services());
-            services.spawn(async move {
-                let poll_now = || {
-                    record.drive(Spawn::Background, |locked| locked.machine.poll_now());
-                };
-                listener.run(&*record.store().clock, poll_now).await;
-            });
-        });
-        true
-    }
-
     /// Asks the timer to wake this record at the machine's timeout, or when a guard next changes
     /// by the passing of time, whichever comes first.
     fn update_deadline(&mut self, machine_timeout: Option<BootTime>) {
         // A guard that has ended needs no timer, and neither does one that only ends with its
-        // session, whose own record has one. That spares the timer thousands of entries.
+        // ticket, whose own record has one.
         let timed_guards = self.attachments.guards().filter(|guard| guard.changes_by_time());
         let guard_events = timed_guards.map(|guard| guard.next_event());
-        // An acquisition must learn that its session or the runtime has ended, even if it has no
+        // An acquisition must learn that its ticket or the runtime has ended, even if it has no
         // timeout. With any deadline, the timer wakes us at each of its periodic clock checks, and
         // stops us if its task is dropped.
         let periodic = if self.machine.has_acquisitions() { Some(NEVER) } else { None };
@@ -790,18 +672,18 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Lets go of the sessions and the shutdown token if the machine no longer needs them.
+    /// Lets go of the tickets and the shutdown token if the machine no longer needs them.
     fn release_unused(&mut self) {
-        // A handle that we kept would keep an idle session open, and renewed, forever.
-        while let Some(session) =
-            self.attachments.take_unused_session(|session| self.machine.uses_session(session))
+        // A handle that we kept would keep an idle ticket open, and renewed, forever.
+        while let Some(ticket) =
+            self.attachments.take_unused_ticket(|ticket| self.machine.uses_ticket(ticket))
         {
-            self.defer(move || drop(session));
+            self.defer(move || drop(ticket));
         }
         self.attachments.shrink();
 
         // A program may exit right after its shutdown, so that has to wait for our last writes. The
-        // token is dropped last, after the deferred work above has begun to release the sessions.
+        // token is dropped last, after the deferred work above has begun to release the tickets.
         if self.machine.has_unflushed_writes() {
             self.attachments.hold_shutdown_token(|| self.record.services().shutdown_token());
         } else if let Some(token) = self.attachments.take_shutdown_token() {
@@ -842,11 +724,11 @@ impl LockedRecord<'_> {
             // The entry has been broken, taken over or deleted, or has expired. A guard that was
             // not told would go on trusting its lease until its own deadline.
             Event::Lost(guard, reason) => {
-                // Contenders delete a session when they take its locks. The user must not be sent
+                // Contenders delete a ticket when they take its locks. The user must not be sent
                 // to look for a program that deletes records.
-                let is_session = key::kind_of(self.record.key()) == Kind::Session;
+                let is_ticket = key::kind_of(self.record.key()) == Kind::Ticket;
                 let reason = match reason {
-                    LossReason::RecordDeleted if is_session => LossReason::TakenOver { by: None },
+                    LossReason::RecordDeleted if is_ticket => LossReason::TakenOver { by: None },
                     other => other.clone(),
                 };
                 if let Some(state) = self.attachments.guard(*guard) {
@@ -863,9 +745,9 @@ impl LockedRecord<'_> {
                     state.on_waiters_seen(*since);
                 }
             }
-            // This is the record of our session, and it lists broken entries under that session.
+            // This is the record of our ticket, and it lists broken entries under that ticket.
             // Their guards never read their own records, so they learn of the break only from the
-            // session's state (hazard H48).
+            // ticket's state (hazard H48).
             Event::BreaksSeen(breaks) => {
                 for state in self.attachments.guards().cloned().collect::<Vec<_>>() {
                     state.on_breaks_seen(breaks);
@@ -965,7 +847,7 @@ impl LockedRecord<'_> {
             token,
             valid_from,
             renewals,
-            session,
+            ticket,
             held_since,
             previous,
             failed_attempts,
@@ -975,15 +857,15 @@ impl LockedRecord<'_> {
         let name = Arc::clone(record.name());
         let clock = Arc::clone(&record.store().clock);
         let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
-        // An entry under a session is valid for as long as that session. A guard that did not know
-        // would expire after one TTL, and would not notice the session's end. The attachments do have
-        // the session, because `release_unused` keeps it while the machine uses it.
-        if let Some(session) = session.and_then(|id| self.attachments.session(id)) {
-            state = state.under_session(Arc::clone(&session.state));
+        // An entry under a ticket is valid for as long as that ticket. A guard that did not know
+        // would expire after one TTL, and would not notice the ticket's end. The attachments do have
+        // the ticket, because `release_unused` keeps it while the machine uses it.
+        if let Some(ticket) = ticket.and_then(|id| self.attachments.ticket(id)) {
+            state = state.under_ticket(Arc::clone(&ticket.state));
         }
         // A ticket gets late renewals from the first guard under it.
-        let is_ticket = key::ticket_at(record.key()).is_some();
-        if record.services().features.allows_late_renewals && !is_ticket {
+        let is_ticket = request.kind == Kind::Ticket;
+        if record.services().allows_late_renewals && !is_ticket {
             state = state.with_late_renewals();
         }
         if let Some(start) = held_since {
@@ -1005,7 +887,7 @@ impl LockedRecord<'_> {
             guard: op,
             kind: request.kind,
             mode: request.access.mode,
-            can_detach: request.kind == Kind::Lock && session.is_none() && !request.can_hand_off(),
+            can_detach: request.kind == Kind::Lock && ticket.is_none() && !request.can_hand_off(),
             has_released: AtomicBool::new(false),
         };
         let backend = Arc::new(backend);
@@ -1029,40 +911,25 @@ struct RecordBackend {
     /// The mode in which the lock was acquired.
     mode: Mode,
     /// Another process can only resume a plain lock's entry that is this guard's alone: not one
-    /// that ends with our session, and not one that several guards use in turn.
+    /// that ends with our ticket, and not one that several guards use in turn.
     can_detach: bool,
     /// Whether the machine has been given this guard's release.
     has_released: AtomicBool,
-}
-
-impl RecordBackend {
-    /// Whether this is the guard of a session, and an operator has broken that session, or the
-    /// shard worker to which it belongs. A broken lock does not count: it has to be released, so
-    /// that its waiters need not wait for the expiry.
-    fn is_broken_session(&self, attachments: &Attachments) -> bool {
-        self.kind == Kind::Session
-            && attachments.guard(self.guard).is_some_and(|state| state.is_broken())
-    }
 }
 
 impl LeaseBackend for RecordBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn) {
         self.record.drive(spawn, |locked| {
             let (op, caller) = match command {
-                // Unlike other operations, a confirmation has to cover the guard's session too.
+                // Unlike other operations, a confirmation has to cover the guard's ticket too.
                 GuardCommand::Op(LeaseOp::Confirm, reply_to) => {
                     let op = locked.machine.submit(self.guard, LeaseOp::Confirm);
-                    let reply_to = locked.chain_session_confirmation(self.guard, reply_to);
+                    let reply_to = locked.chain_ticket_confirmation(self.guard, reply_to);
                     (op, Caller::LeaseOp(reply_to))
                 }
                 GuardCommand::Op(lease_op, reply_to) => {
                     (locked.machine.submit(self.guard, lease_op), Caller::LeaseOp(reply_to))
                 }
-                // Releasing a session frees all locks under it at once. After a break, the work
-                // under them may not have stopped yet, so we let the session expire instead (hazard
-                // H47). The machine gets no release, and renews a broken lease no more. A caller
-                // that waits finds its channel closed.
-                GuardCommand::Release(..) if self.is_broken_session(locked.attachments) => return,
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);
                     (locked.machine.release(self.guard, kind), Caller::Release(reply_to))
@@ -1096,9 +963,8 @@ impl LeaseBackend for RecordBackend {
 }
 
 impl Drop for RecordBackend {
-    /// A guard that was detached, or lost other than by a break, submits no release, and that of a
-    /// broken session is dropped. The machine must forget it all the same,
-    /// or it would keep renewing a detached lease.
+    /// A guard that was detached, or lost other than by a break, submits no release. The machine
+    /// must forget it all the same, or it would keep renewing a detached lease.
     fn drop(&mut self) {
         // The machine forgets the lease when its release is over, and `detach` would do nothing.
         // Returning only saves driving the record twice for every release.
@@ -1106,7 +972,7 @@ impl Drop for RecordBackend {
             return;
         }
         // The machine has to learn of a loss first. It may then have to remove the entry, which a
-        // session would keep alive, whereas `detach` leaves the entry in the record (hazard H36).
+        // ticket would keep alive, whereas `detach` leaves the entry in the record (hazard H36).
         self.handle_loss();
         self.record.drive(Spawn::Background, |locked| locked.machine.detach(self.guard));
     }

@@ -1,5 +1,5 @@
 //! What all records of one opened store share: the store itself, the tasks, the shutdown, and the
-//! lists of guards and sessions. Nothing here knows a record's machine.
+//! lists of guards and tickets. Nothing here knows a record's machine.
 //!
 //! A shutdown has two signals. `closing` goes from the shutdown to everybody else, and says that no
 //! new work may begin. A [`ShutdownToken`] goes the other way: while one exists, some write still
@@ -8,10 +8,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::sync::{OnceCell, Semaphore, oneshot, watch};
+use tokio::sync::{OnceCell, oneshot, watch};
 
 use crate::driver::guards::GuardList;
-use crate::driver::own_sessions::OwnSessions;
+use crate::driver::ticket_leases::TicketLeases;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::machine::StoreProfile;
 use crate::runtime::mutex::Mutex;
@@ -19,37 +19,22 @@ use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
 use crate::types::error::{Result, ended_early, shut_down};
 
-/// The largest number of concurrent requests for releases under sessions. Thousands of locks may be
-/// released together, and would otherwise open a connection each. The value is a judgment call: a
-/// smaller one makes such a release take more round trips.
-const MAX_CONCURRENT_RELEASES: usize = 32;
-
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) store: Arc<RecordStore>,
     /// Starts tasks that no shutdown waits for.
     pub(super) detached_tasks: Tasks,
     pub(super) guards: GuardList,
-    pub(super) sessions: OwnSessions,
+    pub(super) ticket_leases: TicketLeases,
     /// Set once the store has let us delete a ticket.
     pub(super) may_delete_tickets: OnceCell<()>,
-    /// One permit for each request of a release under a session.
-    pub(super) release_permits: Semaphore,
-    pub(super) features: Features,
+    /// Whether leases become overdue at their deadlines, instead of lost.
+    pub(super) allows_late_renewals: bool,
     closing: watch::Sender<bool>,
     /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
     shutdown_tokens: watch::Sender<()>,
     last_config: Mutex<Option<CachedConfig>>,
     trusts_store_clock: AtomicBool,
-}
-
-/// What was decided when the store was opened.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Features {
-    /// The releases of other processes of this host wake our waiters.
-    pub(crate) has_wakeups: bool,
-    /// Leases become overdue at their deadlines, instead of lost.
-    pub(crate) allows_late_renewals: bool,
 }
 
 /// Keeps a shutdown waiting until it is dropped.
@@ -65,26 +50,19 @@ struct CachedConfig {
 }
 
 impl Services {
-    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, features: Features) -> Self {
+    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, allows_late_renewals: bool) -> Self {
         Self {
             store,
             detached_tasks: tasks,
             guards: GuardList::default(),
-            sessions: OwnSessions::default(),
+            ticket_leases: TicketLeases::default(),
             may_delete_tickets: OnceCell::new(),
-            release_permits: Semaphore::new(MAX_CONCURRENT_RELEASES),
-            features,
+            allows_late_renewals,
             closing: watch::Sender::default(),
             shutdown_tokens: watch::Sender::default(),
             last_config: Mutex::default(),
             trusts_store_clock: AtomicBool::new(true),
         }
-    }
-
-    /// Whether our waiters listen at wake-up pipes. They do not for a store in memory or of the
-    /// user's own, with a custom clock, or on the program's runtime, which may have no I/O driver.
-    pub(super) fn has_wakeups(&self) -> bool {
-        self.features.has_wakeups
     }
 
     /// Whether no acquisition has ever turned the option `store_clock` off. Work that is done on no

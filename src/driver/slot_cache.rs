@@ -12,7 +12,7 @@ use crate::record::Kind;
 
 /// How many records a namespace remembers, beyond twice those in use, before it evicts the idle
 /// ones. The value is a judgment call between memory and the reads that their snapshots save.
-pub(crate) const IDLE_RECORDS: usize = 4096;
+const IDLE_RECORDS: usize = 4096;
 
 /// Numbers the slots of a store in the order of their creation. Wherever we visit several slots we
 /// do so in this order, since that of a hash map would keep a simulation from repeating.
@@ -22,7 +22,7 @@ pub(super) struct SlotId(u64);
 /// The slots of one store. Equal names mean the same record only within a namespace.
 #[derive(Debug)]
 pub(super) struct SlotCache<S> {
-    sessions: Namespace<S>,
+    tickets: Namespace<S>,
     /// All other kinds, which share the keys of locks.
     locks: Namespace<S>,
     last_id: SlotId,
@@ -37,7 +37,7 @@ struct Namespace<S> {
 
 impl<S> SlotCache<S> {
     pub(super) fn new() -> Self {
-        Self { sessions: Namespace::new(), locks: Namespace::new(), last_id: SlotId::default() }
+        Self { tickets: Namespace::new(), locks: Namespace::new(), last_id: SlotId::default() }
     }
 
     /// The slot for this name. `None` if the name is new, or if its slot was evicted or removed.
@@ -66,7 +66,7 @@ impl<S> SlotCache<S> {
     /// Removes this very slot. Another one of the same name, in whichever namespace, stays: it may
     /// be in use, and the next user of its name would get a second machine for that record.
     pub(super) fn remove(&mut self, name: &str, slot: &Arc<S>) {
-        for namespace in [&mut self.sessions, &mut self.locks] {
+        for namespace in [&mut self.tickets, &mut self.locks] {
             if namespace.slots.get(name).is_some_and(|cached| Arc::ptr_eq(cached, slot)) {
                 namespace.slots.remove(name);
             }
@@ -75,15 +75,15 @@ impl<S> SlotCache<S> {
 
     /// All slots, in no particular order.
     pub(super) fn all(&self) -> Vec<Arc<S>> {
-        let namespaces = [&self.sessions, &self.locks];
+        let namespaces = [&self.tickets, &self.locks];
         namespaces.into_iter().flat_map(|namespace| namespace.slots.values()).cloned().collect()
     }
 
-    /// The slots among which `kind` looks for a name. A session has keys of its own. All
+    /// The slots among which `kind` looks for a name. A ticket has keys of its own. All
     /// other kinds use the same key for a name, so they have to share its machine too.
     fn namespace(&mut self, kind: Kind) -> &mut Namespace<S> {
         match kind {
-            Kind::Session => &mut self.sessions,
+            Kind::Ticket => &mut self.tickets,
             _ => &mut self.locks,
         }
     }
@@ -125,7 +125,7 @@ mod tests {
         let lock = insert(&mut cache, Kind::Lock, "job");
 
         assert_eq!(cache.get(Kind::Once, "job"), Some(lock));
-        assert_eq!(cache.get(Kind::Session, "job"), None);
+        assert_eq!(cache.get(Kind::Ticket, "job"), None);
     }
 
     #[test]
@@ -144,10 +144,10 @@ mod tests {
     fn removal_spares_another_slot_of_the_same_name() {
         let mut cache = SlotCache::new();
         let lock = insert(&mut cache, Kind::Lock, "job");
-        let session = insert(&mut cache, Kind::Session, "job");
+        let ticket = insert(&mut cache, Kind::Ticket, "job");
 
         cache.remove("job", &lock);
 
-        assert_eq!(cache.all(), [session]);
+        assert_eq!(cache.all(), [ticket]);
     }
 }

@@ -1,6 +1,6 @@
 //! The logs and metrics of acquisitions and releases.
 //!
-//! The subscriber and the recorder are code of the user, and may panic (hazard H31). Sessions are
+//! The subscriber and the recorder are code of the user, and may panic (hazard H31). Tickets are
 //! leases too, but a program does not ask for them as locks, so they are not counted as such.
 
 use crate::driver::outcome::AcquireOutcome;
@@ -13,15 +13,12 @@ use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// Counts an attempt to acquire. Sessions are left out, or they would inflate the count of locks.
-pub(super) fn report_attempt(kind: Kind) {
-    if kind != Kind::Session {
-        metrics::counter!("leaselock_acquire_attempts_total").increment(1);
-    }
+/// Counts an attempt to acquire.
+pub(super) fn report_attempt() {
+    metrics::counter!("leaselock_acquire_attempts_total").increment(1);
 }
 
-/// Counts an acquisition that has ended because the lock was busy. Sessions need not be left out
-/// here: each has a new name, so nobody else holds it.
+/// Counts an acquisition that has ended because the lock was busy.
 pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
     if matches!(outcome, AcquireOutcome::Busy(..)) {
         metrics::counter!("leaselock_busy_total").increment(1);
@@ -36,7 +33,7 @@ pub(super) fn report_acquired(
     token: FencingToken,
     now: ClockReading,
 ) {
-    if request.kind != Kind::Session {
+    if request.kind != Kind::Ticket {
         metrics::counter!("leaselock_acquired_total").increment(1);
         metrics::histogram!("leaselock_wait_seconds").record(now.since(request.since));
     }

@@ -1,26 +1,27 @@
 //! Opens, extends, closes and removes the tickets in the queue of a lock.
 //!
-//! A ticket is a session whose record is in the queue's folder, so it has a machine and a guard
-//! like any other. It differs in three ways. Others can find it by a listing before its owner knows
-//! that it exists. Its TTL is short until a holder needs a longer one. And its owner ends it by a
-//! plain deletion, which needs no version.
+//! A ticket is a lease whose record is in the queue's folder, so it has a machine and a guard like
+//! any lock. It differs in three ways. Others can find it by a listing before its owner knows that
+//! it exists. Its TTL is short until a holder needs a longer one. And its owner ends it by a plain
+//! deletion, which needs no version.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use object_store::path::Path;
 
+use crate::driver::acquire::AcquireHandle;
 use crate::driver::record::RecordHandle;
-use crate::driver::sessions::{self, Freshness, SessionHandle, SessionProbe};
-use crate::driver::update::RecordAccess;
-use crate::lease::guard::{LeaseOp, LockGuard};
+use crate::driver::ticket_leases::TicketHandle;
+use crate::driver::ticket_probe::{Freshness, TicketProbe};
+use crate::lease::guard::LeaseOp;
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions, request_allowance};
-use crate::machine::{MAX_CONFLICTS, Update, Wait, too_many_conflicts};
-use crate::protocol::expiry::{holder_validity, session, until_first_renewal};
-use crate::record::{Record, SessionAddress, Ticket, key};
+use crate::machine::{AcquireRequest, MAX_CONFLICTS, Role, Update, Wait, too_many_conflicts};
+use crate::protocol::admission::Access;
+use crate::protocol::expiry::{holder_validity, ticket, until_first_renewal};
+use crate::record::{Kind, Record, Ticket, key};
 use crate::runtime::tasks::Spawn;
-use crate::storage::{RecordStore, is_transient};
+use crate::storage::is_transient;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -34,7 +35,7 @@ const DELETION_PATIENCE_AT_SHUTDOWN: Duration = Duration::from_secs(2);
 /// The ticket must not be used, but its object may exist.
 pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let store = lock.store();
-    let record = lock.session(&ticket.address());
+    let record = lock.ticket(ticket);
 
     // Credentials may allow writes but no deletions. Each ticket would then hold up the queue until
     // it expires, so we try a deletion before our first creation.
@@ -45,21 +46,43 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     }
 
     let began = store.clock.now();
-    let options = LockOptions { ttl: Some(ticket.waiting_ttl()), ..LockOptions::default() };
-    let session = sessions::open_at(record, ticket.id, &options, Wait::Try).await?;
+    let handle = create(record, ticket).await?;
 
     // Others may have admitted the ticket before we knew that it exists. After a whole TTL they may
     // have ended it too, and our last attempt would have opened it again. They would go on believing
     // that it has ended, and remove its entry at any moment. And from half a TTL on, the ticket was
     // renewed before it had a guard, so that renewal would count for a broken entry (hazard H48).
     let is_in_time = store.clock.now().since(began) < until_first_renewal(ticket.waiting_ttl());
-    // The record keeps the session in both cases, so that `close` finds it.
-    lock.drive(Spawn::Background, |locked| locked.attachments().keep_session(&session));
+    // The record keeps the handle in both cases, so that `close` finds it.
+    lock.drive(Spawn::Background, |locked| locked.attachments().keep_ticket(handle));
     if !is_in_time {
         let message = format!("the store took too long to create a ticket for {:?}", lock.name());
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
     Ok(())
+}
+
+/// Acquires the lease of `ticket` in its `record`, which nobody has used before.
+async fn create(record: RecordHandle, ticket: &Ticket) -> Result<Arc<TicketHandle>> {
+    let services = Arc::clone(record.services());
+    let store = &services.store;
+
+    let options = LockOptions { ttl: Some(ticket.waiting_ttl()), ..LockOptions::default() };
+    let request = AcquireRequest {
+        id: HolderId::from_random(store.rng.bits()),
+        kind: Kind::Ticket,
+        access: Access::EXCLUSIVE,
+        config: services.lease_config(&options)?,
+        role: Role::Single,
+        since: store.clock.now(),
+        wait: Wait::Try,
+        has_just_read: false,
+    };
+    let outcome = AcquireHandle::start(record, request, None).reply().await?;
+
+    let guard = outcome.into_guard(&ticket.id.to_string())?;
+    guard.state.mark_as_ticket();
+    Ok(services.ticket_leases.register(ticket.id, guard))
 }
 
 /// Renews our `ticket` with the whole TTL in its name.
@@ -75,36 +98,29 @@ pub(super) async fn extend(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
         let message = format!("the ticket for {:?} has ended before its hold began", lock.name());
         Error::new(ErrorKind::Unavailable, message)
     };
-    let session = own_session(lock, ticket).ok_or_else(lost)?;
+    let handle = own_handle(lock, ticket).ok_or_else(lost)?;
     let options = LockOptions { ttl: Some(ticket.ttl), ..LockOptions::default() };
     let config = lock.services().lease_config(&options)?;
 
-    match session.guard.execute(LeaseOp::Extend(Arc::clone(&config))).await {
-        Ok(()) => session.state.on_extended(config),
+    match handle.guard.execute(LeaseOp::Extend(Arc::clone(&config))).await {
+        Ok(()) => handle.state.on_extended(config),
         Err(error) if error.kind() == ErrorKind::Lost => return Err(lost()),
         Err(error) => return Err(error),
     }
     Ok(())
 }
 
-/// The session of our `ticket`. `None` if its creation has failed, or it has been closed.
-fn own_session(lock: &RecordHandle, ticket: &Ticket) -> Option<Arc<SessionHandle>> {
-    lock.drive(Spawn::Background, |locked| locked.attachments().session(ticket.id).cloned())?
-}
-
-/// The ticket under which `guard` holds `lock`. `None` if it is under none, or its lease is gone.
-pub(crate) fn session_of(lock: &RecordHandle, guard: &LockGuard) -> Option<Arc<SessionHandle>> {
-    lock.drive(Spawn::Background, |locked| locked.attachments().session_of(&guard.state).cloned())?
+/// The handle of our `ticket`. `None` if its creation has failed, or it has been closed.
+fn own_handle(lock: &RecordHandle, ticket: &Ticket) -> Option<Arc<TicketHandle>> {
+    lock.drive(Spawn::Background, |locked| locked.attachments().ticket(ticket.id).cloned())?
 }
 
 /// Deletes a ticket like this one that has never existed. With the name of `ticket` itself, a copy of
 /// the request could arrive after the creation, and end an entry that we still rely on.
 async fn try_deletion(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let store = lock.store();
-    let id = HolderId::from_random(store.rng.bits());
-    let unused =
-        Ticket::new(ticket.since, id, ticket.ttl, ticket.mode, ticket.permits, &ticket.owner());
-    let key = key::session_key(&store.prefix, lock.key(), &unused.address());
+    let unused = ticket.with_id(HolderId::from_random(store.rng.bits()));
+    let key = key::ticket_key(&store.prefix, lock.key(), &unused);
     match store.delete_ticket(&key, request_allowance(ticket.waiting_ttl())).await {
         // A store that is only busy must not cost us our place. We can close a ticket without it.
         Err(error) if is_transient(&error) => Ok(()),
@@ -116,16 +132,16 @@ async fn try_deletion(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
 /// ended, by that deletion or by a write in its place.
 pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -> bool {
     let store = lock.store();
-    let record = lock.session(&ticket.address());
+    let record = lock.ticket(ticket);
 
-    match own_session(lock, ticket) {
-        Some(session) => {
+    match own_handle(lock, ticket) {
+        Some(handle) => {
             // Some servers take the update of a missing object for a creation, so a renewal that
             // arrived after the deletion would bring the ticket back. This waits for one in flight,
-            // and only fails if the session is lost, which ends its renewals too.
-            let _ = session.guard.execute(LeaseOp::StopRenewals).await;
+            // and only fails if the ticket is lost, which ends its renewals too.
+            let _ = handle.guard.execute(LeaseOp::StopRenewals).await;
             // This ends the guard without a write, so that dropping it releases nothing.
-            session.state.begin_release();
+            handle.state.begin_release();
         }
         // The creation has failed. Its cleanup may still be writing, for the same reason.
         None => record.flush().await,
@@ -169,7 +185,7 @@ async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> 
         ..Update::DEFAULT
     };
     let closing = record.rewrite(update, |current, _| match current {
-        Some(open) if !open.holders.is_empty() => Ok(Some(Record::closed_session())),
+        Some(open) if !open.holders.is_empty() => Ok(Some(Record::closed_ticket())),
         _ => Ok(None),
     });
     closing.await?;
@@ -205,30 +221,24 @@ pub(super) fn remove_closed(record: &RecordHandle, timeout: Duration) {
     let record = record.clone();
     services.spawn(async move {
         // After a failure it stays for the next process that finds it.
-        let _ = record.store().delete_ended_session(record.key(), &version, timeout).await;
+        let _ = record.store().delete_ended_ticket(record.key(), &version, timeout).await;
     });
 }
 
 /// Ends and deletes the `ticket` of a process that somebody knows to be dead, without waiting for its
 /// expiry. It would otherwise seem to wait again as soon as the history has forgotten its turn.
 ///
-/// The record `lock`, which is at `lock_key`, must have shown no entry under the ticket since that
+/// The record `lock` must have shown no entry under the ticket since that
 /// death. The crash of such a holder would otherwise look like an orderly end.
 ///
 /// # Errors
 /// The ticket may still exist. It expires by itself.
-pub(crate) async fn remove_vouched<R: RecordAccess>(
-    store: &RecordStore,
-    lock: &R,
-    lock_key: &Path,
-    ticket: &SessionAddress,
-) -> Result<()> {
-    let record = lock.session_record(ticket);
-    let key = key::session_key(&store.prefix, lock_key, ticket);
+pub(crate) async fn remove_vouched(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
+    let record = lock.ticket(ticket);
 
     let mut failures = 0;
     loop {
-        let Err(error) = end_and_delete(store, &record, &key).await else { return Ok(()) };
+        let Err(error) = end_and_delete(&record).await else { return Ok(()) };
         failures += 1;
         if !is_transient(&error) || !record.back_off(failures).await {
             return Err(error);
@@ -238,34 +248,27 @@ pub(crate) async fn remove_vouched<R: RecordAccess>(
 
 /// As [`remove_vouched`], for a holder whose entry has just been removed. A failure is only logged,
 /// because the lock is free, and repeating the call would find nothing to do.
-pub(crate) async fn remove_with_entry<R: RecordAccess>(
-    store: &RecordStore,
-    lock: &R,
-    lock_key: &Path,
-    ticket: &SessionAddress,
-) {
-    if let Err(error) = remove_vouched(store, lock, lock_key, ticket).await {
+pub(crate) async fn remove_with_entry(lock: &RecordHandle, ticket: &Ticket) {
+    if let Err(error) = remove_vouched(lock, ticket).await {
         tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
     }
 }
 
 /// One attempt of [`remove_vouched`]. The write comes first, because the owner may be alive after
 /// all, and some stores would take its renewal of a deleted ticket for a creation.
-async fn end_and_delete<R: RecordAccess>(
-    store: &RecordStore,
-    record: &R,
-    key: &Path,
-) -> Result<()> {
+async fn end_and_delete(record: &RecordHandle) -> Result<()> {
+    let store = record.store();
+    let key = record.key();
     for _ in 0..MAX_CONFLICTS {
         let snapshot = record.load().await?;
         let Some(version) = snapshot.version() else { return Ok(()) };
         if let Some(open) = snapshot.record()
             && !open.holders.is_empty()
-            && !record.save(&snapshot, &session::end(open, store.clock.now().wall)).await?
+            && !record.save(&snapshot, &ticket::end(open, store.clock.now().wall)).await?
         {
             continue;
         }
-        return store.delete_ended_session(key, version, DEFAULT_REQUEST_TIMEOUT).await;
+        return store.delete_ended_ticket(key, version, DEFAULT_REQUEST_TIMEOUT).await;
     }
     Err(too_many_conflicts(key.as_ref()))
 }
@@ -278,19 +281,19 @@ pub(crate) async fn remove_dead(lock: &RecordHandle, tickets: &[Ticket], timeout
 
 async fn remove_if_dead(lock: &RecordHandle, ticket: &Ticket, timeout: Duration) -> Result<()> {
     let store = lock.store();
-    let record = lock.session(&ticket.address());
-    if store.keeps_ended_session(record.key()) {
+    let record = lock.ticket(ticket);
+    if store.keeps_ended_ticket(record.key()) {
         return Ok(());
     }
 
     // The listing proves nothing. If the owner is alive, a deletion would end its entry unnoticed.
     // It may have been admitted since our snapshot, so ending its ticket can be a takeover.
     let store_clock = lock.services().trusts_store_clock();
-    let probe = SessionProbe { lock: lock.name(), ttl: ticket.ttl, store_clock, timeout };
+    let probe = TicketProbe { lock: lock.name(), ttl: ticket.ttl, store_clock, timeout };
     if probe.run(&record, Freshness::MayBeCached).await?.is_some() {
         return Ok(());
     }
     let ended = record.snapshot();
     let Some(version) = ended.version() else { return Ok(()) };
-    store.delete_ended_session(record.key(), version, timeout).await
+    store.delete_ended_ticket(record.key(), version, timeout).await
 }

@@ -1,5 +1,4 @@
-//! The types for updates: changes of a record that need no lease, such as a break, the opening of
-//! a latch, or an assignment of shards.
+//! The types for updates: changes of a record that need no lease, such as a break.
 //!
 //! An update is a read-modify-write. It goes through the record's machine, so that it does not race
 //! with the renewals and releases of this process (hazard H12).
@@ -8,7 +7,7 @@ use std::sync::Arc;
 
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL};
 use crate::machine::{Snapshot, Update};
-use crate::record::{Record, SessionAddress};
+use crate::record::Record;
 use crate::runtime::clock::{ClockReading, WallTime};
 use crate::types::error::Result;
 
@@ -47,21 +46,4 @@ impl Update {
         request_timeout: DEFAULT_REQUEST_TIMEOUT,
         total_timeout: DEFAULT_TTL,
     };
-}
-
-/// Reads and writes of one record, for code that runs both on the driver and on a `LeaseStore`,
-/// which has no machines and no tasks.
-pub(crate) trait RecordAccess: Sized {
-    /// The record of a session on the same store.
-    fn session_record(&self, session: &SessionAddress) -> Self;
-
-    /// Reads the record from the store.
-    async fn load(&self) -> Result<Snapshot>;
-
-    /// Writes `record` over the version of `expected`. Returns false if there is another version,
-    /// and the caller then has to load the record and decide again.
-    async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool>;
-
-    /// Pauses after this many transient `failures` in a row. Returns false if it is time to give up.
-    async fn back_off(&self, failures: u32) -> bool;
 }

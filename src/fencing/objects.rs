@@ -63,7 +63,7 @@ impl fmt::Debug for Objects {
 }
 
 impl Objects {
-    pub(crate) fn new(client: Option<Arc<Client>>, store: Arc<RecordStore>) -> Self {
+    pub(crate) fn new(client: Arc<Client>, store: Arc<RecordStore>) -> Self {
         Self {
             access: ObjectAccess {
                 client,

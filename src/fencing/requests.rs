@@ -22,27 +22,14 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// A store, and how to send requests for its objects.
 #[derive(Clone, Debug)]
 pub(super) struct ObjectAccess {
-    /// Runs the requests in tasks. A `LeaseStore` has none, and runs them in the caller's future.
-    pub(super) client: Option<Arc<Client>>,
+    /// Runs the requests in tasks of the library, where they complete even if the caller drops its
+    /// future.
+    pub(super) client: Arc<Client>,
     pub(super) store: Arc<RecordStore>,
     /// For a whole operation, with its retries.
     pub(super) timeout: Duration,
     /// Whether the user has promised that equal bodies get different ETags.
     pub(super) etags_are_unique: bool,
-}
-
-impl ObjectAccess {
-    /// Runs `work` in a task of the library if there is one, where it completes even if the caller
-    /// drops its future.
-    async fn run<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        match &self.client {
-            Some(client) => client.call(work).await,
-            None => work.await,
-        }
-    }
 }
 
 /// The known outcome of a write.
@@ -75,19 +62,16 @@ impl<'a> ObjectRequests<'a> {
     /// # Errors
     /// Some store would take the path for that of another object, which may even be a record.
     pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
-        let ObjectAccess { client, store, timeout, etags_are_unique } = access;
-        key::check_prefix(&store.prefix)?;
+        let ObjectAccess { store, timeout, etags_are_unique, .. } = access;
         key::check_unchanged(path)?;
         let key = store.prefix.parts().chain(path.parts()).collect();
 
-        // Without a client there are no timers, so failed requests could only be retried in a tight
-        // loop. One request gets half of the time, to leave room for another if it hangs.
+        // One request gets half of the time, to leave room for another if it hangs.
         let until = store.clock.now().boot.plus(*timeout);
-        let attempts = if client.is_some() { u32::MAX } else { 1 };
         let retry = RetryPolicy {
             request: *timeout / 2,
             until,
-            attempts,
+            attempts: u32::MAX,
             throttling_patience: Duration::ZERO,
         };
 
@@ -113,7 +97,7 @@ impl<'a> ObjectRequests<'a> {
 
         // A store that ignores conditions or drops metadata would accept every late write. The
         // check can be slow, so the timeout starts again after it.
-        access.run(async move { store.ensure_verified_for_objects().await }).await?;
+        access.client.call(async move { store.ensure_verified_for_objects().await }).await?;
         Self::for_reading(access, path)
     }
 
@@ -130,7 +114,7 @@ impl<'a> ObjectRequests<'a> {
         let store = Arc::clone(&self.access.store);
         let key = self.key.clone();
         let retry = self.retry;
-        self.access.run(async move { store.read_object(&key, retry).await }).await
+        self.access.client.call(async move { store.read_object(&key, retry).await }).await
     }
 
     /// Writes `new` if the object has the `expected` version, or is absent for `None`. A conflict
@@ -147,7 +131,7 @@ impl<'a> ObjectRequests<'a> {
         let work = async move {
             Ok(store.compare_and_swap_object(&key, expected.as_ref(), &new, pad, retry).await)
         };
-        self.access.run(work).await
+        self.access.client.call(work).await
     }
 
     /// Writes `new` over `old`, and finds out whether it was applied.
@@ -199,9 +183,9 @@ impl<'a> ObjectRequests<'a> {
         }
 
         let sleep = async move {
-            store.pause_until(retry_at).await;
+            store.clock.sleep_until(retry_at).await;
             Ok(())
         };
-        self.access.run(sleep).await
+        self.access.client.call(sleep).await
     }
 }

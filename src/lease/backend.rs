@@ -16,8 +16,8 @@ use crate::record::{Explanation, Payload};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
 
-/// Executes the commands of a guard. There is one for a lease in a single record, one for a quorum,
-/// and one for a shard of a worker.
+/// Executes the commands of a guard. There is one for a lease in a single record, and one for a
+/// quorum.
 pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// Starts a command, and returns without waiting for it.
     ///
@@ -29,13 +29,13 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// Tells the backend that a guard has ended without a release, because its lease was lost.
     ///
     /// That matters for an overdue lease, which is lost only by that end. A late renewal may still
-    /// continue its session, which would then keep its entry or its shard forever (hazard H36). And
+    /// continue its ticket, which would then keep its entry forever (hazard H36). And
     /// a quorum keeps its remaining members until the work has stopped.
     fn handle_loss(&self) {}
 
     /// Whether the lease belongs to this guard alone, so that another process can resume it. That
-    /// is not so if a session renews it, or if it may be handed off. The default is for quorums and
-    /// shards, which have no single entry of their own to resume.
+    /// is not so if a ticket renews it, or if it may be handed off. The default is for quorums,
+    /// which have no single entry of their own to resume.
     fn can_detach(&self) -> bool {
         false
     }

@@ -11,7 +11,7 @@
 //! A guard that has lost its lease sends no release, unless an operator has *broken* the lease. A
 //! broken entry stays in the record to keep others out until the work has stopped, so the guard
 //! still releases it (hazard H47). After any other loss, an entry that is still in the record is
-//! left to expire, or the backend removes it without being asked. It does so under a *session*,
+//! left to expire, or the backend removes it without being asked. It does so under a *ticket*,
 //! whose renewals would keep the entry alive forever (hazard H36), and for the remaining members of
 //! a quorum.
 
@@ -50,8 +50,8 @@ use crate::types::token::FencingToken;
 ///
 /// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from
 /// its next request to that record. That is usually the next renewal. But a lock under a
-/// [`Session`](crate::Session), and a reader or a permit among more than four holders, renew a
-/// [session](LeaseWatch::is_under_session) instead. They stay held until the release, unless you
+/// [`Ticket`](crate::Ticket), and a reader or a permit among more than four holders, renew a
+/// [ticket](LeaseWatch::is_under_ticket) instead. They stay held until the release, unless you
 /// call [`confirm`](Self::confirm) or run [`confirm_at_each_renewal`](Self::confirm_at_each_renewal).
 ///
 /// Tasks share a guard in an `Arc`. The last clone releases the lock, unless one of them has called
@@ -209,7 +209,7 @@ impl LockGuard {
         if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
     }
 
-    /// The time for which the lock is certainly held without another renewal or heartbeat. A
+    /// The time for which the lock is certainly held without another renewal. A
     /// maximum hold shortens it too. It is zero if the lock is not held.
     ///
     /// ```
@@ -232,8 +232,8 @@ impl LockGuard {
 
     /// Proves with one conditional read that the lock is in the record for this guard. So every
     /// write that was applied before this call was applied while the lock was held, whatever the
-    /// clocks say. Storage engines call this before they acknowledge a write. Under a session, it
-    /// reads the session's record as well.
+    /// clocks say. Storage engines call this before they acknowledge a write. Under a ticket, it
+    /// reads the ticket's record as well.
     ///
     /// The proof needs reads that show the last write. All stores that can hold a lock have them,
     /// but a cache in front of one may not.
@@ -265,7 +265,7 @@ impl LockGuard {
     /// Reads the lock's record after each renewal that has not touched it, and completes when the
     /// lease has ended.
     ///
-    /// A lease [under a session](LeaseWatch::is_under_session) needs this to notice that the lock's
+    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
     /// record was deleted or replaced. That loss then shows like any other. For all other leases
     /// this sends nothing, because their renewals write that record.
     ///
@@ -293,7 +293,7 @@ impl LockGuard {
                 let confirmed = status.renewals;
                 status = watch.changed().await;
                 // The watch also wakes us for a warning or a waiter, which need no read.
-                if status.renewals != confirmed && watch.is_under_session() {
+                if status.renewals != confirmed && watch.is_under_ticket() {
                     read_record(&backend).await;
                 }
             }
@@ -422,7 +422,7 @@ impl LockGuard {
 
     /// Completes when another process waits for the lock, with the time of
     /// [`wanted_since`](Self::wanted_since). The end of the lease does not complete it. Under a
-    /// session, this costs a read at each renewal, until it completes.
+    /// ticket, this costs a read at each renewal, until it completes.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -448,10 +448,10 @@ impl LockGuard {
 
         async move {
             loop {
-                // Waiters show up in the lock's record, which the renewals of a session never read.
+                // Waiters show up in the lock's record, which the renewals of a ticket never read.
                 // So we have the record read after each renewal. A lease with its own renewals sees
                 // the record anyway, and once we know of a waiter, a read would be wasted too.
-                if watch.wanted_since().is_none() && watch.is_under_session() {
+                if watch.wanted_since().is_none() && watch.is_under_ticket() {
                     read_record(&backend).await;
                 }
 
@@ -534,32 +534,8 @@ impl LockGuard {
         LeaseWatch::new(&self.state)
     }
 
-    /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every). This restarts
-    /// that interval, and sends no request. It has no effect without that option, and a heartbeat
-    /// that comes too late does not save the lease.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// # let lock = store.lock("etl/nightly");
-    /// # let import = async |_| ();
-    /// let guard = lock.heartbeat_every(Duration::from_secs(60)).acquire().await?;
-    /// for file in ["a.csv", "b.csv"] {
-    ///     import(file).await; // if this hangs for a minute, the lease is lost
-    ///     guard.heartbeat();
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn heartbeat(&self) {
-        self.state.heartbeat();
-    }
-
     /// Renews the lease now, with one write. Use it without automatic renewal, if the program's
-    /// threads freeze between calls. The guard of a shard refuses this with `InvalidOptions`,
-    /// because it is renewed with its worker.
+    /// threads freeze between calls.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -586,8 +562,7 @@ impl LockGuard {
         self.execute(LeaseOp::Renew(None)).await
     }
 
-    /// Sets the lock's payload, which others can read. The write also renews the lease. The guard
-    /// of a shard has no payload, and refuses this with `InvalidOptions`.
+    /// Sets the lock's payload, which others can read. The write also renews the lease.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -681,7 +656,7 @@ impl LockGuard {
                 }
                 Ok(result) => result,
                 // The backend has dropped the command, because it no longer has the lease. It was
-                // not lost, so a shutdown or the closing of its session has normally released it.
+                // not lost, so a shutdown or the closing of its ticket has normally released it.
                 Err(_) => Err(lost_or_ended(None)),
             }
         }
@@ -706,7 +681,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown, the end of its session or
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown, the end of its ticket or
     ///   [another task](Self::release_shared) released the lock before that.
     ///
     /// # Cancel safety
@@ -863,7 +838,7 @@ impl LockGuard {
         // The guard must be invalid before the write is sent, because the next holder may acquire
         // the lock before the store's response reaches us.
         let loss = match self.state.begin_release() {
-            // A shutdown or the closing of the session may have released the lease already. The
+            // A shutdown or the closing of the ticket may have released the lease already. The
             // backend writes no second release. It normally drops our command, and the outcome is
             // then `Unconfirmed`.
             BeginRelease::Started | BeginRelease::AlreadyReleased => None,

@@ -1,14 +1,13 @@
 //! [`Holding`]: which locks the code holds that is running right now.
 //!
-//! A deadlock can only be named if a waiter says what it holds. The process cannot tell that, since
-//! its tasks are independent of each other, and neither can the task that has acquired a guard,
-//! since guards move. But work that is awaited inside [`LockGuard::run`](crate::LockGuard::run)
-//! certainly keeps that lock until it ends. So each poll of such work puts its leases on a stack of
-//! the thread, where an acquisition within the work finds them.
+//! An acquisition could wait for the work around it, which in turn waits for the acquisition. The
+//! lease is renewed in the background, so not even a TTL would end that deadlock.
 //!
-//! The stack also shows an acquisition that would wait for the work around it, which in turn waits
-//! for the acquisition. The lease is renewed in the background, so not even a TTL would end that
-//! deadlock. A task that the work spawns is not polled under the stack, and may wait.
+//! The process cannot tell what a caller holds, since its tasks are independent of each other, and
+//! neither can the task that has acquired a guard, since guards move. But work that is awaited inside
+//! [`LockGuard::run`](crate::LockGuard::run) certainly keeps that lock until it ends. So each poll of
+//! such work puts its leases on a stack of the thread, where an acquisition within the work finds
+//! them. A task that the work spawns is not polled under the stack, and may wait.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,18 +16,18 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use crate::lease::state::{LeaseState, LeaseWatch};
-use crate::record::{HeldLock, Kind, Mode};
+use crate::record::{Kind, Mode};
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind};
+use crate::types::token::FencingToken;
 
 thread_local! {
     /// The scopes that are being polled on this thread, outermost first.
     static SCOPES: RefCell<Vec<Arc<Holding>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The locks that a caller holds while it waits for another, so that
-/// [`Store::waits`](crate::Store::waits) can name a deadlock, and a wait for one of these locks
-/// fails with [`Deadlock`](ErrorKind::Deadlock) if it could never end.
+/// The locks that a caller keeps until its work has ended, so that a wait for one of them fails with
+/// [`Deadlock`](ErrorKind::Deadlock) if it could never end.
 ///
 /// You rarely need this, because [`Lock::with`](crate::Lock::with),
 /// [`LockGuard::run`](crate::LockGuard::run) and [`Once::run`](crate::once::Once::run) do it for
@@ -36,10 +35,34 @@ thread_local! {
 #[derive(Default)]
 #[must_use = "`scope` applies it to some work"]
 pub struct Holding {
-    leases: Vec<HeldLease>,
+    leases: Vec<Arc<LeaseState>>,
     /// Locks that another process holds on the caller's behalf.
     inherited: Vec<HeldLock>,
     is_work_of_once: bool,
+}
+
+/// A lock, or a key of work that runs once, that another process holds on behalf of this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeldLock {
+    /// The lock's name, or the work's key.
+    pub name: String,
+    /// The fencing token of the hold.
+    pub token: FencingToken,
+}
+
+impl HeldLock {
+    /// Parses the lines `NAME=TOKEN` of the variable `LEASELOCK_HELD`, in which `leaselock run` tells
+    /// its child what it runs under. Any other line is skipped.
+    pub fn from_lines(text: &str) -> Vec<Self> {
+        let parse = |line: &str| {
+            // A name may contain `=`, but a token does not.
+            let (name, token) = line.rsplit_once('=')?;
+            let token = FencingToken::new(token.parse().ok()?)?;
+            Some(Self { name: name.to_owned(), token })
+        };
+        text.lines().filter_map(parse).collect()
+    }
 }
 
 /// Where the code runs that asks for a lock which it holds.
@@ -49,11 +72,6 @@ pub(crate) enum Nesting {
     UnderGuard,
     /// In the work that [`Once::run`](crate::once::Once::run) has called for that key.
     InWorkOfOnce,
-}
-
-struct HeldLease {
-    state: Arc<LeaseState>,
-    is_certain: bool,
 }
 
 impl fmt::Debug for Holding {
@@ -69,10 +87,9 @@ impl Holding {
     }
 
     /// Adds the locks of `lease`. They count for as long as they are held, and this does not keep them
-    /// held. `is_certain` is explained at [`HeldLock::is_certain`].
-    pub fn lease(mut self, lease: &LeaseWatch, is_certain: bool) -> Self {
-        let held = |state: &Arc<LeaseState>| HeldLease { state: Arc::clone(state), is_certain };
-        self.leases.extend(lease.shared_states().map(held));
+    /// held.
+    pub fn lease(mut self, lease: &LeaseWatch) -> Self {
+        self.leases.extend(lease.shared_states().cloned());
         self
     }
 
@@ -80,14 +97,6 @@ impl Holding {
     /// variable `LEASELOCK_HELD` by itself.
     pub fn inherited(mut self, locks: impl IntoIterator<Item = HeldLock>) -> Self {
         self.inherited.extend(locks);
-        self
-    }
-
-    /// Makes all leases uncertain, for work that another task awaits than the one that has them.
-    pub fn uncertain(mut self) -> Self {
-        for lease in &mut self.leases {
-            lease.is_certain = false;
-        }
         self
     }
 
@@ -111,9 +120,7 @@ impl Holding {
 
     /// The leases of guards that the caller keeps until its work has ended.
     pub(crate) fn of_states<'a>(states: impl Iterator<Item = &'a Arc<LeaseState>>) -> Self {
-        let held =
-            |state: &Arc<LeaseState>| HeldLease { state: Arc::clone(state), is_certain: true };
-        Self { leases: states.map(held).collect(), ..Self::default() }
+        Self { leases: states.cloned().collect(), ..Self::default() }
     }
 
     /// The lease of a run, for the work that [`Once::run`](crate::once::Once::run) calls under it.
@@ -128,11 +135,8 @@ impl Holding {
         kind: Kind,
         mode: Mode,
     ) -> Option<Nesting> {
-        let is_in_the_way = |HeldLease { state, is_certain }: &HeldLease| {
-            *is_certain
-                && *state.name == *name
-                && state.is_held()
-                && state.keeps_waiting(store, kind, mode)
+        let is_in_the_way = |state: &Arc<LeaseState>| {
+            *state.name == *name && state.is_held() && state.keeps_waiting(store, kind, mode)
         };
         let nesting_in = |scope: &Arc<Self>| {
             if scope.is_work_of_once { Nesting::InWorkOfOnce } else { Nesting::UnderGuard }
@@ -149,12 +153,9 @@ impl Holding {
 
     /// The locks, without the leases that have ended by now.
     pub(crate) fn still_held(&self) -> impl Iterator<Item = HeldLock> {
-        let leases = self.leases.iter().filter(|lease| lease.state.is_held());
-        let leases = leases.map(|HeldLease { state, is_certain }| HeldLock {
-            name: state.name.to_string(),
-            token: state.token,
-            is_certain: *is_certain,
-        });
+        let leases = self.leases.iter().filter(|state| state.is_held());
+        let leases =
+            leases.map(|state| HeldLock { name: state.name.to_string(), token: state.token });
         self.inherited.iter().cloned().chain(leases)
     }
 }
@@ -182,5 +183,16 @@ impl EnteredScope {
 impl Drop for EnteredScope {
     fn drop(&mut self) {
         let _ = SCOPES.try_with(|scopes| scopes.borrow_mut().pop());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_of_a_held_lock_may_contain_the_separator() {
+        let held = HeldLock::from_lines("day=7=42\nno token\nx=y");
+        assert_eq!(held, [HeldLock { name: "day=7".into(), token: FencingToken::ZERO.plus(42) }]);
     }
 }

@@ -15,7 +15,7 @@
 //! ```
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -25,10 +25,10 @@ use crate::lease::bounds::{MILLISECOND, check_duration, check_length, invalid_op
 pub use crate::lease::poll_policy::PollPolicy;
 use crate::protocol::expiry::holder_validity;
 use crate::record::{MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, Payload};
-use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::runtime::rng::Randomness;
 use crate::storage::USUAL_REQUEST;
 use crate::types::error::Result;
-use crate::types::holder::{HolderId, Identity, Owner};
+use crate::types::holder::Owner;
 
 /// A compromise. A shorter TTL frees the lock of a crashed holder sooner, but costs more renewals,
 /// and a shorter outage of the store ends the lease.
@@ -68,19 +68,12 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// | option | works for |
 /// | --- | --- |
-/// | `ttl`, `owner`, `note`, `store_clock`, `local_handoff` | everything |
-/// | `max_hold` | all but sessions and shards |
-/// | `heartbeat_every` | all but sessions, shards and `lock_all` |
-/// | `dead_if` | all but sessions, shards and quorums |
-/// | `polling` | all but sessions and quorums |
-/// | `fair` | all but sessions, quorums, elections and `once` |
-/// | `renew_every` | all but readers, permits and shards |
+/// | `ttl`, `owner`, `note`, `store_clock`, `local_handoff`, `max_hold` | everything |
+/// | `dead_if`, `polling` | all but quorums |
+/// | `fair` | all but quorums, elections and `once` |
+/// | `renew_every` | all but readers and permits |
 /// | `payload` | plain locks, writers, elections and quorums |
-/// | `identity` | plain locks and elections |
 /// | `auto_renew(false)` | plain locks |
-///
-/// A lock under a [`Session`](crate::Session) has the session's lease, so it also refuses
-/// `renew_every`, `auto_renew(false)`, `identity`, and any other TTL than the session's.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct LockOptions {
@@ -92,15 +85,10 @@ pub struct LockOptions {
     pub auto_renew: bool,
     /// The time after the acquisition at which the lease is lost in spite of renewals.
     pub max_hold: Option<Duration>,
-    /// The time without a heartbeat of the work after which the lease is lost.
-    pub heartbeat_every: Option<Duration>,
     /// The label of the holder, for people who read the record.
     pub owner: Option<String>,
     /// Free text for people who read the record.
     pub note: Option<String>,
-    /// A name that only one process has at a time, so that a restarted process can take over from
-    /// its predecessor at once.
-    pub identity: Option<String>,
     /// The payload that the acquisition writes into the record.
     pub payload: Option<Payload>,
     /// Whether a waiter joins the queue as soon as another process is in its way.
@@ -122,10 +110,8 @@ impl Default for LockOptions {
             renew_every: None,
             auto_renew: true,
             max_hold: None,
-            heartbeat_every: None,
             owner: None,
             note: None,
-            identity: None,
             payload: None,
             fair: false,
             store_clock: true,
@@ -180,12 +166,8 @@ pub struct LeaseConfig {
     pub request_timeout: Duration,
     /// As [`LockOptions::max_hold`].
     pub max_hold: Option<Duration>,
-    /// As [`LockOptions::heartbeat_every`].
-    pub heartbeat_every: Option<Duration>,
     /// The user's label and note, with the host and the id of this process.
     pub owner: Owner,
-    /// The name from [`LockOptions::identity`], with the random id of this process.
-    pub identity: Option<Identity>,
     /// As [`LockOptions::payload`].
     pub payload: Option<Payload>,
     /// Whether the store's clock may show that another holder's lease has expired.
@@ -207,8 +189,8 @@ impl LockOptions {
     }
 
     /// The TTL that the user has given, as it would be in the record. `None` if the user has given
-    /// none. The default is not filled in here, because a lock under a session, or a lease that is
-    /// resumed, then takes the TTL of that session or entry.
+    /// none. The default is not filled in here, because a lease that is resumed then takes the TTL of
+    /// its entry.
     pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
         self.ttl.map(round_to_milliseconds)
     }
@@ -228,7 +210,7 @@ impl LockOptions {
         let renew_every = self.renew_every.unwrap_or_else(|| default_renewal_interval(ttl));
         check_renewal_interval(renew_every, ttl)?;
 
-        self.check_hold_limits()?;
+        self.check_max_hold()?;
         self.check_texts()?;
 
         let label = self.owner.clone().unwrap_or_default();
@@ -241,9 +223,7 @@ impl LockOptions {
             at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
             request_timeout: ttl / 6,
             max_hold: self.max_hold,
-            heartbeat_every: self.heartbeat_every,
             owner: Owner::of_this_process(label, self.note.clone()),
-            identity: self.identity.clone().map(identity_of_this_process),
             payload: self.payload.clone(),
             store_clock: self.store_clock,
             polling: self.polling.check()?,
@@ -253,18 +233,14 @@ impl LockOptions {
         })
     }
 
-    /// Checks the maximum hold and the heartbeat interval, if they are set. They have no upper
-    /// bound, because only this process enforces them.
-    fn check_hold_limits(&self) -> Result<()> {
+    /// Checks the maximum hold, if it is set. It has no upper bound, because only this process
+    /// enforces it.
+    fn check_max_hold(&self) -> Result<()> {
         // With a maximum of zero, the lease would be lost as soon as it was acquired.
         if let Some(max) = self.max_hold {
             check_duration("the maximum hold", max, MILLISECOND..=Duration::MAX)?;
         }
 
-        // No work could meet an interval of zero, so the lease would be lost at once.
-        if let Some(interval) = self.heartbeat_every {
-            check_duration("the heartbeat interval", interval, MILLISECOND..=Duration::MAX)?;
-        }
         Ok(())
     }
 
@@ -273,33 +249,25 @@ impl LockOptions {
     fn check_texts(&self) -> Result<()> {
         check_length("the owner's label", self.owner.as_deref(), Owner::MAX_LABEL)?;
         check_length("the note", self.note.as_deref(), Owner::MAX_NOTE)?;
-        check_length("the identity", self.identity.as_deref(), Identity::MAX_NAME)?;
 
-        // Processes with the same identity take the lock from each other at once. An empty one,
-        // such as from a variable that is not set, would make unrelated processes do so.
-        if self.identity.as_deref() == Some("") {
-            return Err(invalid_options("the identity is empty"));
-        }
         Ok(())
     }
 
     /// Whether a lease with these options may be handed off.
     ///
     /// In a hand-off, the next holder inherits the entry and its renewals without any write. So
-    /// nothing about the lease may belong to one particular holder. A payload or an identity would
-    /// not be written. The maximum hold and the heartbeat interval also limit one particular hold,
-    /// so we exclude them as a precaution.
+    /// nothing about the lease may belong to one particular holder. A payload would not be written.
+    /// The maximum hold also limits one particular hold, so we exclude it as a precaution.
     fn allows_local_handoff(&self) -> bool {
-        let has_hold_limit = self.max_hold.is_some() || self.heartbeat_every.is_some();
-        self.local_handoff && !self.needs_own_entry() && !has_hold_limit
+        self.local_handoff && !self.needs_own_entry() && self.max_hold.is_none()
     }
 
     /// Whether the acquisition has to write its entry itself, because that write carries its
-    /// payload or identity, or because nothing may renew the lease automatically. An entry that
+    /// payload, or because nothing may renew the lease automatically. An entry that
     /// comes from a hand-off was written for somebody else, so these options would be silently
     /// ignored.
     fn needs_own_entry(&self) -> bool {
-        !self.auto_renew || self.payload.is_some() || self.identity.is_some()
+        !self.auto_renew || self.payload.is_some()
     }
 }
 
@@ -361,18 +329,6 @@ fn check_renewal_interval(interval: Duration, ttl: Duration) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-/// Combines `name` with a random id that is drawn once for this process.
-///
-/// A contender takes over at once from an entry with the same name and *another* id, because that
-/// process must have died. So all acquisitions of a process need the same id, or they would take
-/// the lock from each other. A child that is forked later inherits the id, so it and its parent do
-/// not replace each other either.
-fn identity_of_this_process(name: String) -> Identity {
-    static PROCESS: OnceLock<HolderId> = OnceLock::new();
-    let process = *PROCESS.get_or_init(|| HolderId::from_random(SystemRandomness.bits()));
-    Identity { name, process }
 }
 
 /// Checks how long the result of work that runs once is to be kept, and returns that time as it
@@ -504,15 +460,13 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_zero_are_refused() {
+    fn maximum_hold_of_zero_is_refused() {
         refusal(|options| options.max_hold = Some(Duration::ZERO));
-        refusal(|options| options.heartbeat_every = Some(Duration::ZERO));
     }
 
     #[test]
     fn texts_are_bounded() {
         refusal(|options| options.owner = Some("x".repeat(129)));
         refusal(|options| options.note = Some("x".repeat(1025)));
-        refusal(|options| options.identity = Some(String::new()));
     }
 }

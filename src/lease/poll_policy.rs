@@ -26,6 +26,8 @@ const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 /// A waiter without a ticket pauses for a sixteenth of the time that it has waited. A waiter in the
 /// lock's queue goes by its place instead, so it polls often at the front and rarely behind. It
 /// pauses for at most 0.5 s if its turn is next, and for up to 0.5 s more for each turn ahead of it.
+/// The first waiter behind more than four holders with tickets has to list the queue at each poll.
+/// That costs far more than a read, so its pauses grow to 3 s.
 ///
 /// Every pause lies between the [`shortest`](Self::shortest) and the [`longest`](Self::longest), and
 /// jitter then shortens it by up to a quarter. There is one exception, because others wait behind a

@@ -21,8 +21,6 @@ pub(crate) enum Primitive {
     Quorum,
     Election,
     Once,
-    Session,
-    ShardWorker,
 }
 
 /// An option that a primitive cannot have, and the reason, both as parts of a sentence.
@@ -53,11 +51,9 @@ impl Primitive {
             note: _,
             store_clock: _,
             local_handoff: _,
+            max_hold: _,
             renew_every,
             auto_renew,
-            max_hold,
-            heartbeat_every,
-            identity,
             payload,
             fair,
             polling,
@@ -65,38 +61,21 @@ impl Primitive {
         } = options;
 
         let is_about_waiting = *fair || *polling != PollPolicy::new() || dead_if.is_some();
-        let is_about_work = max_hold.is_some() || heartbeat_every.is_some();
 
         Some(match self {
-            Session if is_about_waiting => {
-                ("options for waiting", "it never waits, so give them to its locks")
-            }
-            Session | ShardWorker if is_about_work => {
-                ("a maximum hold or a heartbeat", "its lease does not belong to one piece of work")
-            }
-            MultiLock if heartbeat_every.is_some() => {
-                ("a heartbeat", "it holds its first locks while it waits, before any work begins")
-            }
-            ShardWorker if dead_if.is_some() => {
-                ("a check for dead holders", "the workers of a group watch each other")
-            }
             Quorum if is_about_waiting => (
                 "options for waiting, such as fairness or a check for dead holders",
                 "it waits for all of its stores together, in rounds of its own",
             ),
             Election | Once if *fair => ("fairness", "its waiters have no queue"),
             // In a crowd, such an entry has no renewals of its own, but lives by its ticket.
-            Reader | Permits | ShardWorker if renew_every.is_some() => (
+            Reader | Permits if renew_every.is_some() => (
                 "an interval of renewals",
                 "holders that share a lock are always renewed after a third of the TTL",
             ),
             _ if payload.is_some() && !matches!(self, Lock | Writer | Election | Quorum) => (
                 "a payload",
                 "only a plain lock, a writer, an election and a quorum set one when they acquire",
-            ),
-            _ if identity.is_some() && !matches!(self, Lock | Election) => (
-                "an identity",
-                "only a plain lock and an election let a restarted process take over at once",
             ),
             _ if !auto_renew && self != Lock => {
                 ("manual renewal", "only a plain lock can be renewed by hand or detached")
@@ -115,24 +94,6 @@ impl Primitive {
             Self::Quorum => "a quorum",
             Self::Election => "an election",
             Self::Once => "work that runs once",
-            Self::Session => "a session",
-            Self::ShardWorker => "a shard worker",
         }
     }
-}
-
-/// Refuses the options that a lock under the caller's session would have to ignore.
-///
-/// # Errors
-/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the reason.
-pub(crate) fn ensure_supported_under_session(options: &LockOptions) -> Result<()> {
-    if !options.auto_renew || options.renew_every.is_some() {
-        return Err(invalid_options("a lock under a session is renewed with the session only"));
-    }
-    // Contenders judge an entry under a session by that session alone, and do not compare its
-    // identity. The restarted process would wait for the old session to expire.
-    if options.identity.is_some() {
-        return Err(invalid_options("a lock under a session cannot have an identity"));
-    }
-    Ok(())
 }

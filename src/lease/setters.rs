@@ -57,7 +57,7 @@ macro_rules! common_setters {
 
             /// Whether the store's clock may prove that another holder's lease has expired, if this
             /// host's clock agrees. On by default. Turn it off if both could be wrong together, as
-            /// when they have the same time server. A session passes this on to its locks.
+            /// when they have the same time server.
             ///
             /// Without it, a waiter first has to observe a crashed holder's lease for a whole TTL,
             /// and a caller of `once` takes every result for valid, whatever its retention. The
@@ -112,21 +112,6 @@ macro_rules! further_setters {
             /// get it when the lease expires, up to a TTL later, as after a crash.
             max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
 
-            /// The lease is lost unless the work calls
-            /// [`LockGuard::heartbeat`](crate::LockGuard::heartbeat) at least this often, from 1 ms.
-            /// For work that may hang while the library renews its lease.
-            heartbeat_every(interval: std::time::Duration) = Some(interval),
-                as in "Duration::from_secs(120)";
-
-            /// Lets the next process with this name have the lock at once, without waiting for the
-            /// lease: for programs that restart, such as a replica of a Kubernetes `StatefulSet`
-            /// with the name of its pod. 1 to 128 bytes.
-            ///
-            /// **Safe only if one process at a time has the name.** Otherwise a second one acquires
-            /// it beside the first, which notices that at its next renewal, up to a third of the
-            /// TTL later. A late write of the earlier process is also more likely: use
-            /// [`LockGuard::fence`](crate::LockGuard::fence).
-            identity(name: impl Into<String>) = Some(name.into()), as in r#""orders-0""#;
 
             /// A payload to set with the acquisition. Without one, the payload in the record stays.
             payload(payload: $crate::record::Payload) = Some(payload),
@@ -140,9 +125,8 @@ macro_rules! further_setters {
             /// to the store, or sooner if other hosts queue, the lock is released there, so that
             /// they get it. This takes 0.5 to 5 s.
             ///
-            /// Only a plain lock is ever handed off, and not if it is fair or in a session, lacks
-            /// [`auto_renew`](Self::auto_renew), or has a payload, an identity, a shortest or
-            /// longest hold, or a heartbeat.
+            /// Only a plain lock is ever handed off, and not if it is fair, lacks
+            /// [`auto_renew`](Self::auto_renew), or has a payload or a maximum hold.
             local_handoff(on: bool) = on, as in "false";
 
             /// How often a waiter polls.

@@ -30,7 +30,7 @@ pub(super) enum Mutation {
     ReserveTokens(u64),
     /// A renewal or a downgrade that a guard has asked for.
     LeaseOp(OpId),
-    /// Copies a break from the session's record, so that the entry expires.
+    /// Copies a break from the ticket's record, so that the entry expires.
     RecordBreak,
     /// Removes the entry of a guard that has ended.
     Release,

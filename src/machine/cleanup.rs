@@ -3,10 +3,10 @@
 //! A caller can stop waiting at any moment, for example because its future is dropped. By then its
 //! entry may be in the record, or in a write that has timed out and may still be applied. If we did
 //! nothing, the entry would block the lock for a whole TTL with nobody behind it (hazard H2). Under
-//! a session it would block it for as long as the process lives (hazard H26).
+//! a ticket it would block it for as long as the process lives (hazard H26).
 //!
 //! So each such id gets a [`Cleanup`], which outlives the caller. It is done when the store shows
-//! that the id is not in the record and cannot arrive there, or when its lease or its session is
+//! that the id is not in the record and cannot arrive there, or when its lease or its ticket is
 //! over anyway.
 
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub(super) struct Cleanups {
 pub(super) struct Cleanup {
     id: HolderId,
     config: Arc<LeaseConfig>,
-    /// The session that keeps the entry alive. Without one, the entry expires by itself.
-    session: Option<HolderId>,
+    /// The ticket that keeps the entry alive. Without one, the entry expires by itself.
+    ticket: Option<HolderId>,
     /// When the id was given up.
     since: BootTime,
     origin: Origin,
@@ -55,7 +55,7 @@ enum Origin {
         limit: u32,
         traces: Traces,
     },
-    /// A lease under a session, which was lost or could not be released in time.
+    /// A lease under a ticket, which was lost or could not be released in time.
     Lease,
 }
 
@@ -163,31 +163,31 @@ impl Cleanups {
 }
 
 impl Cleanup {
-    /// For an acquisition that has ended without a guard. `session` is the one under which it may
+    /// For an acquisition that has ended without a guard. `ticket` is the one under which it may
     /// have written its entry.
     pub(super) fn for_acquisition(
         request: &AcquireRequest,
-        session: Option<HolderId>,
+        ticket: Option<HolderId>,
         traces: Traces,
         now: BootTime,
     ) -> Self {
         let origin =
             Origin::Acquisition { kind: request.kind, limit: request.access.limit, traces };
         let config = Arc::clone(&request.config);
-        Self { id: request.id, config, session, since: now, origin, explanation: None }
+        Self { id: request.id, config, ticket, since: now, origin, explanation: None }
     }
 
-    /// For the entry `id` of a lease that has ended, while its `session` goes on. The session would
+    /// For the entry `id` of a lease that has ended, while its `ticket` goes on. The ticket would
     /// keep that entry alive.
     pub(super) fn for_lease(
         id: HolderId,
         config: Arc<LeaseConfig>,
-        session: HolderId,
+        ticket: HolderId,
         now: BootTime,
         explanation: Option<Box<Explanation>>,
     ) -> Self {
-        let session = Some(session);
-        Self { id, config, session, since: now, origin: Origin::Lease, explanation }
+        let ticket = Some(ticket);
+        Self { id, config, ticket, since: now, origin: Origin::Lease, explanation }
     }
 
     /// Leaves the record's sign of a waiter alone from now on.
@@ -224,24 +224,24 @@ impl Cleanup {
         cx: &mut Context<'_>,
     ) -> bool {
         // After this time, others may take over from an entry with its own lease without our help.
-        let may_have_own_lease = self.session.is_none() || self.traces().has_sent_own_lease;
+        let may_have_own_lease = self.ticket.is_none() || self.traces().has_sent_own_lease;
         if may_have_own_lease && !cx.poll_deadline(self.since.plus(takeover_delay(self.config.ttl)))
         {
             return true;
         }
-        let Some(session) = self.session else { return false };
+        let Some(ticket) = self.ticket else { return false };
 
-        // The id stays valid for as long as its session does. An overdue session counts too,
+        // The id stays valid for as long as its ticket does. An overdue ticket counts too,
         // because a late renewal may continue it.
-        if cx.env.session_end(session).is_some() {
+        if cx.env.ticket_end(ticket).is_some() {
             return true;
         }
 
-        // The session has ended for good. That happens in a shutdown, for example, while its
+        // The ticket has ended for good. That happens in a shutdown, for example, while its
         // acquisitions are still being undone. Others would find out that their entries are dead,
         // but only after a delay. So we remove them, for as long as the store answers. The entry of
         // a lease is not worth that: its release has failed or it was lost, and it ends with the
-        // session.
+        // ticket.
         let is_acquisition = matches!(self.origin, Origin::Acquisition { .. });
         is_acquisition && is_in_record && retry.failures() == 0
     }
@@ -261,10 +261,10 @@ impl Cleanup {
                 None => current.clone(),
             },
 
-            // The same for an ambiguous creation. The tokens of a session need not rise, so it can
+            // The same for an ambiguous creation. The tokens of a ticket need not rise, so it can
             // do without an initial token.
             (None, Origin::Acquisition { kind, limit, .. })
-                if snapshot.has_initial_token() || kind == Kind::Session =>
+                if snapshot.has_initial_token() || kind == Kind::Ticket =>
             {
                 Record::free(kind, limit, snapshot.token_floor())
             }

@@ -69,10 +69,10 @@ impl<'a> Context<'a> {
         self.now.boot.plus(delay)
     }
 
-    /// Whether this process may trust the session now. An overdue session does not count. Nor does
+    /// Whether this process may trust the ticket now. An overdue ticket does not count. Nor does
     /// one that has ended, or one of another process.
-    pub(super) fn is_session_held(&self, session: HolderId) -> bool {
-        self.env.session_end(session).is_some_and(|end| self.now.boot < end)
+    pub(super) fn is_ticket_held(&self, ticket: HolderId) -> bool {
+        self.env.ticket_end(ticket).is_some_and(|end| self.now.boot < end)
     }
 }
 
@@ -90,15 +90,15 @@ pub trait Environment {
     /// machine does not run. The machine asks, so that the two can never disagree.
     fn loss(&self, guard: OpId) -> Option<LossReason>;
 
-    /// Until when this process may trust one of its own sessions.
+    /// Until when this process may trust one of its own tickets.
     ///
-    /// The time is in the past for an overdue session, which a late renewal may still continue. The
-    /// answer is `None` once the session has ended for good, and for a session of another process.
-    fn session_end(&self, session: HolderId) -> Option<BootTime>;
+    /// The time is in the past for an overdue ticket, which a late renewal may still continue. The
+    /// answer is `None` once the ticket has ended for good, and for a ticket of another process.
+    fn ticket_end(&self, ticket: HolderId) -> Option<BootTime>;
 
-    /// When the last acknowledged write of one of our own sessions was sent. Nobody can end the
-    /// session sooner than a TTL after that. `None` as for [`session_end`](Self::session_end).
-    fn session_valid_from(&self, session: HolderId) -> Option<ClockReading>;
+    /// When the last acknowledged write of one of our own tickets was sent. Nobody can end the
+    /// ticket sooner than a TTL after that. `None` as for [`ticket_end`](Self::ticket_end).
+    fn ticket_valid_from(&self, ticket: HolderId) -> Option<ClockReading>;
 
     /// Decides the update `op`: returns the record to write over `snapshot`, or `None` to leave the
     /// record as it is. It is called again after each conflict.

@@ -39,9 +39,9 @@ pub(crate) fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     ))
 }
 
-/// It is `Unavailable`, and so counts as transient, because a session with a new id may fare better.
-pub(crate) fn session_ended_while_opening(session: &str) -> Error {
-    let message = format!("the session {session} ended before its creation was confirmed");
+/// It is `Unavailable`, and so counts as transient, because a ticket with a new id may fare better.
+pub(crate) fn ticket_ended_while_opening(ticket: &str) -> Error {
+    let message = format!("the ticket {ticket} ended before its creation was confirmed");
     Error::new(ErrorKind::Unavailable, message)
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
     }
     let message = format!("cannot join the queue of {name:?}");
     Error::new(error.kind(), message).caused_by(error.clone()).with_hint(
-        "fair locks, read-write locks, semaphores and shards need the rights to list, create and \
+        "fair locks, read-write locks and semaphores need the rights to list, create and \
          delete objects below .leaselock/queue/; a plain lock works without them",
     )
 }

@@ -75,13 +75,6 @@ impl HandoffQueues {
         self.queues.is_empty()
     }
 
-    /// Whether packing the machine may forget all of this.
-    pub(super) fn is_idle(&self) -> bool {
-        // The last two only tune the next batch.
-        let Self { queues, yield_until: _, tokens_needed: _ } = self;
-        queues.is_empty()
-    }
-
     /// The config of the queue at `index`.
     pub(super) fn config(&self, index: usize) -> &Arc<LeaseConfig> {
         &self.queues[index].config

@@ -132,14 +132,6 @@ impl InFlight {
         self.ambiguous_write.is_some()
     }
 
-    /// Whether no response is outstanding, and no earlier write can still change the record.
-    pub(super) fn is_idle(&self) -> bool {
-        matches!(
-            self,
-            Self { read: ReadState::Idle, write: None, query: None, ambiguous_write: None }
-        )
-    }
-
     /// When the request was sent that keeps acquisitions from sending their own, if there is one.
     /// They give up if it takes too long. If several are in flight, we name the write before the
     /// read and the read before the query, and the next one's turn comes when that has ended.

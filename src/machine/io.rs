@@ -18,9 +18,7 @@ use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::Access;
 use crate::protocol::admission::queue::ListedTicket;
 use crate::protocol::expiry::ExpiryRule;
-use crate::record::{
-    Kind, OnceResult, PendingBreak, Record, SessionAddress, SharedHistoryEntry, Ticket,
-};
+use crate::record::{Kind, OnceResult, PendingBreak, Record, SharedHistoryEntry, Ticket};
 use crate::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
@@ -67,8 +65,7 @@ impl AcquireRequest {
         if self.role == Role::Single { kind.accepts(self.kind) } else { kind == self.kind }
     }
 
-    /// Whether it asks for an ordinary exclusive lock: not fair, not under the caller's session,
-    /// and not a member of a quorum.
+    /// Whether it asks for an ordinary exclusive lock: not fair, and not a member of a quorum.
     pub(super) fn is_simple_lock(&self) -> bool {
         self.kind == Kind::Lock && self.access == Access::EXCLUSIVE && self.role == Role::Single
     }
@@ -162,7 +159,7 @@ pub enum Action {
     Write(Write),
     /// Look something up, and answer with [`Response::Query`].
     Query(Query, Duration),
-    /// Create this ticket, and renew it like any session. Answer with [`Response::TicketOpened`].
+    /// Create this ticket, and keep renewing it. Answer with [`Response::TicketOpened`].
     OpenTicket(Ticket),
     /// Stop renewing a ticket of ours, and answer with [`Response::TicketClosed`].
     CloseTicket {
@@ -183,15 +180,13 @@ pub enum Action {
 pub struct Write {
     /// The new record.
     pub record: Arc<Record>,
-    /// The record that it replaces. The difference tells the driver which waiters to wake.
-    pub before: Option<Arc<Record>>,
     /// The version that the store must still have, or `None` if the record must be absent.
     pub expected: Option<Version>,
     /// How often and for how long to try.
     pub policy: RetryPolicy,
-    /// Whether it releases a session. Nobody uses a session's name again, so its record can then be
+    /// Whether it releases a ticket. Nobody uses a ticket's name again, so its record can then be
     /// deleted. The record of a lock must stay, because it holds the counter of the tokens.
-    pub closes_session: bool,
+    pub closes_ticket: bool,
 }
 
 /// Something other than the record that the machine needs to know.
@@ -205,11 +200,11 @@ pub enum Query {
     InitialToken(Option<StoreTimeBounds>),
     /// Renew this ticket of ours with the whole TTL in its name, since a guard is to rely on it.
     ExtendTicket(Ticket),
-    /// Are these sessions alive? If one has expired, the driver ends it in its record before it
+    /// Are these tickets alive? If one has expired, the driver ends it in its record before it
     /// answers, so that no late renewal can revive it (hazard H25).
-    Sessions {
-        /// Each session, with the TTL to assume if its record is corrupt.
-        sessions: Vec<(SessionAddress, Duration)>,
+    CheckTickets {
+        /// The tickets.
+        tickets: Vec<Ticket>,
         /// Whether the store's clock may prove that one has expired.
         store_clock: bool,
     },
@@ -244,24 +239,24 @@ pub enum QueryResult {
     InitialToken(FencingToken),
     /// The store has acknowledged the extension of the ticket with this id.
     TicketExtended(HolderId),
-    /// The state of each session that was asked about.
-    Sessions(Vec<(SessionAddress, SessionState)>),
+    /// The state of each ticket that was asked about.
+    TicketsChecked(Vec<(Ticket, TicketState)>),
 }
 
-/// What a read of a session has shown. Both kinds of end are final.
+/// What a read of a ticket has shown. Both kinds of end are final.
 #[derive(Clone, Copy, Debug)]
-pub enum SessionState {
+pub enum TicketState {
     /// It may be alive.
-    Open(SessionLiveness),
+    Open(TicketLiveness),
     /// It has expired, and somebody has ended it.
     Ended,
     /// Its owner has ended it.
     Closed,
 }
 
-/// What is known of a session that has not ended.
+/// What is known of a ticket that has not ended.
 #[derive(Clone, Copy, Debug)]
-pub struct SessionLiveness {
+pub struct TicketLiveness {
     /// It expires then, unless its owner renews it.
     pub until: BootTime,
     /// A live owner will have renewed it by then.
@@ -284,7 +279,7 @@ pub enum Event {
     Ended(OpId),
     /// For all guards: since when another process has been waiting, if one is.
     WaitersSeen(Option<WallTime>),
-    /// For the guard of a session: an operator has broken these entries under it (hazard H48).
+    /// For the guard of a ticket: an operator has broken these entries under it (hazard H48).
     BreaksSeen(Vec<PendingBreak>),
     /// For logs and metrics: we have replaced a holder that had expired by this rule.
     TookOver(ExpiryRule),
@@ -325,8 +320,8 @@ pub struct Grant {
     pub valid_from: ClockReading,
     /// How often the entry has been renewed.
     pub renewals: u64,
-    /// The session that keeps the entry alive, if it has no renewals of its own.
-    pub session: Option<HolderId>,
+    /// The ticket that keeps the entry alive, if it has no renewals of its own.
+    pub ticket: Option<HolderId>,
     /// When the hold began, if that was before this grant: with our own write of the entry.
     pub held_since: Option<ClockReading>,
     /// The last hold before this one, so that the holder can learn whether it ended in a crash.

@@ -15,7 +15,7 @@
 //!           │        │ nobody ahead any more                           ▼
 //!           │        ▼                                               Leases ──► released
 //!           └───► Acquirers ── our entry is in the snapshot ──────────►│
-//!                    │ cancelled, failed or restarted                  │ lost under a session
+//!                    │ cancelled, failed or restarted                  │ lost under a ticket
 //!                    └────────────────► Cleanups ◄─────────────────────┘
 //! ```
 //!
@@ -35,7 +35,6 @@ mod cleanup;
 mod context;
 mod errors;
 mod handoff;
-mod idle;
 mod in_flight;
 mod io;
 mod leases;
@@ -67,13 +66,12 @@ pub(crate) use crate::machine::errors::{
     limit_mismatch, too_many_conflicts, unreadable, wrong_kind,
 };
 use crate::machine::handoff::HandoffQueues;
-pub(crate) use crate::machine::idle::IdleMachine;
 use crate::machine::in_flight::{
     InFlight, PendingQuery, PendingWrite, ReadMode, RequestStart, Requester, WriteSource,
 };
 pub use crate::machine::io::{
     AcquireRequest, Action, Event, Grant, Query, QueryResult, Reply, Response, Role,
-    SessionLiveness, SessionState, Update, Wait, Write,
+    TicketLiveness, TicketState, Update, Wait, Write,
 };
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
 pub use crate::machine::op::OpId;
@@ -84,7 +82,7 @@ use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
 use crate::protocol::admission::queue::note_crowd;
-use crate::record::{HolderEntry, Kind, Mode, Record, SessionAddress, Ticket};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::storage::{Read, RetryPolicy, WriteOutcome, is_transient};
 use crate::types::error::{Error, Result};
@@ -132,8 +130,8 @@ impl RecordMachine {
     pub fn acquire(&mut self, request: AcquireRequest, cx: &Context<'_>) -> OpId {
         let op = self.outbox.next_op();
 
-        // A session's name is a fresh random id, so we know that its record does not exist.
-        if request.kind == Kind::Session {
+        // A ticket's name is a fresh random id, so we know that its record does not exist.
+        if request.kind == Kind::Ticket {
             self.snapshot.skip_first_read();
         }
 
@@ -217,18 +215,6 @@ impl RecordMachine {
         let op = self.outbox.next_op();
         self.updates.push(op, update);
         op
-    }
-
-    /// Makes the acquisitions read the record soon, because it or the queue has probably changed.
-    pub fn poll_now(&mut self) {
-        self.queue.on_woken();
-        self.acquirers.read_again(&mut self.outbox);
-    }
-
-    /// Notes that from now on, releases by other processes of this host lead to `poll_now`. One that
-    /// came just before has woken nobody, and we would sleep through it without one more read.
-    pub(crate) fn on_wakeups_enabled(&mut self) {
-        self.acquirers.read_again(&mut self.outbox);
     }
 }
 
@@ -509,7 +495,7 @@ impl RecordMachine {
             return Some(write);
         }
         // There is nothing to write. If no poll is due yet, this sets the timer for the next.
-        if self.acquirers.poll_next_read(first_blocked, &self.snapshot, cx) {
+        if self.acquirers.poll_next_read(first_blocked, cx) {
             return self.send_poll(ReadMode::IfChanged, cx);
         }
         None
@@ -582,9 +568,8 @@ impl RecordMachine {
         let write = Write {
             // The driver then deletes the record. That of a lock must stay, or its tokens would
             // restart.
-            closes_session: record.kind == Kind::Session && pending.contains(Mutation::Release),
+            closes_ticket: record.kind == Kind::Ticket && pending.contains(Mutation::Release),
             record,
-            before: self.snapshot.shared_record().cloned(),
             expected: self.snapshot.version().cloned(),
             policy: self.retry_policy(source, batch.deadline),
         };
@@ -711,13 +696,12 @@ impl RecordMachine {
         }
     }
 
-    /// Takes what a read has shown of a holder's session, or of a waiter's ticket.
-    fn on_session_checked(&mut self, session: &SessionAddress, state: SessionState) {
-        self.acquirers.on_session_checked(session, state);
-        if matches!(state, SessionState::Open(_)) {
+    /// Takes what a read has shown of the ticket of a holder or a waiter.
+    fn on_ticket_checked(&mut self, ticket: Ticket, state: TicketState) {
+        self.acquirers.on_ticket_checked(ticket.id, state);
+        if matches!(state, TicketState::Open(_)) {
             return;
         }
-        let Some(ticket) = session.ticket.as_deref().and_then(Ticket::from_name) else { return };
 
         // If a waiter ahead of us has gone, others may have too, and one listing shows them all.
         let waiting = self.queue.listing().map(|listing| listing.waiting()).unwrap_or_default();
@@ -725,7 +709,7 @@ impl RecordMachine {
             self.queue.discard_listing();
         }
         match state {
-            SessionState::Ended => self.queue.on_dead_ticket(ticket),
+            TicketState::Ended => self.queue.on_dead_ticket(ticket),
             _ => self.queue.on_ticket_ended(ticket.id),
         }
     }
@@ -963,9 +947,9 @@ impl RecordMachine {
             Ok(QueryResult::StoreTime(time)) => self.snapshot.on_store_time(time),
             Ok(QueryResult::InitialToken(token)) => self.snapshot.on_initial_token(token),
             Ok(QueryResult::TicketExtended(id)) => self.tickets.on_extended(id),
-            Ok(QueryResult::Sessions(states)) => {
-                for (session, state) in states {
-                    self.on_session_checked(&session, state);
+            Ok(QueryResult::TicketsChecked(states)) => {
+                for (ticket, state) in states {
+                    self.on_ticket_checked(ticket, state);
                 }
             }
             Err(error) => self.on_query_failed(query, &error, cx),
@@ -994,7 +978,7 @@ impl RecordMachine {
             Query::StoreTime
             | Query::InitialToken(_)
             | Query::ExtendTicket(_)
-            | Query::Sessions { .. } => {
+            | Query::CheckTickets { .. } => {
                 self.on_acquirers_request_failed(error, SentFor::One(op), cx);
             }
         }
@@ -1061,7 +1045,7 @@ impl RecordMachine {
                     let busy = Reply::Busy(self.snapshot.clone().into(), Some(cx.now.boot));
                     self.finish_acquisition(index, Ok(busy), cx);
                 }
-                // The caller's own session is no longer held, or a request hangs for too long.
+                // A request hangs for too long.
                 Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),
             }
         }
@@ -1185,25 +1169,16 @@ impl RecordMachine {
     /// Whether to find out that we may delete tickets before we create this one.
     ///
     /// Readers and permits that have room are spared that request. They keep nobody waiting yet, and
-    /// a thousand of them at once would use up the writes that a bucket allows in a second. A shard
-    /// worker is not, because it can only leave its group by deleting its ticket.
+    /// a thousand of them at once would use up the writes that a bucket allows in a second.
     pub(crate) fn should_test_deletion(&self, ticket: &Ticket) -> bool {
         let record = self.snapshot.record();
         let has_room = record.is_none_or(|record| record.has_room(ticket.mode, ticket.permits));
-        ticket.mode == Mode::Exclusive || !has_room || self.acquirers.always_keeps(ticket.id)
+        ticket.mode == Mode::Exclusive || !has_room
     }
 
-    /// Whether a lease or an acquisition needs this session to stay open.
-    pub fn uses_session(&self, session: HolderId) -> bool {
-        self.leases.uses_session(session)
-            || self.acquirers.uses_session(session)
-            || self.tickets.contains(session)
-    }
-
-    /// Whether an entry under a session is being released. Thousands of those may end at once, so
-    /// the driver limits how many of their requests it sends at a time.
-    pub(crate) fn releases_under_session(&self) -> bool {
-        self.leases.is_releasing_under_session()
+    /// Whether this is one of our tickets, or one that a lease of ours is still under.
+    pub fn uses_ticket(&self, ticket: HolderId) -> bool {
+        self.tickets.contains(ticket) || self.leases.has_lease_under(ticket)
     }
 
     /// Whether a lease may still need a renewal. Its requests then go before those of other
@@ -1216,67 +1191,5 @@ impl RecordMachine {
     /// then changes nothing about what the machine does next.
     pub(crate) fn is_queued_behind_another(&self, op: OpId) -> bool {
         self.handoff.is_queued_behind_another(op)
-    }
-
-    /// Whether an acquisition is polling for its turn, and would gain from being woken early.
-    /// Without a record in the snapshot, nobody is known to be in its way.
-    pub(crate) fn is_polling(&self) -> bool {
-        self.snapshot.record().is_some_and(|record| self.acquirers.is_polling(record))
-    }
-
-    /// Whether the snapshot shows a holder or a waiter in another process. If all are ours, nobody
-    /// would ever wake us, and the driver need not listen. `wanted_since` names nobody, so we
-    /// assume that it comes from another process.
-    pub(crate) fn knows_other_processes(&self) -> bool {
-        let Some(record) = self.snapshot.record() else { return false };
-        let is_ours = |id| self.leases.contains(id) || self.acquirers.contains(id);
-
-        record.wanted_since.is_some() || !record.holders.iter().all(|entry| is_ours(entry.id))
-    }
-
-    /// The compact form of this machine, if it holds one lease and nothing else can happen before
-    /// its next input. That form keeps only the lease, the snapshot and the last id.
-    ///
-    /// [`unpack`](Self::unpack) resets all else. So this function names every field, as do those
-    /// that it asks about the parts, and the compiler makes whoever adds one decide what becomes of it.
-    pub(crate) fn pack(&self) -> Option<IdleMachine> {
-        let Self {
-            snapshot,
-            in_flight,
-            handoff,
-            acquirers,
-            queue,
-            tickets,
-            priority,
-            leases,
-            cleanups,
-            updates,
-            outbox,
-            // The driver has the name too.
-            name: _,
-            // These only order and delay requests, and none is due.
-            lease_retry: _,
-            others_have_next_turn: _,
-        } = self;
-
-        let lease = leases.only_idle_lease()?;
-        let is_idle = in_flight.is_idle()
-            && handoff.is_idle()
-            && acquirers.is_idle()
-            && queue.is_idle()
-            && tickets.is_empty()
-            && priority.is_idle()
-            && cleanups.is_empty()
-            && updates.is_empty()
-            && outbox.is_idle();
-        is_idle.then(|| IdleMachine::new(lease.clone(), snapshot, outbox.last_op()))
-    }
-
-    /// The reverse of [`pack`](Self::pack).
-    pub(crate) fn unpack(idle: IdleMachine, name: Arc<str>, now: BootTime) -> Self {
-        let (lease, snapshot, last_op) = idle.into_parts(now);
-        let mut leases = Leases::default();
-        leases.insert(lease);
-        Self { snapshot, leases, outbox: Outbox::continuing_after(last_op), ..Self::new(name) }
     }
 }

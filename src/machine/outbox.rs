@@ -15,17 +15,6 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// An empty outbox that continues after `last_op`, so that no id is issued twice.
-    pub(super) fn continuing_after(last_op: OpId) -> Self {
-        Self { last_op, ..Self::default() }
-    }
-
-    /// Whether the driver has taken everything, so that only [`last_op`](Self::last_op) is left.
-    pub(super) fn is_idle(&self) -> bool {
-        let Self { events, background_actions, last_op: _ } = self;
-        events.is_empty() && background_actions.is_empty()
-    }
-
     /// Issues an id. It is newer than every request that has been sent so far.
     pub(super) fn next_op(&mut self) -> OpId {
         self.last_op = self.last_op.next();

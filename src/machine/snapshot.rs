@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::inspect::LockInfo;
 use crate::machine::errors::unreadable;
 use crate::machine::op::OpId;
-use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime, takeover_delay};
+use crate::protocol::expiry::{Evidence, Observations, StoreTime, TicketStatuses, takeover_delay};
 use crate::protocol::late_creation;
 use crate::record::salvage::SalvagedFields;
 use crate::record::{HolderEntry, Record, RecordError};
@@ -206,32 +206,6 @@ impl Snapshot {
         self.max_token
     }
 
-    /// What a packed machine keeps: the record with its version, if there is a valid one, and the
-    /// largest token.
-    pub(super) fn lasting_parts(&self) -> (Option<(&Record, &Version)>, Option<FencingToken>) {
-        let Self {
-            // `record` returns it, unless it is absent or corrupt.
-            content: _,
-            version,
-            max_token,
-            // Without these, watching the entries starts again, which can only delay a takeover.
-            last_modified: _,
-            first_seen: _,
-            last_seen: _,
-            written_by_us: _,
-            observations: _,
-            // A restored record answers no caller, so it needs no place among the operations.
-            requested_after: _,
-            received_after: _,
-            // Whoever needs these asks the store again.
-            store_time: _,
-            has_queried_store_time: _,
-            initial_token: _,
-            found_absent: _,
-        } = self;
-        (self.record().zip(version.as_ref()), *max_token)
-    }
-
     /// Whether we know where the tokens of a new record start. Until then we must not create the
     /// record of a lock, or it could repeat the tokens of one that was deleted (hazard H9).
     pub(super) fn has_initial_token(&self) -> bool {
@@ -262,7 +236,7 @@ impl Snapshot {
         &'a self,
         now: ClockReading,
         margin: Option<Duration>,
-        sessions: &'a Sessions,
+        tickets: &'a TicketStatuses,
     ) -> Evidence<'a> {
         let store = self.store_time.zip(margin).map(|(bounds, margin)| StoreTime {
             at_least: bounds.at_least,
@@ -272,7 +246,7 @@ impl Snapshot {
             last_modified: self.last_modified.unwrap_or(NOT_PROVEN_OLD),
             margin,
         });
-        Evidence { now, observations: &self.observations, store, identity: None, sessions }
+        Evidence { now, observations: &self.observations, store, tickets }
     }
 
     /// Whether it is worth extra requests to ask for the store's time.
@@ -290,7 +264,7 @@ impl Snapshot {
         let Some(record) = self.record() else { return false };
         let last_modified = self.last_modified.unwrap_or(NOT_PROVEN_OLD);
 
-        // An entry without a TTL of its own lasts as long as its session, whatever the time is.
+        // An entry without a TTL of its own lasts as long as its ticket, whatever the time is.
         let lease_ends = record.holders.iter().filter_map(|entry| {
             let ttl = entry.own_ttl()?;
             Some(entry.written_by_store(last_modified).plus(takeover_delay(ttl)))
@@ -319,7 +293,7 @@ impl Snapshot {
 
         // Valid records always differ by their nonce, but the same corrupt bytes can be written
         // twice and get the same ETag. We therefore compare `Last-Modified` too before we conclude
-        // that the object has not changed. Otherwise a corrupt session that was written anew would
+        // that the object has not changed. Otherwise a corrupt ticket that was written anew would
         // inherit the age of the old object, and could be ended too early.
         let is_same_object =
             self.has_version(read.version.as_ref()) && self.last_modified == read.last_modified;
@@ -371,7 +345,7 @@ impl Snapshot {
 
     /// Replaces corrupt content by `placeholder`, whose entries count as unchanged since we first
     /// saw the corrupt object. The version stays, so a write still replaces exactly that object.
-    /// This is how a session with a corrupt record can expire and be ended, where it would
+    /// This is how a ticket with a corrupt record can expire and be ended, where it would
     /// otherwise keep its locks for ever.
     pub(crate) fn substitute(&mut self, placeholder: Record) {
         debug_assert!(self.corruption().is_some(), "a valid record is never replaced");
@@ -434,16 +408,6 @@ impl Snapshot {
     /// A record of which we only know that it has issued `max_token`.
     pub(super) fn unknown_after(max_token: Option<FencingToken>) -> Self {
         Self { max_token, ..Self::default() }
-    }
-
-    /// Puts back a record that was kept in compact form. We no longer know since when its entries
-    /// have been unchanged, so watching them starts again, which errs on the safe side. It is good
-    /// enough to write over, but answers no caller, because `requested_after` stays unset.
-    pub(super) fn restore(&mut self, record: Record, version: Version, now: BootTime, op: OpId) {
-        self.observations.observe(&record, now);
-        self.content = Content::Valid(record.into());
-        self.version = Some(version);
-        self.received_after = Some(op);
     }
 }
 

@@ -21,9 +21,6 @@ use crate::types::token::FencingToken;
 
 pub(super) const TTL: Duration = Duration::from_secs(30);
 
-/// The number of the session that [`TestEnv`] holds.
-pub(super) const OWN_SESSION: u128 = 50;
-
 /// The time at which each test begins.
 pub(super) const START: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(1000)),
@@ -84,11 +81,11 @@ pub(super) fn absent() -> Read {
     Read { received: START.boot, ..Read::default() }
 }
 
-/// A process with one open session, on a store that has passed its check.
+/// A process without tickets, on a store that has passed its check.
 pub(super) struct TestEnv {
     rng: Box<dyn Randomness>,
-    /// The sessions that it holds, each with the time of its last renewal.
-    pub(super) sessions: BTreeMap<HolderId, ClockReading>,
+    /// The tickets that it holds, each with the time of its last renewal.
+    pub(super) tickets: BTreeMap<HolderId, ClockReading>,
     /// Set this to make all guards report that their lease has expired.
     pub(super) has_expired: bool,
     /// Asking this guard about a loss panics, as a faulty clock of the user would.
@@ -99,7 +96,7 @@ impl TestEnv {
     pub(super) fn new() -> Self {
         Self {
             rng: Box::new(SeededRandomness::new(1)),
-            sessions: [(id(OWN_SESSION), START)].into(),
+            tickets: BTreeMap::new(),
             has_expired: false,
             panicking_guard: None,
         }
@@ -125,12 +122,12 @@ impl Environment for TestEnv {
         self.has_expired.then_some(LossReason::Expired)
     }
 
-    fn session_end(&self, session: HolderId) -> Option<BootTime> {
-        self.session_valid_from(session).map(|from| from.boot.plus(TTL))
+    fn ticket_end(&self, ticket: HolderId) -> Option<BootTime> {
+        self.ticket_valid_from(ticket).map(|from| from.boot.plus(TTL))
     }
 
-    fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
-        self.sessions.get(&session).copied()
+    fn ticket_valid_from(&self, ticket: HolderId) -> Option<ClockReading> {
+        self.tickets.get(&ticket).copied()
     }
 
     /// Every update writes the record back as it is.

@@ -9,14 +9,13 @@ use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::LossReason;
 use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::testing::{
-    OWN_SESSION, START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token,
-    unavailable, version,
+    START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token, unavailable, version,
 };
 use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
     Response, Update, Wait, Write,
 };
-use crate::protocol::expiry::{session, takeover_delay};
+use crate::protocol::expiry::{takeover_delay, ticket};
 use crate::protocol::testing::{admitted, listed, without_first_holder};
 use crate::record::{EndReason, HolderEntry, Kind, Mode, PendingBreak, Record, Ticket};
 use crate::storage::{Read, WriteOutcome};
@@ -349,28 +348,6 @@ fn lost_lease_is_never_written_again() {
 }
 
 #[test]
-fn lost_leases_under_a_session_are_removed_even_if_the_users_clock_panics() {
-    let mut talk = Conversation::new();
-    let readers = [1, 2].map(|number| {
-        let mut reader = request(number, Wait::Forever);
-        reader.kind = Kind::RwLock;
-        reader.access.mode = Mode::Shared;
-        reader.access.session = Some(id(OWN_SESSION));
-        talk.begin(reader)
-    });
-    talk.expect_read_and_return(&Record::free(Kind::RwLock, 1, token(7)));
-    assert_eq!(talk.expect_write_and_apply().holders.len(), 2);
-    talk.events();
-
-    talk.env.has_expired = true;
-    talk.env.panicking_guard = Some(readers[0]);
-    assert!(catch_unwind(AssertUnwindSafe(|| talk.next_action())).is_err());
-    talk.env.panicking_guard = None;
-
-    assert!(talk.expect_write().record.holders.is_empty());
-}
-
-#[test]
 fn slow_read_does_not_undo_a_renewal_that_overtook_it() {
     let (mut talk, guard, _) = Conversation::holding();
     talk.machine.submit(guard, LeaseOp::Confirm).unwrap();
@@ -488,7 +465,7 @@ impl FirstWaiter {
 
 impl Conversation {
     fn acknowledge_ticket(&mut self, ticket: &Ticket) {
-        self.env.sessions.insert(ticket.id, self.now);
+        self.env.tickets.insert(ticket.id, self.now);
         self.respond(Response::TicketOpened(ticket.id, Ok(())));
     }
 
@@ -531,7 +508,7 @@ impl Conversation {
         let action = self.next_action();
         let Some(Action::CloseTicket { ticket, deletes }) = action else { panic!("{action:?}") };
         assert_eq!(&ticket, expected);
-        self.env.sessions.remove(&ticket.id);
+        self.env.tickets.remove(&ticket.id);
         deletes
     }
 }
@@ -590,7 +567,7 @@ fn admitted_waiter_gets_its_guard_without_a_write() {
 
     assert_eq!((grant.entry, grant.token), (waiter.record.holders[0].id, token(9)));
     assert_eq!(grant.valid_from, START, "the lease is measured from the ticket's last write");
-    assert_eq!(grant.session, None);
+    assert_eq!(grant.ticket, None);
     waiter.talk.expect_no_action();
 }
 
@@ -605,7 +582,7 @@ fn renewal_of_a_ticket_does_not_count_for_an_entry_that_was_read_before_it() {
     let requested = talk.now;
     // While the response is on its way, an operator may break the entry.
     talk.pass(SECOND * 5);
-    talk.env.sessions.insert(ticket.id, talk.now);
+    talk.env.tickets.insert(ticket.id, talk.now);
     let read = talk.read_of(&admission);
     talk.respond(Response::Read(Ok(read)));
 
@@ -622,7 +599,7 @@ fn admitted_waiter_gets_no_guard_while_its_own_renewal_is_ambiguous() {
     talk.pass(TTL * 2 / 3);
     talk.expect_read_and_return(&admission);
     let renewal = talk.expect_write();
-    talk.env.sessions.insert(ticket.id, talk.now);
+    talk.env.tickets.insert(ticket.id, talk.now);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
     assert!(talk.reply_to(op).is_none());
 
@@ -663,7 +640,29 @@ fn first_waiter_admits_a_crowd_with_its_own_acquisition() {
     let under: Vec<_> = record.holders.iter().filter_map(HolderEntry::ticket_id).collect();
     assert_eq!(under, expected);
     assert_eq!(record.wanted_since, Some(writer.since));
-    assert_eq!(talk.expect_grant(op).session, Some(ticket.id));
+    assert_eq!(talk.expect_grant(op).ticket, Some(ticket.id));
+}
+
+#[test]
+fn lost_leases_under_a_ticket_are_removed_even_if_the_users_clock_panics() {
+    let mut waiter = FirstWaiter::new(Mode::Shared, &crowd());
+    waiter.admit_with(&crowd());
+    let FirstWaiter { mut talk, op, ticket, record } = waiter;
+    talk.begin(AcquireRequest { id: id(99), ..fair_request(Mode::Shared) });
+    talk.expect_read_and_return(&record);
+    let mut queue = crowd();
+    queue.push(ticket.clone());
+    talk.expect_listing_and_return(&queue);
+    let both = talk.expect_write_and_apply();
+    assert_eq!(both.entry(id(99)).unwrap().ticket_id(), Some(ticket.id));
+    talk.events();
+
+    talk.env.has_expired = true;
+    talk.env.panicking_guard = Some(op);
+    assert!(catch_unwind(AssertUnwindSafe(|| talk.next_action())).is_err());
+    talk.env.panicking_guard = None;
+
+    assert!(!talk.expect_write().record.has_entry_under(ticket.id));
 }
 
 #[test]
@@ -803,11 +802,11 @@ fn broken_lease_leaves_its_ticket_to_expire() {
     talk.expect_no_action();
 }
 
-/// This is the machine of the ticket's own record, which is a session.
+/// This is the machine of the ticket's own record, which is a ticket.
 #[test]
 fn break_that_reaches_a_ticket_before_its_creation_is_acknowledged_is_reported() {
     let mut talk = Conversation::new();
-    talk.begin(AcquireRequest { kind: Kind::Session, ..request(1, Wait::Forever) });
+    talk.begin(AcquireRequest { kind: Kind::Ticket, ..request(1, Wait::Forever) });
     let mut record = Record::clone(&talk.expect_write().record);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
 
@@ -823,12 +822,12 @@ fn break_that_reaches_a_ticket_before_its_creation_is_acknowledged_is_reported()
 #[test]
 fn ticket_that_others_end_before_its_creation_is_acknowledged_is_not_opened_again() {
     let mut talk = Conversation::new();
-    let op = talk.begin(AcquireRequest { kind: Kind::Session, ..request(1, Wait::Forever) });
+    let op = talk.begin(AcquireRequest { kind: Kind::Ticket, ..request(1, Wait::Forever) });
     let created = Record::clone(&talk.expect_write().record);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
 
     talk.sleep_until_timeout();
-    talk.expect_read_and_return(&session::end(&created, talk.now.wall));
+    talk.expect_read_and_return(&ticket::end(&created, talk.now.wall));
 
     talk.expect_no_action();
     assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == op));
@@ -841,34 +840,13 @@ fn ticket_stays_until_the_renewal_that_leaves_it_is_acknowledged() {
     let FirstWaiter { mut talk, ticket, .. } = waiter;
 
     talk.sleep_until_timeout();
-    assert_eq!(talk.expect_write().record.holders[0].session_address(), None);
+    assert_eq!(talk.expect_write().record.holders[0].ticket, None);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
 
     // The entry may still be under the ticket, and deleting that would let the next waiter in.
     talk.sleep_until_timeout();
     talk.expect_write_and_apply();
     assert!(talk.expect_closing(&ticket));
-}
-
-#[test]
-fn wake_up_during_a_read_puts_off_no_decision_and_leads_to_one_more_read() {
-    for wait in [Wait::Forever, Wait::Until(START.boot)] {
-        let mut talk = Conversation::new();
-        let op = talk.acquire(1, wait);
-        talk.expect_read();
-
-        talk.machine.poll_now();
-        let read = talk.read_of(&held_by_another());
-        talk.respond(Response::Read(Ok(read)));
-
-        if wait == Wait::Forever {
-            talk.expect_read_and_return(&held_by_another());
-            talk.expect_no_action();
-        } else {
-            talk.expect_no_action();
-            assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
-        }
-    }
 }
 
 #[test]

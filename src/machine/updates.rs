@@ -1,4 +1,4 @@
-//! Read-modify-write of the record without a lease, such as a break or the opening of a latch.
+//! Read-modify-write of the record without a lease, such as a break.
 //!
 //! Updates go through the machine, rather than straight to the store, so that they cannot race the
 //! renewals of this same process. They run one at a time, in their order. Each is decided on the

@@ -78,12 +78,12 @@ impl LockGuard {
     /// - [`Lost`](ErrorKind::Lost): the lease has ended. [`ShutDown`](ErrorKind::ShutDown): a
     ///   shutdown came meanwhile.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or
-    ///   under a session. The lock is released.
+    ///   under a ticket. The lock is released.
     ///
     /// # Cancel safety
     /// Dropping the future before it is done releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
-        // An entry that tasks hand to each other, or that lives by our session, still depends on
+        // An entry that tasks hand to each other, or that lives by our ticket, still depends on
         // this process.
         if !self.backend.can_detach() {
             let message =
@@ -154,7 +154,7 @@ pub(super) async fn resume(
             // If the entry still named the former process, a waiter that finds that process dead
             // would end our lease (hazard H54).
             if let Some(config) = &config {
-                renewed.set_holder(holder, &config.owner, config.identity.as_ref());
+                renewed.set_holder(holder, &config.owner);
             }
             Ok(Some(renewed))
         }
@@ -233,8 +233,8 @@ fn record_of_detached<'a>(
 
     // Such an entry cannot have been detached. Its process does not watch the lock's record, and
     // would go on working if we took the entry away.
-    if record.entry(holder).is_some_and(|entry| entry.session.is_some()) {
-        let message = format!("{holder} is under a session, which its own process renews");
+    if record.entry(holder).is_some_and(|entry| entry.ticket.is_some()) {
+        let message = format!("{holder} is under a ticket, which its own process renews");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
     // Nor can a run, whose process would go on working in the same way.

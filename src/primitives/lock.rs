@@ -186,8 +186,8 @@ impl Lock {
     /// It works after the deadline too, unless another holder has taken over.
     ///
     /// The lease keeps its TTL. All other options are those of this lock. So the record then shows
-    /// this process, with this lock's [`owner`](Self::owner), [`note`](Self::note) and
-    /// [`identity`](Self::identity), or without them if they are not set. Otherwise the end of the
+    /// this process, with this lock's [`owner`](Self::owner) and [`note`](Self::note), or without
+    /// them if they are not set. Otherwise the end of the
     /// former process could be taken for the end of the lease.
     ///
     /// Resume a lease in one process only: a second one also gets a guard. The first reports its
@@ -212,7 +212,7 @@ impl Lock {
     /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease
     ///   stays in the record, so you can try again.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL or is no plain
-    ///   lock, or the lease is under a session.
+    ///   lock, or the lease is under a ticket.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
@@ -307,7 +307,7 @@ impl Lock {
     ///
     /// It works on every lock, read-write lock and semaphore with this name. The token counter
     /// stays, and the history shows the operator, the time and the reason. Other locks of its
-    /// [session](crate::Session) stay held.
+    /// [ticket](crate::Ticket) stay held.
     ///
     /// A new record in place of a corrupt one continues from the largest known token: the one that
     /// is parseable there, the one that this process knows, or the store's time.
@@ -349,7 +349,7 @@ impl Lock {
     ///
     /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
     /// process. Its entry in the lock, key, read-write lock or semaphore of this name goes to the
-    /// history as `expired`. If the entry was under a session, the session is deleted, which also
+    /// history as `expired`. If the entry was under a ticket, the ticket is deleted, which also
     /// ends every other lock under it. One call removes one entry, with those that share its ticket,
     /// and it is no error if there is none.
     ///

@@ -27,13 +27,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
 use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome, observe};
-use crate::lease::holding::Holding;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
-use crate::record::{Kind, Notice, PastHolder, key};
+use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::storage::is_transient;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -170,11 +169,8 @@ impl MultiLock {
             let may_wait = window.len() == 1;
             let began = self.clock().now().boot;
             let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
-            // A caller that nests the same locks in another order can still deadlock with us.
-            let states = held.guards.values().map(|guard| &guard.state);
-            let holding = Holding::of_states(states.take(Notice::MAX_HOLDS));
             let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
-            let acquisitions = holding.scope(Box::pin(acquisitions));
+            let acquisitions = Box::pin(acquisitions);
             // After a loss this attempt cannot succeed, and waiting on would block others for
             // nothing.
             let mut failures = tokio::select! {

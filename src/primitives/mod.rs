@@ -5,18 +5,15 @@
 //!
 //! - [`lock`], [`rwlock`], [`semaphore`] and [`election`] differ only in the access that they ask
 //!   for.
-//! - [`session`] puts many locks under one lease, and [`lock_all`] acquires several locks together.
+//! - [`lock_all`] acquires several locks together.
 //! - [`quorum`] is one lock over several stores.
 //! - [`once`] is a lock whose last holder leaves a result.
 //! - [`each`] shares a list of such keys among workers.
-//! - [`latch`] counts the objects of its members, and needs no lease.
-//! - [`shards`] spreads numbered parts of some work over the holders of a semaphore.
 //! - [`detached`] passes a lease to another process.
 
 pub(crate) mod detached;
 pub mod each;
 pub mod election;
-pub mod latch;
 pub(crate) mod lock;
 pub(crate) mod lock_all;
 mod methods;
@@ -25,5 +22,3 @@ pub(crate) mod outage;
 pub mod quorum;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
-pub(crate) mod session;
-pub mod shards;

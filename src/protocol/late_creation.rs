@@ -34,7 +34,7 @@ use crate::types::token::FencingToken;
 pub const MAX_DELAY: Duration = Duration::from_secs(600);
 
 /// The year 2000 in microseconds. A smaller counter did not start from a store's time, and says
-/// nothing about a delay. Sessions and latches have such counters.
+/// nothing about a delay. Tickets have such counters.
 const EARLIEST_TIME: u64 = 946_684_800_000_000;
 
 /// The counter that `record` has to get, if it is a late creation. `last_modified` is the store's
@@ -137,7 +137,7 @@ mod tests {
         joined.holders[1].acquired_at = late;
         // Somebody has read the first version in time, and then rewritten it.
         let mut marked = creation();
-        marked.holders[0].move_to_session(None);
+        marked.holders[0].ticket = None;
         marked.save_last_modified(time_after(MINUTE));
 
         for record in [renewed, joined, marked, without_first_holder(&creation())] {
@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn counter_is_lifted_only_from_and_to_a_plausible_time() {
-        let session = Record::free(Kind::Session, 1, token(1));
-        assert_eq!(lifted_counter(&session, time_after(MINUTE)), None);
+        let ticket = Record::free(Kind::Ticket, 1, token(1));
+        assert_eq!(lifted_counter(&ticket, time_after(MINUTE)), None);
         let end_of_tokens = WallTime::from_micros(FencingToken::LAST.get() as i64);
         assert_eq!(lifted_counter(&creation(), end_of_tokens), None);
     }

@@ -6,7 +6,7 @@
 //! A write can also be *ambiguous*: it timed out, and may have been applied or may still arrive.
 //!
 //! Each attempt to get a lock is an *acquisition* with a random id, and while it holds the lock it
-//! has an *entry*. An entry has either a lease of its own, or is *under a session*: a lease in
+//! has an *entry*. An entry has either a lease of its own, or is *under a ticket*: a lease in
 //! another record. [`admission`](super::admission) decides who has room. The functions here know
 //! nothing of the queue: a caller that has listed it adds the waiters whose turn has come to the
 //! record that it gets from here.
@@ -26,9 +26,9 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::admission::{Access, Admission, admit};
 use crate::protocol::expiry::{Evidence, ExpiryRule, is_result_expired};
 use crate::record::{
-    EndReason, Explanation, HolderEntry, Kind, Mode, Payload, PendingBreak, Record, SessionAddress,
+    EndReason, Explanation, HolderEntry, Kind, Mode, Payload, PendingBreak, Record, Ticket,
 };
-use crate::types::holder::{HolderId, Identity, Owner};
+use crate::types::holder::{HolderId, Owner};
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
@@ -51,8 +51,6 @@ pub struct AcquireParams {
     pub ttl: Duration,
     /// The contender's description.
     pub owner: Owner,
-    /// A name that only one process has at a time, if the user has given one.
-    pub identity: Option<Identity>,
     /// A payload to set. `None` keeps the payload that the record has.
     pub payload: Option<Payload>,
     /// The new token must be larger than this one, whatever the record says.
@@ -84,9 +82,9 @@ pub enum AcquireDecision {
     Done,
     /// Wait for a holder. Unless that one renews, it expires at this time.
     BusyUntil(BootTime),
-    /// The decision depends on these sessions. Read their records, end those that have expired, and
+    /// The decision depends on these tickets. Read their records, end those that have expired, and
     /// decide again.
-    CheckSessions(Vec<SessionAddress>),
+    CheckTickets(Vec<Ticket>),
     /// The name belongs to this other primitive.
     WrongKind(Kind),
     /// The semaphore has this other limit.
@@ -139,7 +137,7 @@ pub fn acquire(
             AcquireDecision::Write { record, takeover }
         }
         Admission::Blocked { until } => AcquireDecision::BusyUntil(until),
-        Admission::NeedsSessions(sessions) => AcquireDecision::CheckSessions(sessions),
+        Admission::NeedsTickets(tickets) => AcquireDecision::CheckTickets(tickets),
     }
 }
 
@@ -152,12 +150,7 @@ fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: Wal
     entry.mode = params.access.mode;
     entry.permits = params.access.permits;
     entry.is_run = params.kind == Kind::Once;
-    entry.session = params.access.session;
-    entry.identity.clone_from(&params.identity);
-    // An entry under a session is not renewed itself.
-    if entry.session.is_none() {
-        entry.renews_at = params.renews_in.map(|delay| now.plus(delay));
-    }
+    entry.renews_at = params.renews_in.map(|delay| now.plus(delay));
     record.add_holder(entry);
 
     record.reserve_tokens(params.reserve);
@@ -170,9 +163,9 @@ fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: Wal
 ///
 /// The entry may be too old to trust, because the contender does not know when it was written. Once
 /// this renewal is applied, the lease can be measured from it. The entry may also have been made
-/// from a ticket, whose name has no room for an identity, a payload or a long text. So the renewal
-/// writes everything as `params` asks, and that includes the session. With `keeps_ticket`, the
-/// entry stays under its ticket instead.
+/// from a ticket, whose name has no room for a payload or a long text. So the renewal
+/// writes everything as `params` asks. Unless the contender `keeps_ticket`, the entry gets a
+/// lease of its own.
 pub fn activate_grant(
     current: &Record,
     params: &AcquireParams,
@@ -182,20 +175,17 @@ pub fn activate_grant(
     let mut record = current.clone();
     if let Some(entry) = record.entry_mut(params.id) {
         if !keeps_ticket {
-            entry.move_to_session(
-                params.access.session.map(|id| SessionAddress { id, ticket: None }),
-            );
+            entry.ticket = None;
             entry.ttl = params.ttl;
         }
-        // An entry under a session is not renewed again.
-        let next_in = if entry.session.is_none() { params.renews_in } else { None };
+        // An entry under a ticket is not renewed again.
+        let next_in = if entry.ticket.is_none() { params.renews_in } else { None };
         entry.renew(now, next_in);
         // This renewal must not make a break wait for a holder that will never look at the record.
-        if entry.session.is_none() && next_in.is_none() {
+        if entry.ticket.is_none() && next_in.is_none() {
             entry.first_renewals = Some(entry.renewals);
         }
         entry.owner.known = params.owner.clone();
-        entry.identity = params.identity.clone();
     }
     if let Some(payload) = &params.payload {
         record.payload = Some(payload.clone());
@@ -347,7 +337,7 @@ pub struct Renewal<'a> {
     /// tell by which of the two contenders go if the write is ambiguous.
     pub extends_to: Option<Duration>,
     /// Whether the entry has a lease of its own from now on, even if it was under a ticket.
-    pub leaves_session: bool,
+    pub leaves_ticket: bool,
 }
 
 /// Renews a holder's own lease.
@@ -366,8 +356,8 @@ pub fn renew(
         entry.ttl = entry.ttl.max(ttl);
     }
     entry.renew(now, changes.next_in);
-    if changes.leaves_session {
-        entry.move_to_session(None);
+    if changes.leaves_ticket {
+        entry.ticket = None;
     }
 
     // A waiter that has died cannot remove its sign, so the holder would feel wanted forever. A
@@ -375,9 +365,9 @@ pub fn renew(
     if entry.renewals % WANTED_LIFETIME_RENEWALS == 0 {
         record.wanted_since = None;
     }
-    // The breaks in a session's record are messages to its owner about locks under it. The owner
+    // The breaks in a ticket's record are messages to its owner about locks under it. The owner
     // has read them, since it is renewing this very version (hazard H48).
-    if record.kind == Kind::Session {
+    if record.kind == Kind::Ticket {
         record.breaks.clear();
     }
 
@@ -435,8 +425,8 @@ pub fn remove(current: &Record, id: HolderId, ended: EndReason, now: WallTime) -
 /// otherwise start while the holder still works (hazard H47). Only the entries for which
 /// `ends_at_once` is true are removed by this write.
 ///
-/// If an entry is under a session, the caller must already have
-/// [added the break to that session](super::expiry::session::add_breaks).
+/// If an entry is under a ticket, the caller must already have
+/// [added the break to that ticket](super::expiry::ticket::add_breaks).
 pub fn break_lease(
     current: &Record,
     breaks: &[PendingBreak],
@@ -455,7 +445,7 @@ pub fn break_lease(
         let entry = &mut record.holders[index];
         if ends_at_once(entry) {
             record.move_holder_to_history(pending.id, EndReason::Broken, now);
-        } else if is_new && entry.session.is_some() {
+        } else if is_new && entry.ticket.is_some() {
             // Only a new break starts the clock, or repeating one would put off its own effect.
             start_final_lease(entry, now);
         }
@@ -463,10 +453,10 @@ pub fn break_lease(
     record
 }
 
-/// Makes a broken entry under a session expire one TTL from now, even if the session lives on.
+/// Makes a broken entry under a ticket expire one TTL from now, even if the ticket lives on.
 ///
-/// This is safe because the session has the break already. Its owner reads that before it can renew
-/// again, and from then on no renewal of the session extends this lock for it (hazard H48).
+/// This is safe because the ticket has the break already. Its owner reads that before it can renew
+/// again, and from then on no renewal of the ticket extends this lock for it (hazard H48).
 fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
     // Contenders may have seen the entry unchanged for hours, and would take it over immediately. A
     // new count makes them measure from this write.
@@ -626,13 +616,13 @@ mod tests {
 
         let record = activate_grant(&admitted, &params, false, NOW.wall);
         let entry = &record.holders[0];
-        assert_eq!((entry.session_address(), entry.renewals), (None, 1));
+        assert_eq!((entry.ticket_address(), entry.renewals), (None, 1));
         assert_eq!((entry.ttl, entry.renews_in()), (params.ttl, params.renews_in));
         assert_eq!((&entry.owner.known, &record.payload), (&params.owner, &params.payload));
 
         // Under its ticket, the entry keeps that ticket's TTL and is not renewed again.
         let entry = &activate_grant(&admitted, &params, true, NOW.wall).holders[0];
-        assert_eq!(entry.session_address(), Some(testing::writer(1).address()));
+        assert_eq!(entry.ticket_address(), Some(testing::writer(1).address()));
         assert_eq!((entry.ttl, entry.renews_in()), (TTL, None));
     }
 
@@ -739,9 +729,9 @@ mod tests {
     }
 
     #[test]
-    fn first_break_makes_an_entry_under_a_session_expire_by_time() {
+    fn first_break_makes_an_entry_under_a_ticket_expire_by_time() {
         let mut held = held_by(1);
-        held.holders[0].session = Some(id(9));
+        held.holders[0].ticket = Some(id(9));
 
         let once = break_lease(&held, &[break_of(1)], |_| false, NOW.wall);
         let again = break_lease(&once, &[break_of(1)], |_| false, NOW.wall.plus(TTL));

@@ -17,8 +17,6 @@
 //! | [`late_creation`] | How do tokens keep rising if a record is created long after its first token was chosen? |
 //! | [`once`] | When may a run record its result? |
 //! | `period` | When does scheduled work move on to a new period? |
-//! | [`latch`] | When is a latch open? |
-//! | [`shards`] | Which member of a group works on which shard? |
 //! | [`prune`] | Which records may be deleted? |
 //! | [`fencing`] | May this holder write that object, and was its write applied? |
 //!
@@ -28,13 +26,11 @@
 pub mod admission;
 pub mod expiry;
 pub mod fencing;
-pub mod latch;
 pub mod late_creation;
 pub mod lock;
 pub mod once;
 #[cfg(feature = "schedule")]
 pub(crate) mod period;
 pub mod prune;
-pub mod shards;
 #[cfg(test)]
 pub(crate) mod testing;

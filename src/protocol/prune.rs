@@ -14,9 +14,9 @@ use serde::Serialize;
 
 use crate::protocol::admission::reason_for_closing;
 use crate::protocol::expiry::{
-    SessionStatus, Sessions, StoreTime, is_result_expired, takeover_delay,
+    StoreTime, TicketStatus, TicketStatuses, is_result_expired, takeover_delay,
 };
-use crate::record::{EndReason, HolderEntry, Kind, Record, SessionAddress};
+use crate::record::{EndReason, HolderEntry, Record, Ticket};
 use crate::types::time::WallTime;
 
 /// What the user has agreed to lose.
@@ -28,8 +28,6 @@ pub struct Rules {
     pub payloads: bool,
     /// Whether a record may go although its last holder crashed, failed or was stopped.
     pub crashes: bool,
-    /// Whether a latch may go.
-    pub latches: bool,
 }
 
 /// What becomes of a record.
@@ -39,8 +37,8 @@ pub enum Verdict {
     Delete,
     /// It stays.
     Keep(KeptReason),
-    /// That depends on these sessions. The caller must read them, and end those that have expired.
-    NeedsSessions(Vec<SessionAddress>),
+    /// That depends on these tickets. The caller must read them, and end those that have expired.
+    NeedsTickets(Vec<Ticket>),
 }
 
 /// Why [`Store::prune`](crate::Store::prune) has kept an object. If several reasons apply, it
@@ -52,7 +50,7 @@ pub enum KeptReason {
     /// It was used within [`older_than`](crate::prune::PruneOptions::older_than), or while it was being
     /// pruned.
     Recent,
-    /// It is old, but may still be held, for example under a session.
+    /// It is old, but may still be held, for example by readers in a crowd.
     Held,
     /// It has a result of [`Once`](crate::once::Once) whose retention has not passed.
     ResultRetained,
@@ -64,8 +62,6 @@ pub enum KeptReason {
     /// Its last holder crashed, failed or was stopped, or it counts failed attempts. See
     /// [`PruneOptions::crashes`](crate::prune::PruneOptions::crashes).
     Crashed,
-    /// It is a latch. See [`PruneOptions::latches`](crate::prune::PruneOptions::latches).
-    Latch,
     /// It is a semaphore that was [resized](crate::Semaphore::resize). No option deletes it, because
     /// a process that still passes a former limit would bring that limit back.
     Resized,
@@ -93,7 +89,6 @@ impl KeptReason {
             Self::ResultForever => "result_forever",
             Self::Payload => "payload",
             Self::Crashed => "crashed",
-            Self::Latch => "latch",
             Self::Resized => "resized",
             Self::TokenAhead => "token_ahead",
             Self::NoTime => "no_time",
@@ -106,14 +101,14 @@ impl KeptReason {
 /// Decides whether this version of `record` may be deleted.
 ///
 /// `store` has the `Last-Modified` time of that version and the store's time, and is `None` if
-/// either is unknown. `sessions` are those that the caller has read so far.
+/// either is unknown. `tickets` are those that the caller has read so far.
 ///
 /// The sign `wanted_since` is ignored. A waiter's place is its ticket, which does not depend on the
 /// record, and a first waiter that is alive would have taken a free lock long ago.
 pub fn decide(
     record: &Record,
     store: Option<StoreTime>,
-    sessions: &Sessions,
+    tickets: &TicketStatuses,
     rules: &Rules,
 ) -> Verdict {
     if record.has_unknown_fields() {
@@ -128,17 +123,17 @@ pub fn decide(
     let mut ended = Vec::new();
     let mut unknown = Vec::new();
     for entry in &record.holders {
-        match hold_of(entry, store, sessions, rules) {
+        match hold_of(entry, store, tickets, rules) {
             Hold::MayBeLive => return Verdict::Keep(KeptReason::Held),
             Hold::Ended(reason) => ended.push((entry.id, reason)),
-            Hold::NeedsSession(session) => unknown.push(session),
+            Hold::NeedsTicket(ticket) => unknown.push(ticket),
         }
     }
     if !unknown.is_empty() {
-        // Many entries can be under one session.
+        // Many entries can be under one ticket.
         unknown.sort();
         unknown.dedup();
-        return Verdict::NeedsSessions(unknown);
+        return Verdict::NeedsTickets(unknown);
     }
 
     // We judge the record as the next contender would leave it, who puts crashes last.
@@ -158,12 +153,12 @@ enum Hold {
     MayBeLive,
     /// A contender could remove it, and the history would get this reason.
     Ended(EndReason),
-    NeedsSession(SessionAddress),
+    NeedsTicket(Ticket),
 }
 
 /// Entries stay until the next contender removes them, so a name that is used only once keeps that
 /// of a crash, or of a reader that left by deleting its ticket.
-fn hold_of(entry: &HolderEntry, store: StoreTime, sessions: &Sessions, rules: &Rules) -> Hold {
+fn hold_of(entry: &HolderEntry, store: StoreTime, tickets: &TicketStatuses, rules: &Rules) -> Hold {
     // The age counts from the end of the lease, which may be longer than `older_than` itself.
     if let Some(ttl) = entry.own_ttl()
         && store.is_older_than(takeover_delay(ttl).saturating_add(rules.older_than))
@@ -171,13 +166,13 @@ fn hold_of(entry: &HolderEntry, store: StoreTime, sessions: &Sessions, rules: &R
         return Hold::Ended(EndReason::Expired);
     }
 
-    // Nothing rewrites an entry under a session, so the record's age says nothing (hazard H61).
-    let Some(session) = entry.session_address() else { return Hold::MayBeLive };
-    match sessions.get(&session.id) {
-        Some(SessionStatus::Open(_)) => Hold::MayBeLive,
-        Some(SessionStatus::Ended) => Hold::Ended(EndReason::Expired),
-        Some(SessionStatus::Closed) => Hold::Ended(reason_for_closing(entry)),
-        None => Hold::NeedsSession(session),
+    // Nothing rewrites an entry under a ticket, so the record's age says nothing (hazard H61).
+    let Some(ticket) = &entry.ticket else { return Hold::MayBeLive };
+    match tickets.get(&ticket.id) {
+        Some(TicketStatus::Open(_)) => Hold::MayBeLive,
+        Some(TicketStatus::Ended) => Hold::Ended(EndReason::Expired),
+        Some(TicketStatus::Closed) => Hold::Ended(reason_for_closing(entry)),
+        None => Hold::NeedsTicket(ticket.clone()),
     }
 }
 
@@ -199,9 +194,6 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
     // The next record would get the limit of whoever comes first, which may be a former one.
     if !free.former_limits.is_empty() {
         return Some(KeptReason::Resized);
-    }
-    if free.kind == Kind::Latch && !rules.latches {
-        return Some(KeptReason::Latch);
     }
     if free.payload.is_some() && !rules.payloads {
         return Some(KeptReason::Payload);
@@ -231,15 +223,15 @@ mod tests {
     use super::*;
     use crate::protocol::expiry::Expiry;
     use crate::protocol::testing::{NOW, TTL, admitted, id, reader, token, wall};
+    use crate::record::Kind;
     use crate::record::{OnceResult, Payload, StoredResult};
     use crate::types::holder::Owner;
 
     const HOUR: Duration = Duration::from_secs(3600);
     const MARGIN: Duration = Duration::from_secs(3);
     const STEP: Duration = Duration::from_millis(1);
-    const USUAL: Rules =
-        Rules { older_than: HOUR, payloads: false, crashes: false, latches: false };
-    const ALL: Rules = Rules { older_than: HOUR, payloads: true, crashes: true, latches: true };
+    const USUAL: Rules = Rules { older_than: HOUR, payloads: false, crashes: false };
+    const ALL: Rules = Rules { older_than: HOUR, payloads: true, crashes: true };
 
     /// The clocks `age` after the record was written.
     fn aged(age: Duration) -> StoreTime {
@@ -249,7 +241,7 @@ mod tests {
     }
 
     fn at_age(record: &Record, age: Duration, rules: &Rules) -> Verdict {
-        decide(record, Some(aged(age)), &Sessions::new(), rules)
+        decide(record, Some(aged(age)), &TicketStatuses::new(), rules)
     }
 
     fn when_old(record: &Record, rules: &Rules) -> Verdict {
@@ -284,7 +276,7 @@ mod tests {
         assert_eq!(at_age(&free(), HOUR + MARGIN - STEP, &ALL), recent);
         assert_eq!(at_age(&free(), HOUR + MARGIN, &USUAL), Verdict::Delete);
 
-        let none = &Sessions::new();
+        let none = &TicketStatuses::new();
         let store_was_set_forward = StoreTime { wall: wall(1001), ..aged(HOUR * 2) };
         assert_eq!(decide(&free(), Some(store_was_set_forward), none, &ALL), recent);
         let we_are_ahead = StoreTime { at_least: wall(1001), ..aged(HOUR * 2) };
@@ -311,7 +303,6 @@ mod tests {
     fn each_option_deletes_only_what_it_names() {
         let mut with_payload = free();
         with_payload.payload = Some(Payload::from_json_str("1").unwrap());
-        let latch = Record::free(Kind::Latch, 2, token(0));
         let crashes = (Rules { crashes: true, ..USUAL }, Rules { crashes: false, ..ALL });
 
         for (record, reason, (only_this, all_others)) in [
@@ -319,11 +310,6 @@ mod tests {
                 with_payload,
                 KeptReason::Payload,
                 (Rules { payloads: true, ..USUAL }, Rules { payloads: false, ..ALL }),
-            ),
-            (
-                latch,
-                KeptReason::Latch,
-                (Rules { latches: true, ..USUAL }, Rules { latches: false, ..ALL }),
             ),
             (ended_by(EndReason::Expired), KeptReason::Crashed, crashes),
             (ended_by(EndReason::Broken), KeptReason::Crashed, crashes),
@@ -351,20 +337,20 @@ mod tests {
     }
 
     #[test]
-    fn entry_under_a_session_stays_until_that_has_ended() {
+    fn entry_under_a_ticket_stays_until_that_has_ended() {
         let ticket = reader(1);
         let free = Record::free(Kind::RwLock, 1, token(7));
         let record = admitted(&free, std::slice::from_ref(&ticket));
-        assert_eq!(when_old(&record, &ALL), Verdict::NeedsSessions(vec![ticket.address()]));
+        assert_eq!(when_old(&record, &ALL), Verdict::NeedsTickets(vec![ticket.address()]));
 
         let knowing = |status, rules| {
             decide(&record, Some(aged(HOUR * 1000)), &[(ticket.id, status)].into(), rules)
         };
-        let open = SessionStatus::Open(Expiry::AliveUntil(NOW.boot));
+        let open = TicketStatus::Open(Expiry::AliveUntil(NOW.boot));
         assert_eq!(knowing(open, &ALL), Verdict::Keep(KeptReason::Held));
-        assert_eq!(knowing(SessionStatus::Closed, &USUAL), Verdict::Delete);
-        assert_eq!(knowing(SessionStatus::Ended, &USUAL), Verdict::Keep(KeptReason::Crashed));
-        assert_eq!(knowing(SessionStatus::Ended, &ALL), Verdict::Delete);
+        assert_eq!(knowing(TicketStatus::Closed, &USUAL), Verdict::Delete);
+        assert_eq!(knowing(TicketStatus::Ended, &USUAL), Verdict::Keep(KeptReason::Crashed));
+        assert_eq!(knowing(TicketStatus::Ended, &ALL), Verdict::Delete);
     }
 
     #[test]

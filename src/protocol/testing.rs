@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::admission::Access;
 use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
-use crate::protocol::expiry::{Evidence, Observations, Sessions};
+use crate::protocol::expiry::{Evidence, Observations, TicketStatuses};
 use crate::protocol::lock::{
     AcquireDecision, AcquireParams, EntryLost, OwnEntry, Renewal, release, renew,
 };
@@ -45,7 +45,6 @@ pub(crate) fn intent(kind: Kind, number: u128, token_floor: u64) -> AcquireParam
         id: id(number),
         ttl: TTL,
         owner: Owner { label: number.to_string(), note: Some("n".into()), ..Owner::default() },
-        identity: None,
         payload: None,
         token_floor: token(token_floor),
         reserve: 0,
@@ -65,8 +64,8 @@ pub(crate) fn decide_after<T>(
         observations.observe(current, NOW.boot);
     }
     let now = ClockReading { boot: NOW.boot.plus(watched), ..NOW };
-    let sessions = &Sessions::new();
-    decide(current, &Evidence { now, observations, store: None, identity: None, sessions })
+    let tickets = &TicketStatuses::new();
+    decide(current, &Evidence { now, observations, store: None, tickets })
 }
 
 /// The record that makes a contender the holder. Panics at any other decision.

@@ -6,7 +6,7 @@
 //! the task of `protocol`.
 //!
 //! Each attempt to get the lock is an *acquisition* with a random id. The id appears as an *entry*
-//! in `holders`, and later in `history`. Some entries are *under a session*: a lease in another
+//! in `holders`, and later in `history`. Some entries are *under a ticket*: a lease in another
 //! record keeps them alive. The record has no waiters, only a sign that there are some.
 //!
 //! The field `token` is the *counter* from which fencing tokens are issued. The holder of a lock
@@ -17,7 +17,6 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use crate::record::arrival::Arrival;
 use crate::record::error::{RecordError, out_of_range, unexpected};
 use crate::record::fields::{Decoded, Fields};
 use crate::record::history::{
@@ -26,15 +25,13 @@ use crate::record::history::{
 use crate::record::holder::HolderEntry;
 use crate::record::json::{UnknownFields, is_zero};
 use crate::record::kind::{Kind, Mode};
-use crate::record::limits::{
-    FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBERS, MAX_PERMITS, TOKEN_RANGE,
-};
+use crate::record::limits::{FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_PERMITS, TOKEN_RANGE};
 use crate::record::once_result::OnceResult;
 use crate::record::owner::OwnerEntry;
 use crate::record::payload::Payload;
 use crate::record::pending_break::PendingBreak;
 use crate::record::period::PeriodEntry;
-use crate::types::holder::{HolderId, Identity, Nonce, Owner};
+use crate::types::holder::{HolderId, Nonce, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
@@ -55,7 +52,7 @@ pub struct Record {
     pub nonce: Nonce,
     /// The entries of the holders. Empty if the lock is free.
     pub holders: Vec<HolderEntry>,
-    /// The number of permits of a semaphore, or of members for which a latch waits. Otherwise 1.
+    /// The number of permits of a semaphore. Otherwise 1.
     pub limit: u32,
     /// The limits that a semaphore had before it was resized, oldest first. Contenders that still
     /// expect one of them are accepted, so that a rolling update can change the number.
@@ -73,9 +70,6 @@ pub struct Record {
     /// Of work with a schedule: the period to which the run, the result and the attempts belong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<Box<PeriodEntry>>,
-    /// The members that have opened a latch, in their order and each once. Empty while it is closed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub arrived: Vec<Arrival>,
     /// Since when the first waiter has waited, if it is known that somebody does.
     ///
     /// This tells holders and newcomers that the queue is worth listing, and tells the other
@@ -90,13 +84,13 @@ pub struct Record {
     /// has to take another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_from: Option<WallTime>,
-    /// The holders that an operator has told to stop. In a session's record, these are entries
-    /// under that session, and they stay until its next renewal.
+    /// The holders that an operator has told to stop. In a ticket's record, these are entries
+    /// under that ticket, and they stay until its next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "PendingBreak::encode_all")]
     pub breaks: Vec<PendingBreak>,
     /// How the writer has reached this record from its prefix, such as `payments/42.lock`.
     ///
-    /// A reader that has come another way would look for the record's sessions in the wrong folder
+    /// A reader that has come another way would look for the record's tickets in the wrong folder
     /// (hazard H56). Only `storage` sets and checks this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<Box<str>>,
@@ -122,7 +116,6 @@ impl Record {
             done: None,
             attempts: 0,
             period: None,
-            arrived: Vec::new(),
             wanted_since: None,
             unlisted_turns: 0,
             queue_from: None,
@@ -133,10 +126,10 @@ impl Record {
         }
     }
 
-    /// A session that has been ended in good order. It means the same as a deleted one, and always
+    /// A ticket that has been ended in good order. It means the same as a deleted one, and always
     /// has the same size, by which a listing tells it from an open one.
-    pub(crate) fn closed_session() -> Self {
-        Self::free(Kind::Session, 1, FencingToken::ZERO.next())
+    pub(crate) fn closed_ticket() -> Self {
+        Self::free(Kind::Ticket, 1, FencingToken::ZERO.next())
     }
 
     /// Whether a newer version has written a field that may be a reason to keep the record. Those in
@@ -182,9 +175,9 @@ impl Record {
         self.holders.iter().find(|entry| entry.id == ticket.at_token(entry.token))
     }
 
-    /// Whether an entry is under the session `id`.
+    /// Whether an entry is under the ticket `id`.
     pub(crate) fn has_entry_under(&self, id: HolderId) -> bool {
-        self.holders.iter().any(|entry| entry.session == Some(id))
+        self.holders.iter().any(|entry| entry.ticket_id() == Some(id))
     }
 
     /// The number of permits that all holders have together.
@@ -214,38 +207,26 @@ impl Record {
     pub(crate) fn add_holder(&mut self, entry: HolderEntry) {
         debug_assert!(entry.token <= self.token, "the counter covers every issued token");
 
-        // Where there is a queue, only a listing can show that nobody else waits. Otherwise the
-        // hint may be this very holder's, and would make all later ones feel wanted.
-        if !self.kind.has_queue() {
-            self.wanted_since = None;
-        }
-
         // Most records have one holder, and stay in memory while the lock is held. A plain `push`
         // would allocate room for four.
         self.holders.reserve_exact(1);
         self.holders.push(entry);
     }
 
-    /// Replaces the owner and identity in the entry of `id`, whose lease has moved to this process.
+    /// Replaces the owner in the entry of `id`, whose lease has moved to this process.
     ///
-    /// Nothing of the former process may stay. A waiter that finds that process dead, or a
-    /// successor with its identity, would otherwise end a lease that is in use (hazard H54).
-    pub(crate) fn set_holder(&mut self, id: HolderId, owner: &Owner, identity: Option<&Identity>) {
+    /// Nothing of the former process may stay. A waiter that finds that process dead would
+    /// otherwise end a lease that is in use (hazard H54).
+    pub(crate) fn set_holder(&mut self, id: HolderId, owner: &Owner) {
         if let Some(entry) = self.entry_mut(id) {
             entry.owner.known = owner.clone();
-            entry.identity = identity.cloned();
         }
     }
 
-    /// Whether a holder depends on a session.
-    pub(crate) fn names_sessions(&self) -> bool {
-        self.holders.iter().any(|entry| entry.session.is_some())
-    }
-
     /// Whether the record refers to objects in the library's own folder, whose place depends on the
-    /// prefix: sessions, or the arrival objects of a closed latch.
+    /// prefix. Those are the tickets of its holders.
     pub(crate) fn depends_on_prefix(&self) -> bool {
-        self.names_sessions() || (self.kind == Kind::Latch && self.arrived.is_empty())
+        self.holders.iter().any(|entry| entry.ticket.is_some())
     }
 
     /// Saves the `Last-Modified` time of this version of the record in its entries, its result and
@@ -253,7 +234,7 @@ impl Record {
     ///
     /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
     /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
-    /// only end with their session are skipped, because their age does not matter.
+    /// only end with their ticket are skipped, because their age does not matter.
     pub(crate) fn save_last_modified(&mut self, last_modified: WallTime) {
         // This comes first, because it asks which entries have no saved time yet.
         self.stamp_history(last_modified);
@@ -496,7 +477,6 @@ impl Record {
             is_run: true,
             by: request.by,
             reason: request.reason,
-            shards: Vec::new(),
             unknown: UnknownFields::new(),
         });
     }
@@ -522,7 +502,6 @@ impl Record {
             is_run: true,
             by: request.by,
             reason: request.reason,
-            shards: Vec::new(),
             unknown: UnknownFields::new(),
         });
     }
@@ -537,17 +516,7 @@ impl Record {
     fn trim_history(&mut self) {
         while self.history.len() > MAX_HISTORY {
             let place = self.oldest_dispensable_hold();
-            let dropped = self.history.remove(place);
-
-            // The next holder of a shard hears of the last hold that names it. Once that has gone,
-            // an older failure must not take its place, since it has been dealt with.
-            for older in &mut self.history[..place] {
-                if older.shards.iter().any(|shard| dropped.shards.contains(shard)) {
-                    let mut hold = HistoryEntry::clone(older);
-                    hold.shards.retain(|shard| !dropped.shards.contains(shard));
-                    *older = hold.into();
-                }
-            }
+            self.history.remove(place);
         }
     }
 
@@ -610,7 +579,6 @@ impl Record {
         let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
         let limit = match kind {
             Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
-            Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
             _ => fields.count("limit", 1, "1")?,
         };
         let former_limits = match kind {
@@ -646,10 +614,6 @@ impl Record {
         };
 
         let payload = fields.optional("payload", Fields::payload)?;
-        let arrived = match kind {
-            Kind::Latch => Arrival::decode_list(&mut fields, limit)?,
-            _ => Vec::new(),
-        };
         let wanted_since = fields.optional("wanted_since", Fields::time)?;
         let unlisted_turns = fields.lenient("unlisted", |value| value.as_u64()?.try_into().ok());
         let queue_from = fields.optional("queue_from", Fields::time)?;
@@ -671,7 +635,6 @@ impl Record {
             done,
             attempts: attempts.unwrap_or(0),
             period: period.map(Box::new),
-            arrived,
             wanted_since,
             unlisted_turns: unlisted_turns.unwrap_or(0),
             queue_from,
@@ -710,8 +673,7 @@ fn decode_holders(
     counter: FencingToken,
 ) -> Decoded<Vec<HolderEntry>> {
     let (max_len, range) = match kind {
-        Kind::Latch => (0, "no holders"),
-        Kind::Lock | Kind::Once | Kind::Session => (1, "at most one holder"),
+        Kind::Lock | Kind::Once | Kind::Ticket => (1, "at most one holder"),
         Kind::RwLock | Kind::Semaphore => (MAX_HOLDERS, "at most 1024 holders"),
     };
     let holders = fields

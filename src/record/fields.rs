@@ -74,11 +74,6 @@ impl Fields {
         RecordError::new(self.path_of(key), fault)
     }
 
-    /// Looks at a field without removing it.
-    pub(super) fn peek(&self, key: &str) -> Option<&Value> {
-        self.unread.get(key)
-    }
-
     /// Takes a field that must be there, whatever its value.
     pub(super) fn required(&mut self, key: &str) -> Decoded<Value> {
         self.unread.remove(key).ok_or_else(|| self.error(key, "missing"))
@@ -240,7 +235,7 @@ impl Fields {
         text.parse().map_err(|_| self.error(key, unexpected(expected, format!("{text:?}"))))
     }
 
-    /// Takes the id of an acquisition or of a session.
+    /// Takes the id of an acquisition.
     pub(super) fn id(&mut self, key: &str) -> Decoded<HolderId> {
         self.parsed(key, "a UUID")
     }

@@ -50,9 +50,6 @@ pub struct HistoryEntry {
     /// The reason that the operator gave, or else the holder itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// In a group of shards, the shards whose next holders have to hear of this hold.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shards: Vec<u32>,
     #[serde(flatten)]
     pub(super) unknown: UnknownFields,
 }
@@ -94,9 +91,6 @@ impl HistoryEntry {
             ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
             by: fields.optional("by", Fields::free_text)?,
             reason: fields.optional("reason", Fields::free_text)?,
-            shards: fields
-                .lenient("shards", |value| Vec::deserialize(value).ok())
-                .unwrap_or_default(),
             unknown: fields.into_unknown(),
         })
     }
@@ -313,9 +307,6 @@ pub struct PastHolder {
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,
-    /// In a group of [shards](crate::shards::Shards), the numbers of the shards that this is about.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shards: Vec<u32>,
 }
 
 impl PastHolder {
@@ -336,7 +327,6 @@ impl PastHolder {
             is_run: entry.is_run,
             by: entry.by.clone(),
             reason: entry.reason.clone(),
-            shards: entry.shards.clone(),
         }
     }
 }
@@ -374,7 +364,6 @@ mod tests {
             is_run: false,
             by: None,
             reason: None,
-            shards: Vec::new(),
             unknown: UnknownFields::new(),
         })
     }

@@ -2,38 +2,25 @@
 //!
 //! An entry stays valid in one of two ways:
 //!
-//! - **By its own lease.** It has no `session`. Its holder renews it, and contenders may remove it
+//! - **By its own lease.** It has no `ticket`. Its holder renews it, and contenders may remove it
 //!   when it has not been renewed for `ttl`.
-//! - **By a session**, which is a lease in a record of its own. The entry is not renewed, and lasts
-//!   until that session ends. The session is either one that the program has opened for many locks,
-//!   or the ticket with which the holder has waited.
+//! - **By the [ticket](super::ticket)** with which the holder has waited, which is a lease in a
+//!   record of its own. The entry is not renewed, and lasts until that ticket ends.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Serialize;
 use serde_json::Value;
 
-use crate::record::error::unexpected;
 use crate::record::fields::{Decoded, Fields};
 use crate::record::history::{EndReason, HistoryEntry};
 use crate::record::json::{UnknownFields, ms};
 use crate::record::kind::{Kind, Mode};
-use crate::record::limits::MAX_TICKET_NAME;
 use crate::record::owner::OwnerEntry;
-use crate::types::holder::{HolderId, Identity, Owner};
+use crate::record::ticket::Ticket;
+use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
-
-/// Where the record of a session is stored.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SessionAddress {
-    /// The id of the session.
-    pub id: HolderId,
-    /// If the session is a ticket, this is its name in the queue of the lock. Any other session is
-    /// stored under its id.
-    pub ticket: Option<Arc<str>>,
-}
 
 /// One holder's entry in a record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -50,17 +37,14 @@ pub struct HolderEntry {
     /// only keeps that work from running.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The session that keeps the entry alive, if it has no lease of its own.
+    /// The ticket that keeps the entry alive, if it has no lease of its own. JSON has its name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub session: Option<HolderId>,
-    /// The name of that session, if it is a ticket in this lock's queue.
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "optional_text")]
-    pub ticket: Option<Arc<str>>,
-    /// How long the lease lasts after each renewal of the entry or of its session. Contenders go by
+    pub ticket: Option<Ticket>,
+    /// How long the lease lasts after each renewal of the entry or of its ticket. Contenders go by
     /// this value and not by their own TTL, which may be shorter.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
-    /// Whether an entry under a session expires after `ttl` even if the session lives on. Only a
+    /// Whether an entry under a ticket expires after `ttl` even if the ticket lives on. Only a
     /// break sets this.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
@@ -88,10 +72,6 @@ pub struct HolderEntry {
     saved_last_modified: Option<SavedLastModified>,
     /// The holder's description.
     pub owner: OwnerEntry,
-    /// A name that only one process has at a time, if the user has given one. It lets the holder's
-    /// next process take over at once after a crash.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -128,7 +108,6 @@ impl HolderEntry {
             mode: Mode::Exclusive,
             permits: 1,
             is_run: false,
-            session: None,
             ticket: None,
             ttl,
             is_final: false,
@@ -141,9 +120,18 @@ impl HolderEntry {
             expires_at: at.plus(ttl),
             saved_last_modified: None,
             owner: OwnerEntry::new(owner),
-            identity: None,
             unknown: UnknownFields::new(),
         }
+    }
+
+    /// The entry of the waiter with `ticket`, if it is admitted at `now` with `token`.
+    pub(crate) fn admitted(ticket: &Ticket, token: FencingToken, now: WallTime) -> Self {
+        let id = ticket.id.at_token(token);
+        let mut entry = Self::acquired(id, token, ticket.ttl, now, ticket.owner());
+        entry.mode = ticket.mode;
+        entry.permits = ticket.permits;
+        entry.put_under(ticket.clone());
+        entry
     }
 
     /// The count of renewals that follows `renewals`.
@@ -170,40 +158,31 @@ impl HolderEntry {
         self.renews_at.map(|renews_at| renews_at.since(self.renewed_at))
     }
 
-    /// Where to find the session that keeps the entry alive. `None` if it has a lease of its own.
-    pub fn session_address(&self) -> Option<SessionAddress> {
-        Some(SessionAddress { id: self.session?, ticket: self.ticket.clone() })
-    }
-
-    /// The id of the ticket that keeps the entry alive, if its session is one.
+    /// The id of the ticket that keeps the entry alive. `None` if it has a lease of its own.
     pub fn ticket_id(&self) -> Option<HolderId> {
-        self.ticket.as_ref().and(self.session)
+        self.ticket.as_ref().map(|ticket| ticket.id)
     }
 
-    /// Puts the entry under `session`. With `None`, it has a lease of its own.
-    pub(crate) fn move_to_session(&mut self, session: Option<SessionAddress>) {
-        self.session = session.as_ref().map(|session| session.id);
-        self.ticket = session.and_then(|session| session.ticket);
-        // An entry under a session is not renewed itself.
-        if self.session.is_some() {
-            self.renews_at = None;
-        }
+    /// Lets `ticket` keep the entry alive, which is then not renewed itself.
+    pub(crate) fn put_under(&mut self, ticket: Ticket) {
+        self.ticket = Some(ticket);
+        self.renews_at = None;
     }
 
-    /// Whether the holder can be expected to renew this entry or its session again.
+    /// Whether the holder can be expected to renew this entry or its ticket again.
     ///
-    /// That is so if it has a session, has announced a renewal, or has renewed before. Only such a
+    /// That is so if it has a ticket, has announced a renewal, or has renewed before. Only such a
     /// holder will notice a break, so only for such a holder is it worth waiting.
     pub(crate) fn is_renewed(&self) -> bool {
         let has_renewed = self.renewals != self.first_renewals.unwrap_or(0);
-        self.session.is_some() || self.renews_at.is_some() || has_renewed
+        self.ticket.is_some() || self.renews_at.is_some() || has_renewed
     }
 
     /// The time after which the entry expires unless it is renewed itself.
     ///
-    /// Returns `None` if only the end of its session ends it.
+    /// Returns `None` if only the end of its ticket ends it.
     pub(crate) fn own_ttl(&self) -> Option<Duration> {
-        if self.session.is_none() || self.is_final { Some(self.ttl) } else { None }
+        if self.ticket.is_none() || self.is_final { Some(self.ttl) } else { None }
     }
 
     /// The earliest known time, by the store's clock, at which the record had this entry with its
@@ -225,7 +204,7 @@ impl HolderEntry {
 
     /// The time of its last write by the writer's wall clock, if nobody has read the record since.
     pub(super) fn unread_write(&self) -> Option<WallTime> {
-        // Readers save no time in an entry that only its session ends, so we cannot tell there.
+        // Readers save no time in an entry that only its ticket ends, so we cannot tell there.
         let is_unread = self.own_ttl().is_some() && self.saved_last_modified.is_none();
         is_unread.then_some(self.renewed_at)
     }
@@ -253,7 +232,6 @@ impl HolderEntry {
             stamped_at: None,
             by: None,
             reason: None,
-            shards: Vec::new(),
             unknown: UnknownFields::new(),
         }
     }
@@ -269,18 +247,7 @@ impl HolderEntry {
         let permits = kind.decode_permits(&mut fields)?;
         let renewals = fields.integer("renewals", 0..=Self::MAX_RENEWALS, "0 to 2^64 - 2")?;
 
-        let session = fields.optional("session", Fields::id)?;
-        let ticket = fields.optional("ticket", |fields, key| fields.text(key, MAX_TICKET_NAME))?;
-        // With another name, contenders would look for the session in the wrong place. They would
-        // find nothing there, and take the lock from a holder that is alive.
-        if let Some(name) = &ticket
-            && !session.is_some_and(|session| name.contains(&session.to_string()))
-        {
-            let fault =
-                unexpected("the name of the ticket with the id `session`", format!("{name:?}"));
-            return Err(fields.error("ticket", fault));
-        }
-        let ticket = ticket.map(Arc::from);
+        let ticket = fields.optional("ticket", Ticket::decode)?;
 
         // Without its count, nobody can tell whether a saved time is still valid.
         let saved_at = fields.optional("stamped_at", Fields::time)?;
@@ -294,7 +261,6 @@ impl HolderEntry {
             mode,
             permits,
             is_run: fields.lenient("run", Value::as_bool) == Some(true) && kind == Kind::Once,
-            session,
             ticket,
             ttl: fields.ttl("ttl_ms")?,
             is_final: fields.lenient("final", Value::as_bool).unwrap_or(false),
@@ -307,15 +273,9 @@ impl HolderEntry {
             expires_at: fields.time("expires_at")?,
             saved_last_modified,
             owner: OwnerEntry::decode(&mut fields)?,
-            identity: fields.lenient("identity", |value| Identity::deserialize(value).ok()),
             unknown: fields.into_unknown(),
         })
     }
-}
-
-/// Writes a shared text as an ordinary one.
-fn optional_text<S: Serializer>(text: &Option<Arc<str>>, serializer: S) -> Result<S::Ok, S::Error> {
-    text.as_deref().serialize(serializer)
 }
 
 #[cfg(test)]
@@ -323,7 +283,6 @@ mod tests {
     use super::*;
 
     const TTL: Duration = Duration::from_secs(30);
-    const SESSION: Option<HolderId> = Some(HolderId::from_random(2));
 
     fn at(seconds: i64) -> WallTime {
         WallTime::from_micros(seconds * 1_000_000)
@@ -335,27 +294,17 @@ mod tests {
     }
 
     #[test]
-    fn entry_under_a_session_expires_by_time_only_if_it_is_final() {
-        assert_eq!(entry().own_ttl(), Some(TTL));
-        assert_eq!(HolderEntry { session: SESSION, ..entry() }.own_ttl(), None);
-        assert_eq!(
-            HolderEntry { session: SESSION, is_final: true, ..entry() }.own_ttl(),
-            Some(TTL)
-        );
-    }
-
-    #[test]
-    fn name_of_the_ticket_comes_and_goes_with_its_session() {
-        let ticket = SessionAddress { id: HolderId::from_random(3), ticket: Some("name".into()) };
+    fn entry_under_a_ticket_expires_by_time_only_if_it_is_final() {
         let mut entry = HolderEntry { renews_at: Some(at(10)), ..entry() };
+        assert_eq!(entry.own_ttl(), Some(TTL));
 
-        entry.move_to_session(Some(ticket.clone()));
-        assert_eq!(entry.ticket_id(), Some(ticket.id));
-        assert_eq!(entry.session_address(), Some(ticket));
+        let id = HolderId::from_random(2);
+        entry.put_under(Ticket::new(at(0), id, TTL, Mode::Shared, 1, &Owner::default()));
+        assert_eq!(entry.own_ttl(), None);
         assert_eq!(entry.renews_in(), None);
 
-        entry.move_to_session(SESSION.map(|id| SessionAddress { id, ticket: None }));
-        assert_eq!((entry.session, entry.ticket_id()), (SESSION, None));
+        entry.is_final = true;
+        assert_eq!(entry.own_ttl(), Some(TTL));
     }
 
     #[test]

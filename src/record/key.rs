@@ -5,10 +5,7 @@
 //!
 //! ```text
 //! etl/nightly.lock                      the record of a lock, a key or any other primitive
-//! .leaselock/sessions/<id>.session      a session
-//! .leaselock/queue/etl/nightly.lock/    the queue of a lock, with one session for each ticket
-//! .leaselock/arrivals/<nonce>/          the folder of a closed latch's arrival objects
-//! .leaselock/waits/<id>                 the notice of a waiter, for operators
+//! .leaselock/queue/etl/nightly.lock/    the queue of a lock, with one object for each ticket
 //! ```
 //!
 //! Two processes exclude each other only if they arrive at the same key. So we refuse names that
@@ -19,11 +16,10 @@
 use object_store::path::{Path, PathPart};
 use percent_encoding::percent_decode_str;
 
-use crate::record::holder::SessionAddress;
 use crate::record::kind::Kind;
 use crate::record::ticket::Ticket;
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::{HolderId, Nonce};
+use crate::types::holder::HolderId;
 
 /// The most bytes of a prefix, a slash and an encoded name together.
 ///
@@ -42,21 +38,27 @@ const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
 const MAX_PREFIX_BYTES: usize = 256;
 /// The most segments of a prefix.
 const MAX_PREFIX_SEGMENTS: usize = 32;
-/// The folder of the library's own objects, such as sessions and probes. No name begins with a dot,
+/// The folder of the library's own objects, such as tickets and probes. No name begins with a dot,
 /// so no lock can be in it.
 pub(crate) const SCRATCH: &str = ".leaselock";
 /// How the names of scratch objects begin: those of a check, of one from two hosts, and of a probe.
 const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 
-/// The key of the record of this `kind` and `name` below `prefix`.
+/// The end of the key of a record that a user has named.
+///
+/// All kinds share one suffix on purpose. A process that opens a semaphore's name as a lock then finds
+/// the semaphore and fails, instead of excluding nobody. One that locks the name of a key waits for
+/// its work.
+const RECORD_SUFFIX: &str = ".lock";
+
+/// The end of the key of a ticket.
+const TICKET_SUFFIX: &str = ".ticket";
+
+/// The key of the record of this `name` below `prefix`. The `kind` only chooses the words of an error.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks, or
-/// [`InvalidUrl`](ErrorKind::InvalidUrl) if the prefix breaks one.
+/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
 pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
-    // A `LeaseStore` is not opened, so nothing has checked its prefix yet.
-    check_prefix(prefix)?;
-
     let refusal = |fault: String, hint: &str| {
         let what = match kind {
             Kind::Once => "the key of work that is run once".to_owned(),
@@ -76,11 +78,10 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
         return Err(refusal(fault, hint));
     }
 
-    let folder: &[&str] = if kind == Kind::Session { &[SCRATCH, "sessions"] } else { &[] };
-    let file = format!("{name}{}", suffix(kind));
+    let file = format!("{name}{RECORD_SUFFIX}");
 
     // `PathPart::from` percent-encodes. The prefix is already encoded, and must not be again.
-    let below_prefix = folder.iter().copied().chain(file.split('/')).map(PathPart::from);
+    let below_prefix = file.split('/').map(PathPart::from);
     Ok(prefix.parts().chain(below_prefix).collect())
 }
 
@@ -123,43 +124,23 @@ pub(crate) fn queues_root(prefix: &Path) -> Path {
     own_folder(prefix).join("queue")
 }
 
-/// The key of a session that the record at `lock` names, or that waits in its queue.
-pub(crate) fn session_key(prefix: &Path, lock: &Path, session: &SessionAddress) -> Path {
-    let suffix = suffix(Kind::Session);
-    match &session.ticket {
-        Some(name) => ticket_folder(prefix, lock).join(format!("{name}{suffix}")),
-        None => {
-            prefix.clone().join(SCRATCH).join("sessions").join(format!("{}{suffix}", session.id))
-        }
-    }
+/// The key of `ticket` in the queue of the record at `lock`.
+pub(crate) fn ticket_key(prefix: &Path, lock: &Path, ticket: &Ticket) -> Path {
+    ticket_folder(prefix, lock).join(file_of(ticket))
+}
+
+/// The key that the ticket at `key` would have with another `id`. `None` if no ticket is there.
+pub(crate) fn ticket_key_with_id(key: &Path, id: HolderId) -> Option<Path> {
+    Some(key.parent()?.join(file_of(&ticket_at(key)?.with_id(id))))
+}
+
+fn file_of(ticket: &Ticket) -> String {
+    format!("{}{TICKET_SUFFIX}", ticket.name())
 }
 
 /// The ticket that is stored at `key`. `None` if that is the key of some other object.
 pub(crate) fn ticket_at(key: &Path) -> Option<Ticket> {
-    Ticket::from_name(key.filename()?.strip_suffix(suffix(Kind::Session))?)
-}
-
-/// The folder of the arrival objects of the closed latch whose record has this `nonce`.
-///
-/// It is not named after the latch. If the record is deleted and the name is used again, objects
-/// that were left over would otherwise count for the new latch (hazard H57).
-pub(crate) fn arrival_folder(prefix: &Path, nonce: Nonce) -> Path {
-    arrivals_root(prefix).join(nonce.to_string())
-}
-
-/// The folder of all [folders of arrival objects](arrival_folder).
-pub(crate) fn arrivals_root(prefix: &Path) -> Path {
-    own_folder(prefix).join("arrivals")
-}
-
-/// The folder of all notices of waiters.
-pub(crate) fn notices_root(prefix: &Path) -> Path {
-    own_folder(prefix).join("waits")
-}
-
-/// The key of the notice with this random `id`.
-pub(crate) fn notice_key(prefix: &Path, id: HolderId) -> Path {
-    notices_root(prefix).join(id.to_string())
+    Ticket::from_name(key.filename()?.strip_suffix(TICKET_SUFFIX)?)
 }
 
 /// The folder of all the library's own objects.
@@ -170,15 +151,9 @@ pub(crate) fn own_folder(prefix: &Path) -> Path {
 /// An object in the library's own folder whose key is never used for another.
 #[derive(Debug, PartialEq)]
 pub(crate) enum OwnObject {
-    Session(HolderId),
     /// A ticket in the queue of the record whose key is `lock`.
-    Ticket {
-        lock: Path,
-        ticket: Ticket,
-    },
-    /// An arrival object in the folder of this nonce.
-    Arrival(Nonce),
-    /// An object of a check of the store or of a question for its time, or the notice of a waiter.
+    Ticket { lock: Path, ticket: Ticket },
+    /// An object of a check of the store or of a question for its time.
     Scratch,
 }
 
@@ -192,18 +167,11 @@ pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
         [name] if SCRATCH_NAMES.iter().any(|start| name.starts_with(start)) => {
             Some(OwnObject::Scratch)
         }
-        ["waits", id] => id.parse::<HolderId>().ok().map(|_| OwnObject::Scratch),
-        ["arrivals", folder, _member] => folder.parse().ok().map(OwnObject::Arrival),
-        ["sessions", name] => {
-            let id: HolderId = name.strip_suffix(suffix(Kind::Session))?.parse().ok()?;
-            let own_key = key_of(Kind::Session, prefix, &id.to_string()).ok()?;
-            if own_key == *key { Some(OwnObject::Session(id)) } else { None }
-        }
         ["queue", _, .., _] => {
             let ticket = ticket_at(key)?;
             let lock: Path = prefix.parts().chain(parts[1..parts.len() - 1].to_vec()).collect();
-            let leads_back = record_name(Kind::Lock, prefix, &lock).is_some()
-                && session_key(prefix, &lock, &ticket.address()) == *key;
+            let leads_back =
+                record_name(prefix, &lock).is_some() && ticket_key(prefix, &lock, &ticket) == *key;
             if leads_back { Some(OwnObject::Ticket { lock, ticket }) } else { None }
         }
         _ => None,
@@ -212,37 +180,25 @@ pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
 
 /// The kind that the suffix of `key` stands for. [`Kind::Lock`] stands for all that share its keys.
 pub(crate) fn kind_of(key: &Path) -> Kind {
-    if key.as_ref().ends_with(suffix(Kind::Session)) { Kind::Session } else { Kind::Lock }
-}
-
-/// The end of the keys of this kind.
-///
-/// All kinds that a user names share one suffix on purpose. A process that opens a semaphore's name
-/// as a lock then finds the semaphore and fails, instead of excluding nobody. One that locks the name
-/// of a key waits for its work.
-const fn suffix(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Session => ".session",
-        Kind::Lock | Kind::RwLock | Kind::Semaphore | Kind::Latch | Kind::Once => ".lock",
-    }
+    if key.as_ref().ends_with(TICKET_SUFFIX) { Kind::Ticket } else { Kind::Lock }
 }
 
 /// The name for which [`key_of`] returns `key`, or `None` if there is no such name.
-pub fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
+pub fn record_name(prefix: &Path, key: &Path) -> Option<String> {
     let below_prefix: Path = key.prefix_match(prefix)?.collect();
     let file = percent_decode_str(below_prefix.as_ref()).decode_utf8_lossy();
-    let name = file.strip_suffix(suffix(kind))?.to_owned();
+    let name = file.strip_suffix(RECORD_SUFFIX)?.to_owned();
 
     // Another program's object may decode to an invalid name, or to the name of a lock that has
     // another key: `%61.lock` is not the record of `a`.
-    let leads_back = key_of(kind, prefix, &name).is_ok_and(|own_key| own_key == *key);
+    let leads_back = key_of(Kind::Lock, prefix, &name).is_ok_and(|own_key| own_key == *key);
     leads_back.then_some(name)
 }
 
 /// Whether the library may keep a record or one of its own objects at `key`, so that a user's
 /// object must not be written there.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
-    if record_name(Kind::Lock, prefix, key).is_some() {
+    if record_name(prefix, key).is_some() {
         return true;
     }
     let first_part = key.prefix_match(prefix).and_then(|mut parts| parts.next());
@@ -322,9 +278,8 @@ fn name_fault(name: &str) -> Option<String> {
         // In a directory, the folder `a.lock` of the name `a.lock/b` would take the place of the
         // file that is the record of `a`.
         let is_folder = segments.peek().is_some();
-        let suffix = suffix(Kind::Lock);
-        if is_folder && segment.ends_with(suffix) {
-            return Some(format!("the part {segment:?} before a '/' ends in {suffix:?}"));
+        if is_folder && segment.ends_with(RECORD_SUFFIX) {
+            return Some(format!("the part {segment:?} before a '/' ends in {RECORD_SUFFIX:?}"));
         }
     }
     None
@@ -451,7 +406,7 @@ mod tests {
             "q?*[]{}|<>^`\"",
         ];
         for name in names {
-            assert_eq!(record_name(Kind::Lock, &prefix, &lock_key(name)).as_deref(), Some(name));
+            assert_eq!(record_name(&prefix, &lock_key(name)).as_deref(), Some(name));
         }
         assert_eq!(key_of(Kind::Lock, &Path::default(), "x").unwrap().as_ref(), "x.lock");
     }
@@ -496,12 +451,12 @@ mod tests {
         let prefix = Path::parse("a%20b/50%25").unwrap();
         let key = key_of(Kind::Lock, &prefix, "x").unwrap();
         assert_eq!(key.as_ref(), "a%20b/50%25/x.lock");
-        assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some("x"));
+        assert_eq!(record_name(&prefix, &key).as_deref(), Some("x"));
     }
 
     #[test]
     fn key_that_only_decodes_to_a_name_is_no_lock() {
-        let name = |key| record_name(Kind::Lock, &Path::default(), &Path::parse(key).unwrap());
+        let name = |key| record_name(&Path::default(), &Path::parse(key).unwrap());
         assert!(name("a.lock").is_some());
         assert_eq!(name("%61.lock"), None);
     }
@@ -510,7 +465,7 @@ mod tests {
     fn other_keys_have_no_lock_name() {
         let prefix = Path::from("p");
         for key in ["p/a.txt", "p/.leaselock/probe.lock", "q/a.lock", "p/.lock", "p"] {
-            assert_eq!(record_name(Kind::Lock, &prefix, &Path::from(key)), None, "{key}");
+            assert_eq!(record_name(&prefix, &Path::from(key)), None, "{key}");
         }
     }
 }

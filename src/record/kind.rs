@@ -21,13 +21,11 @@ pub enum Kind {
     RwLock,
     /// A number of permits that several holders share.
     Semaphore,
-    /// A latch, which opens when enough members have arrived and then stays open.
-    Latch,
     /// Work that runs once, and its result. It can also be held as a plain lock, which keeps the
     /// work from running.
     Once,
-    /// A session: one lease for everything that a process holds under it.
-    Session,
+    /// A waiter's place in the queue of a lock. The library makes these by itself.
+    Ticket,
 }
 
 impl Kind {
@@ -37,17 +35,16 @@ impl Kind {
             Self::Lock => "lock",
             Self::RwLock => "rwlock",
             Self::Semaphore => "semaphore",
-            Self::Latch => "latch",
             Self::Once => "once",
-            Self::Session => "session",
+            Self::Ticket => "ticket",
         }
     }
 
     /// Whether the same name leads to the same object on the store for both kinds.
     ///
-    /// Only a [`Session`](Self::Session) has names of its own.
+    /// Only a [`Ticket`](Self::Ticket) has names of its own.
     pub(crate) fn shares_keys_with(self, other: Self) -> bool {
-        (self == Self::Session) == (other == Self::Session)
+        (self == Self::Ticket) == (other == Self::Ticket)
     }
 
     /// Whether a caller that asks for the kind `wanted` may hold a record of this kind. A lock and a
@@ -57,9 +54,9 @@ impl Kind {
         self == wanted || (is_job(self) && is_job(wanted))
     }
 
-    /// Whether a record of this kind can have a queue. Nobody competes for a latch or a session.
+    /// Whether a record of this kind can have a queue. Nobody competes for a ticket.
     pub(crate) const fn has_queue(self) -> bool {
-        !matches!(self, Self::Latch | Self::Session)
+        !matches!(self, Self::Ticket)
     }
 
     /// Whether a holder of this kind can have this mode and this number of permits.
@@ -77,8 +74,8 @@ impl Kind {
     /// before it knows which of them it has found.
     pub(crate) const fn max_bytes(self) -> usize {
         match self {
-            Self::Session => 64 * 1024,
-            Self::Lock | Self::RwLock | Self::Semaphore | Self::Latch | Self::Once => 1024 * 1024,
+            Self::Ticket => 64 * 1024,
+            Self::Lock | Self::RwLock | Self::Semaphore | Self::Once => 1024 * 1024,
         }
     }
 
@@ -88,9 +85,8 @@ impl Kind {
             Self::Lock => "a lock",
             Self::RwLock => "a lock for readers and writers",
             Self::Semaphore => "a semaphore",
-            Self::Latch => "a latch",
             Self::Once => "work that is run once",
-            Self::Session => "a session",
+            Self::Ticket => "a ticket",
         }
     }
 
@@ -136,7 +132,7 @@ impl Kind {
 }
 
 /// Whether a holder has a lock to itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// There is no other holder. This is the mode of a lock's holder and of a writer.
@@ -166,9 +162,9 @@ mod tests {
     }
 
     #[test]
-    fn semaphore_can_be_found_at_a_locks_key_but_a_session_cannot() {
+    fn semaphore_can_be_found_at_a_locks_key_but_a_ticket_cannot() {
         assert_eq!(found_at_a_locks_key("semaphore"), Ok(Kind::Semaphore));
-        assert!(!found_at_a_locks_key("session").unwrap_err().may_be_newer);
+        assert!(!found_at_a_locks_key("ticket").unwrap_err().may_be_newer);
     }
 
     #[test]

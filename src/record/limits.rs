@@ -16,11 +16,7 @@ pub const MAX_HOLDERS: usize = 1024;
 pub(super) const MAX_TICKET_NAME: usize = 230;
 /// The largest number of permits of a semaphore.
 pub const MAX_PERMITS: u32 = 65_536;
-/// The largest number of members of a latch.
-pub const MAX_MEMBERS: u32 = 1024;
 
-/// The longest name of a latch's member, in bytes.
-pub const MAX_MEMBER: usize = 128;
 /// The longest free text in bytes, such as the reason of a break or its author.
 pub(crate) const MAX_TEXT: usize = 1024;
 /// The largest result of work that runs once, in bytes of compact JSON.

@@ -1,6 +1,6 @@
 //! The format of what we keep on the store.
 //!
-//! Each lock, semaphore, latch, session or piece of work that runs once is one small JSON object,
+//! Each lock, semaphore, ticket or piece of work that runs once is one small JSON object,
 //! its *record*. This folder defines that object ([`Record`]) and its parts, decodes and encodes
 //! them, and maps names to the keys under which records are stored. No other folder knows the JSON.
 //! Which changes of a record are allowed is decided in `protocol`, and `storage` sends them.
@@ -15,7 +15,6 @@
 //!
 //! `docs/internals/protocol.md` specifies the format for other implementations.
 
-mod arrival;
 mod document;
 mod error;
 pub(crate) mod escape;
@@ -28,7 +27,6 @@ mod json;
 pub mod key;
 mod kind;
 mod limits;
-mod notice;
 mod once_result;
 mod owner;
 mod payload;
@@ -39,22 +37,19 @@ pub(crate) mod salvage;
 mod tests;
 mod ticket;
 
-pub use crate::record::arrival::{Arrival, arrival_name, member_of_arrival};
 pub use crate::record::document::Record;
 pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
 pub use crate::record::history::{EndReason, Explanation, PastHolder, SharedHistoryEntry};
 pub(crate) use crate::record::history::{counts_for, cut_to_fit, hold_times, is_forgotten};
-pub use crate::record::holder::{HolderEntry, SessionAddress};
+pub use crate::record::holder::HolderEntry;
 pub(crate) use crate::record::json::{is_zero, ms, rfc3339_or_null};
 pub use crate::record::kind::{Kind, Mode};
+pub use crate::record::limits::MAX_PERMITS;
 pub(crate) use crate::record::limits::{
     MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,
 };
-pub use crate::record::limits::{MAX_MEMBERS, MAX_PERMITS};
-pub use crate::record::notice::HeldLock;
-pub(crate) use crate::record::notice::Notice;
 pub use crate::record::once_result::{OnceResult, StoredResult};
 pub use crate::record::payload::Payload;
 pub use crate::record::pending_break::PendingBreak;
@@ -68,6 +63,6 @@ pub use crate::record::ticket::Ticket;
 #[cfg(any(test, feature = "__internals"))]
 pub use crate::record::limits::MAX_HOLDERS;
 #[cfg(feature = "__internals")]
-pub use crate::record::{history::HistoryEntry, limits::MAX_MEMBER, owner::OwnerEntry};
+pub use crate::record::{history::HistoryEntry, owner::OwnerEntry};
 #[cfg(feature = "__internals")]
-pub use crate::types::holder::{Identity, Nonce};
+pub use crate::types::holder::Nonce;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::record::document::Record;
 use crate::record::escape::sha256_hex;
 use crate::record::fingerprint;
-use crate::record::key::{key_of, kind_of, record_name, session_key, ticket_folder};
+use crate::record::key::{key_of, kind_of, record_name, ticket_folder, ticket_key};
 use crate::record::kind::{Kind, Mode};
 use crate::record::ticket::Ticket;
 use crate::types::error::ErrorKind;
@@ -40,7 +40,7 @@ fn names_have_the_keys_of_the_vectors() {
         match key_of(Kind::Lock, &prefix, name) {
             Ok(key) => {
                 assert_eq!(vector["key"], key.as_ref(), "{vector}");
-                assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some(name));
+                assert_eq!(record_name(&prefix, &key).as_deref(), Some(name));
                 assert_eq!(vector["queue"], format!("{}/", ticket_folder(&prefix, &key)));
             }
             Err(error) => {
@@ -80,8 +80,8 @@ fn meaning(key: &Path, body: &str) -> Value {
     };
 
     let mut held = json!({ "meaning": "held", "expires": entry.own_ttl().is_some() });
-    if let Some(session) = entry.session_address() {
-        held["session"] = session_key(&Path::default(), key, &session).as_ref().into();
+    if let Some(ticket) = &entry.ticket {
+        held["ticket"] = ticket_key(&Path::default(), key, ticket).as_ref().into();
     }
     held
 }
@@ -113,7 +113,10 @@ fn tickets_have_the_names_of_the_vectors() {
         assert_eq!(ticket.owner(), owner);
 
         let token = FencingToken::ZERO.plus(number(&vector["token"]).unwrap());
-        assert_eq!(vector["entry_id"], ticket.to_entry(token, ticket.since).id.to_string());
+        assert_eq!(
+            vector["entry_id"],
+            HolderEntry::admitted(&ticket, token, ticket.since).id.to_string()
+        );
     }
 }
 

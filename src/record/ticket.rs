@@ -8,7 +8,7 @@
 //! 1795227959644002=0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21=30000=x1=4711=worker-7=nightly-etl
 //! ```
 //!
-//! The *body* of the object is a session: a lease that the waiter renews. That is how others tell
+//! The *body* of the object is a record with one lease, which the waiter renews. That is how others tell
 //! whether the waiter is still alive, and it keeps the waiter's entry alive after its admission.
 //!
 //! A *priority ticket* has the access `x0`. Its owner does not wait for the lock, but for a pause in
@@ -17,12 +17,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::record::holder::{HolderEntry, SessionAddress};
+use serde::{Serialize, Serializer};
+
+use crate::record::error::unexpected;
+use crate::record::fields::{Decoded, Fields};
 use crate::record::kind::Mode;
 use crate::record::limits::{MAX_PERMITS, MAX_TICKET_NAME, MAX_TTL, MIN_TTL};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
-use crate::types::token::FencingToken;
 
 /// Separates the parts of a name. Host names have dots and hyphens, but never this character.
 const SEPARATOR: char = '=';
@@ -30,13 +32,13 @@ const SEPARATOR: char = '=';
 const PARTS_BEFORE_OWNER: usize = 4;
 
 /// What the name of a ticket says.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket {
     /// When the waiter began to wait. This decides the order of the queue.
     pub since: WallTime,
-    /// The id of the ticket, and of the session that is its body.
+    /// The id of the ticket.
     pub id: HolderId,
-    /// The TTL of an entry that is made from it. Its session has at most this TTL, and begins with
+    /// The TTL of an entry that is made from it. The ticket itself has at most this TTL, and begins with
     /// the [`waiting_ttl`](Self::waiting_ttl).
     pub ttl: Duration,
     /// The mode that the waiter asks for.
@@ -53,7 +55,7 @@ impl Ticket {
     /// expires, which must not take hours just because it has asked for a long lease.
     pub const MAX_WAITING_TTL: Duration = Duration::from_secs(60);
 
-    /// The TTL of its session, until its owner extends that in order to hold the lock under it.
+    /// Its own TTL, until its owner extends that in order to hold the lock under it.
     pub fn waiting_ttl(&self) -> Duration {
         self.ttl.min(Self::MAX_WAITING_TTL)
     }
@@ -98,6 +100,11 @@ impl Ticket {
         Self::new(since, id, ttl, Mode::Exclusive, 0, &Owner::default())
     }
 
+    /// A ticket like this one, but with another `id`.
+    pub(crate) fn with_id(&self, id: HolderId) -> Self {
+        Self::new(self.since, id, self.ttl, self.mode, self.permits, &self.owner())
+    }
+
     /// Whether it only asks others to leave the record alone for a moment.
     pub fn has_priority(&self) -> bool {
         self.permits == 0
@@ -130,15 +137,9 @@ impl Ticket {
         Some(Self { since, id, ttl, mode, permits, name: name.into() })
     }
 
-    /// The name of the ticket's object, without the suffix that all sessions have.
-    #[cfg(any(test, feature = "__internals"))]
+    /// The name of the ticket's object, without the suffix that all tickets have.
     pub fn name(&self) -> &str {
         &self.name
-    }
-
-    /// Where the ticket's session is stored.
-    pub fn address(&self) -> SessionAddress {
-        SessionAddress { id: self.id, ticket: Some(Arc::clone(&self.name)) }
     }
 
     /// Its place in the queue. Of two tickets, the one with the smaller place goes first.
@@ -161,14 +162,21 @@ impl Ticket {
         Owner { label, host, pid, note: parts.next().map(unescape) }
     }
 
-    /// The entry of this waiter, if it is admitted at `now` with `token`.
-    pub(crate) fn to_entry(&self, token: FencingToken, now: WallTime) -> HolderEntry {
-        let id = self.id.at_token(token);
-        let mut entry = HolderEntry::acquired(id, token, self.ttl, now, self.owner());
-        entry.mode = self.mode;
-        entry.permits = self.permits;
-        entry.move_to_session(Some(self.address()));
-        entry
+    /// Reads the name of a ticket from the field `key`.
+    ///
+    /// With a name that is none, contenders would look for the ticket in the wrong place. They would
+    /// find nothing there, and take the lock from a holder that is alive.
+    pub(super) fn decode(fields: &mut Fields, key: &str) -> Decoded<Self> {
+        let name = fields.text(key, MAX_TICKET_NAME)?;
+        let fault = || unexpected("the name of a ticket", format!("{name:?}"));
+        Self::from_name(&name).ok_or_else(|| fields.error(key, fault()))
+    }
+}
+
+/// A record refers to a ticket by its name.
+impl Serialize for Ticket {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.name)
     }
 }
 

@@ -5,11 +5,11 @@
 //!
 //! One record can have several names. The lock `a/x` below the prefix `p` is the lock `x` below the
 //! prefix `p/a`, and in a directory, a link can make `current/x` the same as `v2/x`. But a process
-//! keeps its sessions below its own prefix, and its tickets under its own name for the lock. A
-//! contender that has come another way would look for the holder's session in the wrong folder,
+//! keeps its tickets below its own prefix, and under its own name for the lock. A
+//! contender that has come another way would look for the holder's ticket in the wrong folder,
 //! conclude from its absence that it has ended, and acquire the lock beside the holder. So a record
-//! that names sessions also says how its writer has reached it, and other readers refuse it (hazard
-//! H56). So does a closed latch, whose arrival objects are below the prefix too.
+//! that names tickets also says how its writer has reached it, and other readers refuse it (hazard
+//! H56).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::storage::transport::error::RequestError;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
-/// Decodes the record at `key`. The inner error says that the body is corrupt, or names sessions
+/// Decodes the record at `key`. The inner error says that the body is corrupt, or names tickets
 /// that we would not find.
 ///
 /// # Errors
@@ -41,8 +41,8 @@ pub(super) async fn decode(
         Err(error) => return Ok(Err(error)),
     };
 
-    // A record without the field names no sessions, and means the same in any place. We take the
-    // field out, so that it does not outlive the sessions for which it was written.
+    // A record without the field names no tickets, and means the same in any place. We take the
+    // field out, so that it does not outlive the tickets for which it was written.
     if let Some(writers_place) = record.place.take() {
         let our_place = Box::pin(place(transport, key, timeout)).await?;
         if *writers_place != our_place {
@@ -110,7 +110,7 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
 
 /// How this process reaches the record at `key`: the part of the key below its prefix, and where
 /// that leads if a link is on the way. Two processes with the same place have the same prefix and
-/// the same name for the lock, and so find each other's sessions and tickets.
+/// the same name for the lock, and so find each other's tickets.
 ///
 /// The name alone would not do. With a link from `v2` to `inner/v2`, the name `v2/x` means one
 /// record in a directory and in its subdirectory `inner`, although these are two stores.

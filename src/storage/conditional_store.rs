@@ -41,7 +41,6 @@ pub struct StoredObject {
 /// A store of your own: OpenDAL, another version of `object_store`, a key-value store.
 ///
 /// [`into_object_store`](Self::into_object_store) makes it a store for
-/// [`LeaseStore`](crate::lease_store::LeaseStore) and for
 /// [`Store::from_object_store`](crate::Store::from_object_store).
 ///
 /// Keys have no leading slash. An error means that the outcome is unknown: the library reads the

@@ -62,7 +62,7 @@ impl RecordStore {
         let max_bytes = key::kind_of(key).max_bytes();
         let object = match self.transport.get(key, None, max_bytes, timeout).await {
             Ok(object) => object,
-            // An absent session frees the records under it, so a proxy's 404 must not pass (hazard
+            // An absent ticket frees the records under it, so a proxy's 404 must not pass (hazard
             // H30).
             Err(RequestError::NotFound { is_suspect: true, .. }) => {
                 return Err(RequestError::not_from_the_store().into_error(key));
@@ -114,22 +114,18 @@ impl RecordStore {
         self.with_retries(|timeout| self.transport.delete(key, timeout)).await
     }
 
-    /// Removes the empty folders that a directory keeps of arrival objects, and those of queues
-    /// that have not been used for `age`. They do no harm, so a failure is only logged, and a later
+    /// Removes the empty folders that a directory keeps of queues that have not been used for `age`.
+    /// They do no harm, so a failure is only logged, and a later
     /// call continues where this one has run out of time.
     pub(crate) async fn remove_empty_folders(&self, age: Duration) {
         let Backend::Directory(directory) = self.transport.backend() else { return };
         // A queue is used again, and a share may not notice at once that its folder has gone.
         let idle_since = self.clock.now().wall.minus(age).into();
 
-        for (folder, unchanged_since) in [
-            (key::arrivals_root(&self.prefix), None),
-            (key::queues_root(&self.prefix), Some(idle_since)),
-        ] {
-            let removal = directory.remove_empty_folders(&folder, unchanged_since);
-            let result = clock::timeout(&*self.clock, REQUEST_TIMEOUT, removal).await;
-            tracing::debug!(%folder, ?result, "removed empty folders");
-        }
+        let folder = key::queues_root(&self.prefix);
+        let removal = directory.remove_empty_folders(&folder, Some(idle_since));
+        let result = clock::timeout(&*self.clock, REQUEST_TIMEOUT, removal).await;
+        tracing::debug!(%folder, ?result, "removed empty folders");
     }
 
     /// The limits for the attempts of one request that begins now.

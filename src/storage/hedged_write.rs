@@ -7,8 +7,8 @@
 //!
 //! | object | is deleted | so a slow write gets |
 //! | --- | --- | --- |
-//! | the record of a lock, a latch or a `once` | an hour after its last write at the earliest | a copy |
-//! | a session or a ticket | as soon as its owner is done | only a read, in case the answer is what is slow |
+//! | the record of a lock or a `once` | an hour after its last write at the earliest | a copy |
+//! | a ticket | as soon as its owner is done | only a read, in case the answer is what is slow |
 //! | a scratch object | at once, and a check has to see each attempt | nothing |
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ impl RecordStore {
                     Hedge::Copy => self.send_copy(write, nonce, policy).await,
                     Hedge::Read => {
                         // A conflict would end the wait while the write is still on its way. Its
-                        // sender could then delete the session, and the write arrive after that.
+                        // sender could then delete the ticket, and the write arrive after that.
                         let outcome = self.look_up(write, nonce, policy.request).await;
                         outcome.filter(|outcome| matches!(outcome, WriteOutcome::Applied(_)))
                     }
@@ -84,7 +84,7 @@ impl RecordStore {
         if self.transport.pacer().earliest_write(write.key, self.transport.now()).is_some() {
             return None;
         }
-        if key::kind_of(write.key) == Kind::Session {
+        if key::kind_of(write.key) == Kind::Ticket {
             return Some(Hedge::Read);
         }
         // Only its condition keeps a late copy from overwriting later versions (hazard H52).
@@ -154,7 +154,7 @@ mod tests {
     fn only_records_that_stay_get_a_copy() {
         let store = store(true);
         assert_eq!(hedge(&store, "x.lock"), Some(Hedge::Copy));
-        assert_eq!(hedge(&store, ".leaselock/sessions/1.session"), Some(Hedge::Read));
+        assert_eq!(hedge(&store, ".leaselock/queue/x.lock/1.ticket"), Some(Hedge::Read));
         assert_eq!(hedge(&store, ".leaselock/check-1/x.lock"), None);
     }
 

@@ -5,7 +5,6 @@
 //!
 //! - A quorum compares only addresses. It would rather refuse two tenants of one server, which the
 //!   user notices at once, than give one bucket two votes.
-//! - Wake-up pipes are named by the address too. A wake-up for another tenant costs one read.
 //! - The detection of work that waits for itself compares the whole identity, or it would refuse
 //!   valid work for another tenant.
 //!
@@ -43,11 +42,8 @@ impl StoreIdentity {
     }
 }
 
-/// A hash that is equal in all processes of one build. It is not cryptographic.
+/// A hash that is the same at each call. It is not cryptographic.
 fn digest(value: impl Hash) -> u64 {
-    // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree. Another
-    // release of Rust may hash differently. Its processes then miss our wake-ups, which
-    // costs only time.
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

@@ -22,12 +22,11 @@
 //!
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them, and
 //! [`hedged_write`] races a slow one against a copy.
-//! [`objects`], [`arrivals`] and [`notices`] use the same parts for the other objects that we write, and
+//! [`objects`] uses the same parts for the user's own objects, and
 //! [`tickets`] lists the queue of a lock. [`records`] lists the records.
 //! [`deletion`] has the requests of pruning, and [`check`] the checks of the store.
 //! [`open`] makes a `RecordStore` from a URL.
 
-mod arrivals;
 mod backend;
 pub(crate) mod check;
 mod clock;
@@ -42,7 +41,6 @@ pub mod credentials;
 pub(crate) mod deletion;
 mod hedged_write;
 mod identity;
-mod notices;
 pub(crate) mod objects;
 pub(crate) mod open;
 mod options;
@@ -62,7 +60,6 @@ mod transport;
 mod urls;
 mod version;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,9 +70,7 @@ use object_store::ObjectMeta;
 use object_store::path::Path;
 use tokio::sync::OnceCell;
 
-use crate::record::{
-    Kind, Mode, Notice, Record, RecordError, SalvagedFields, SessionAddress, Ticket, key,
-};
+use crate::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket, key};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::rng::Randomness;
@@ -321,7 +316,7 @@ impl RecordStore {
         outcome.await
     }
 
-    /// Tries to delete a notice, or the record of a session that has ended, and ignores failures.
+    /// Tries to delete the record of a ticket that has ended, and ignores failures.
     ///
     /// Such a record means the same as none, so it does no harm if it stays. The record of a lock
     /// must never be deleted in this way, because a holder may have entered it meanwhile.
@@ -400,26 +395,26 @@ impl RecordStore {
         self.transport.hedged_listing(|| tickets::list(&self.transport, lock, from, timeout)).await
     }
 
-    // The sessions and tickets of other processes.
+    // The tickets of other processes.
 
-    /// Deletes the record of another owner's session or ticket, which a write must have ended.
+    /// Deletes the record of another owner's ticket, which a write must have ended.
     /// `version` is any version that this record has had.
     ///
-    /// No session's name is used twice, so the deletion needs no condition. But the owner may only
+    /// No ticket's name is used twice, so the deletion needs no condition. But the owner may only
     /// be paused, and send a late renewal. Where that would create the record again, we leave it,
     /// so that the renewal finds it ended (hazard H66).
     ///
     /// # Errors
     /// The record may still exist, which does no harm.
-    pub(crate) async fn delete_ended_session(
+    pub(crate) async fn delete_ended_ticket(
         &self,
         key: &Path,
         version: &Version,
         timeout: Duration,
     ) -> Result<()> {
-        debug_assert_eq!(key::kind_of(key), Kind::Session, "a lock needs a conditional deletion");
+        debug_assert_eq!(key::kind_of(key), Kind::Ticket, "a lock needs a conditional deletion");
         if may_be_renewed_late(key) {
-            let test = || self.does_update_create_session(key, version, timeout);
+            let test = || self.does_update_create_ticket(key, version, timeout);
             if *self.updates_create.get_or_try_init(test).await? {
                 return Ok(());
             }
@@ -427,23 +422,24 @@ impl RecordStore {
         self.transport.delete(key, timeout).await
     }
 
-    /// Whether we know already that [`delete_ended_session`](Self::delete_ended_session) would
+    /// Whether we know already that [`delete_ended_ticket`](Self::delete_ended_ticket) would
     /// leave the record at `key`.
-    pub(crate) fn keeps_ended_session(&self, key: &Path) -> bool {
+    pub(crate) fn keeps_ended_ticket(&self, key: &Path) -> bool {
         may_be_renewed_late(key) && self.updates_create.get() == Some(&true)
     }
 
-    /// Asks [`does_update_create`](Self::does_update_create) about a session that nobody uses, beside
+    /// Asks [`does_update_create`](Self::does_update_create) about a ticket that nobody uses, beside
     /// the one at `model`. Whoever deletes that one has the rights for it, but perhaps not for
     /// scratch objects.
-    async fn does_update_create_session(
+    async fn does_update_create_ticket(
         &self,
         model: &Path,
         version: &Version,
         timeout: Duration,
     ) -> Result<bool> {
-        let unused = SessionAddress { id: HolderId::from_random(self.rng.bits()), ticket: None };
-        let key = key::session_key(&self.prefix, model, &unused);
+        let id = HolderId::from_random(self.rng.bits());
+        // If we cannot ask, the cautious answer keeps the ended ticket.
+        let Some(key) = key::ticket_key_with_id(model, id) else { return Ok(true) };
         let until = self.clock.now().boot.plus(timeout);
         let policy = RetryPolicy {
             request: timeout,
@@ -501,56 +497,6 @@ impl RecordStore {
         let mut record = Record::free(key::kind_of(key), 1, FencingToken::ZERO);
         record.nonce = Nonce::from_random(self.rng.bits());
         record
-    }
-
-    // Arrival objects, by which members arrive at a latch. `folder` is the nonce of its closed record.
-
-    /// Makes sure that `member` has its object. After an error, the object may yet appear.
-    pub(crate) async fn create_arrival(
-        &self,
-        folder: Nonce,
-        member: &str,
-        timeout: Duration,
-    ) -> Result<()> {
-        arrivals::create(&self.transport, folder, member, timeout).await
-    }
-
-    /// Lists the members that have objects, with their times. The listing may miss some.
-    pub(crate) async fn list_arrivals(&self, folder: Nonce) -> Result<BTreeMap<String, WallTime>> {
-        arrivals::list(&self.transport, folder).await
-    }
-
-    /// Tries to delete the objects of `members`, and ignores failures. The latch must be open.
-    pub(crate) async fn delete_arrivals(&self, folder: Nonce, members: Vec<String>) {
-        arrivals::delete(&self.transport, folder, members).await;
-    }
-
-    // Notices, by which waiters inform operators.
-
-    /// Creates the notice at `key`, or replaces its `previous` version. See [`notices::write`].
-    pub(crate) async fn write_notice(
-        &self,
-        key: &Path,
-        previous: Option<Version>,
-        notice: &Notice,
-        timeout: Duration,
-    ) -> Result<Version> {
-        notices::write(&self.transport, key, previous, notice, timeout).await
-    }
-
-    /// Reads the notices that their waiters have rewritten in time.
-    pub(crate) async fn live_notices(&self, timeout: Duration) -> Result<Vec<Notice>> {
-        // We ask first, so that slow reads do not make the notices look older than they are.
-        let before = self.time_for_readers(timeout).await;
-
-        let mut live = Vec::new();
-        for fetched in notices::read_all(&self.transport, timeout).await? {
-            let written = fetched.last_modified.unwrap_or(fetched.notice.written_at);
-            if fetched.now.unwrap_or(before).since(written) <= fetched.notice.ttl() {
-                live.push(fetched.notice);
-            }
-        }
-        Ok(live)
     }
 
     // The check of whether the store honours conditional writes. `Capabilities` has the details.
@@ -718,15 +664,9 @@ impl RecordStore {
     pub(crate) fn backoff(&self) -> Backoff {
         self.transport.backoff()
     }
-
-    /// Sleeps between two requests. It returns at once for a store that was opened for use without
-    /// a runtime, whose clock only tells the time, because that sleep would never end.
-    pub(crate) async fn pause_until(&self, resume: BootTime) {
-        self.transport.pause_until(resume).await;
-    }
 }
 
-/// Whether the owner of the session at `key` may try to continue it after its deadline. The ticket
+/// Whether the owner of the ticket at `key` may try to continue it after its deadline. The ticket
 /// of an exclusive waiter is never continued, because its holder gets a lease of its own.
 fn may_be_renewed_late(key: &Path) -> bool {
     key::ticket_at(key).is_none_or(|ticket| ticket.mode == Mode::Shared)

@@ -13,8 +13,6 @@ use url::Url;
 
 use crate::platform;
 use crate::record::key;
-use crate::runtime::clock::Clock;
-use crate::runtime::rng::Randomness;
 use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
@@ -23,7 +21,7 @@ use crate::storage::conditional_delete::{Deleter, MemoryStore};
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;
 pub(crate) use crate::storage::options::OpenOptions;
-use crate::storage::transport::{Timers, Transport};
+use crate::storage::transport::Transport;
 pub(crate) use crate::storage::urls::redacted;
 use crate::storage::urls::{
     azure_domain, before_query, invalid_url, option_name, options_in, prefix_in, remove_secrets,
@@ -142,23 +140,6 @@ pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStor
     assemble(OpenedStore::custom(objects, Path::default()), options)
 }
 
-/// A store whose `clock` tells the time but cannot sleep, for the leases of `lease_store`, which
-/// need no runtime. We apply no timeouts to its requests.
-///
-/// The check of conditional writes needs timers, so the caller has to vouch for them. Whether the
-/// store keeps metadata is still checked before the first fenced write, because an object's fencing
-/// token is kept there.
-pub(crate) fn without_timers(
-    objects: Arc<dyn ObjectStore>,
-    prefix: Path,
-    clock: Arc<dyn Clock>,
-    rng: Arc<dyn Randomness>,
-) -> RecordStore {
-    let transport =
-        Transport::new(OpenedStore::custom(objects, prefix), clock, rng, Timers::NeverFire);
-    RecordStore::new(transport, Capabilities::trusted_except_for_metadata(), None)
-}
-
 /// Makes the [`RecordStore`], and decides whether it has to pass the check of conditional writes.
 fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     if let Some(delete) = options.conditional_delete {
@@ -186,7 +167,7 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
         _ => identity
             .map(|it| it.with_credentials(options.credentials.as_ref().map(Callback::identity))),
     };
-    let transport = Transport::new(opened, options.clock, options.rng, Timers::Fire);
+    let transport = Transport::new(opened, options.clock, options.rng);
     RecordStore::new(transport.with_hedging(options.hedges), capabilities, identity)
 }
 

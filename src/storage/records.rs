@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
 
-use crate::record::{Kind, key};
+use crate::record::key;
 use crate::storage::transport::Transport;
 use crate::storage::version::last_modified;
 use crate::types::error::Result;
@@ -28,7 +28,7 @@ impl ListedRecord {
 }
 
 /// The records of locks and of work that runs once whose names start with `prefix`, in any order.
-/// Other objects are skipped, such as the user's own and the library's sessions. An error is the
+/// Other objects are skipped, such as the user's own and the library's tickets. An error is the
 /// last item.
 pub(super) fn list(
     transport: &Transport,
@@ -46,7 +46,7 @@ pub(super) fn list(
 
     let prefix = prefix.to_owned();
     let records = objects.try_filter_map(move |object| {
-        let record = match key::record_name(Kind::Lock, &root, &object.location) {
+        let record = match key::record_name(&root, &object.location) {
             Some(name) if name.starts_with(&prefix) => Some(ListedRecord { name, object }),
             _ => None,
         };

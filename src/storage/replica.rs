@@ -11,7 +11,7 @@ use futures::{StreamExt, future};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
-use crate::record::{Kind, key};
+use crate::record::key;
 use crate::storage::backend::Backend;
 use crate::storage::check::cache::ALERT_TARGET;
 use crate::storage::check::diagnosis::Steps;
@@ -51,9 +51,8 @@ impl ReplicaWatch {
             return;
         }
         let began = transport.now();
-        let is_record = |listed: &ObjectMeta| {
-            key::record_name(Kind::Lock, transport.prefix(), &listed.location).is_some()
-        };
+        let is_record =
+            |listed: &ObjectMeta| key::record_name(transport.prefix(), &listed.location).is_some();
         let listing = transport.list(transport.prefix()).take(MAX_LISTED);
         let records = listing.filter_map(|listed| future::ready(listed.ok().filter(is_record)));
         let records: Vec<ObjectMeta> = records.take(MAX_READ).collect().await;

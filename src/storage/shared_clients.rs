@@ -4,7 +4,7 @@
 //! Task queues and batch frameworks open a store for each task, or unpickle one. With a client of
 //! its own, each task would fetch credentials from a service that throttles, and make new
 //! connections. So we keep the clients of the buckets that were opened last, also when no store
-//! uses them at the moment. Everything above the client, such as locks, sessions and a shutdown,
+//! uses them at the moment. Everything above the client, such as locks and a shutdown,
 //! still belongs to one store.
 //!
 //! A store must never act with the credentials of a different one. Two stores therefore count as

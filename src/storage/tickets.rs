@@ -1,6 +1,6 @@
 //! Lists the tickets in the queue of a lock.
 //!
-//! A ticket is a session, so it is created, renewed and ended like any record. Only its name is
+//! A ticket is created, renewed and ended like any record. Only its name is
 //! special: that says who waits, so one listing shows the whole queue. A listing may be out of date
 //! in any way, and callers expect that (hazard H33).
 
@@ -22,7 +22,7 @@ use crate::types::time::WallTime;
 
 /// The size of a closed ticket in bytes. One with a holder is several times as large.
 static CLOSED_SIZE: LazyLock<Option<u64>> =
-    LazyLock::new(|| Some(Record::closed_session().encode().ok()?.len() as u64));
+    LazyLock::new(|| Some(Record::closed_ticket().encode().ok()?.len() as u64));
 
 /// The tickets of the lock whose record is at `lock`, in any order, each with the store's time of
 /// its last write if the listing has that. Other objects and closed tickets are skipped, and

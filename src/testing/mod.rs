@@ -45,7 +45,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::admin::break_lease::Break;
-use crate::driver::client::{Client, Features};
+use crate::driver::client::Client;
 use crate::lease::guard::{GuardCommand, LeaseOp, LockGuard};
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;
@@ -115,7 +115,8 @@ impl FakeStore {
             let records = open::in_memory(connection.into_object_store(), options);
             let url = "memory:///".to_owned();
             let variables = Variables::default();
-            let client = Client::new(records, url, tasks.clone(), Features::default(), &variables);
+            let allows_late_renewals = false;
+            let client = Client::new(records, url, tasks.clone(), allows_late_renewals, &variables);
             Store::with_client(client)
         };
         let connection = Connection::new(clock.clone());

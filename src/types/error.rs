@@ -46,8 +46,7 @@ pub enum ErrorKind {
     /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
     /// Nothing was changed.
     WrongKind,
-    /// A semaphore has another limit than the caller expects, or a latch or barrier waits for
-    /// another number of members. Nothing was changed.
+    /// A semaphore has another limit than the caller expects. Nothing was changed.
     LimitMismatch {
         /// The number in the record.
         stored: u32,
@@ -55,7 +54,7 @@ pub enum ErrorKind {
     /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
-    /// [`Once`](crate::once::Once) or it is too early for its next attempt, or members of a [`Latch`](crate::latch::Latch) are missing. Only calls that
+    /// [`Once`](crate::once::Once), or it is too early for its next attempt. Only calls that
     /// do not wait, or wait for a limited time or for a period of a schedule, fail in this way.
     /// [`Error::holder`] says who was in the way.
     Busy,

@@ -2,8 +2,6 @@
 //!
 //! - A [`HolderId`] names one acquisition. It alone decides whether an entry is ours.
 //! - An [`Owner`] describes the holder to people.
-//! - An [`Identity`] is an optional name that outlives a process, so that a restarted process can
-//!   recognise the entry of its predecessor.
 //! - A [`Nonce`] names one write.
 
 use std::fmt;
@@ -176,32 +174,6 @@ impl fmt::Display for Owner {
     }
 }
 
-/// A name under which a program runs one process at a time, and the process that has it now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-pub struct Identity {
-    /// The name, at most 128 bytes.
-    pub name: String,
-    /// A random id that the process has drawn once. Unlike a pid, it differs after every restart.
-    pub process: HolderId,
-}
-
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-impl Identity {
-    /// The longest name in bytes.
-    pub const MAX_NAME: usize = 128;
-
-    /// Whether `other` is an earlier process of the same name, whose lease we may take over at
-    /// once.
-    ///
-    /// The user promises that only one process has the name at a time, so another process with our
-    /// name must be dead. An entry of our own process belongs to another task, which is alive.
-    pub fn replaces(&self, other: &Self) -> bool {
-        self.name == other.name && self.process != other.process
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,18 +186,6 @@ mod tests {
         let nonce = Nonce::from_random(7);
         assert_eq!(nonce.to_string().parse(), Ok(nonce));
         assert_eq!(nonce.to_string().len(), 32);
-    }
-
-    #[test]
-    fn identity_replaces_only_another_process_of_the_same_name() {
-        let identity = |name: &str, process| Identity {
-            name: name.to_owned(),
-            process: HolderId::from_random(process),
-        };
-
-        assert!(identity("db-0", 2).replaces(&identity("db-0", 1)));
-        assert!(!identity("db-0", 2).replaces(&identity("db-0", 2)));
-        assert!(!identity("db-0", 2).replaces(&identity("db-1", 1)));
     }
 
     #[test]

@@ -4,13 +4,13 @@
 //! is aimed at are its *targets*. A holder with a lease of its own finds the pending break at its
 //! next renewal, and its entry keeps others out until it has stopped (hazard H47).
 //!
-//! A holder under a session renews only the session's record, and would never see a pending break
-//! in the lock's. So we add the pending break to the session *first*, and to the lock afterwards.
+//! A holder under a ticket renews only the ticket's record, and would never see a pending break
+//! in the lock's. So we add the pending break to the ticket *first*, and to the lock afterwards.
 //! From the second write on, contenders let the entry expire by time. In the other order, a renewal
-//! of the session could still extend the holder's deadline past that expiry (hazard H48).
+//! of the ticket could still extend the holder's deadline past that expiry (hazard H48).
 //!
 //! A break that ended between the two would stop holders and keep their entries. So it retries, and
-//! a holder that is told by its session makes the second write itself if we have not.
+//! a holder that is told by its ticket makes the second write itself if we have not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,17 +19,14 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::admin::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
-use crate::driver::sessions::{delete_ended, unreadable_session};
-use crate::driver::update::RecordAccess;
-use crate::driver::{fetch_store_time, initial_token, list, tickets};
+use crate::driver::ticket_probe::unreadable_ticket;
+use crate::driver::{RecordHandle, fetch_store_time, initial_token, list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
-use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
+use crate::protocol::expiry::{Expiry, TicketStatuses, check_expiry, ticket};
 use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
-use crate::record::{
-    HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, SessionAddress, key,
-};
+use crate::record::{HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, Ticket};
 use crate::storage::{RecordStore, check_counter, is_transient};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -40,21 +37,21 @@ use crate::types::token::FencingToken;
 /// it takes some more until its priority ticket has made the others wait.
 const MAX_ROUNDS: u32 = 3 * MAX_CONFLICTS;
 
-/// How many sessions a break writes at a time. A crowd has a thousand, and each needs a connection.
-const CONCURRENT_SESSIONS: usize = 32;
+/// How many tickets a break writes at a time. A crowd has a thousand, and each needs a connection.
+const CONCURRENT_TICKETS: usize = 32;
 
 /// Whether the store's clock may prove that a lease has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StoreClock {
+pub(super) enum StoreClock {
     Trusted,
     Ignored,
 }
 
-/// One break in progress. `R` sends the requests: the driver, or a `LeaseStore`.
-pub(crate) struct Breaker<'a, R> {
+/// One break in progress.
+pub(super) struct Breaker<'a> {
     store: &'a RecordStore,
     /// The lock's record.
-    handle: R,
+    handle: &'a RecordHandle,
     name: &'a str,
     request: Break,
     store_clock: StoreClock,
@@ -66,11 +63,10 @@ pub(crate) struct Breaker<'a, R> {
 #[derive(Default)]
 struct Progress {
     targets: Vec<HolderInfo>,
-    /// Each session that has the break of a target already, with that target. An entry can pass from
-    /// its ticket to another session, which has to be told too.
+    /// Each ticket that has the break of a target already, with that target.
     told: BTreeSet<(HolderId, HolderId)>,
-    /// What has become of those sessions.
-    sessions: BTreeMap<SessionAddress, SessionFate>,
+    /// What has become of those tickets.
+    tickets: BTreeMap<Ticket, TicketFate>,
     /// How many waiters the break puts out of the queue.
     waiters: usize,
     /// Where the queue has to start for that. A break that has chosen waiters has no targets.
@@ -81,17 +77,17 @@ struct Progress {
     repaired: bool,
 }
 
-/// What a break does to a session, unless that has ended or expired.
+/// What a break does to a ticket, unless that has ended or expired.
 #[derive(Clone, Copy)]
-enum SessionChange<'a> {
-    /// Tell its owner of these breaks. Its other locks stay held.
+enum TicketChange<'a> {
+    /// Tell its owner of these breaks. Its other entries stay held.
     AddBreaks(&'a [PendingBreak]),
     End,
 }
 
-/// The state in which a break has left a session.
+/// The state in which a break has left a ticket.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SessionFate {
+enum TicketFate {
     /// Its owner may still be working, and will find the pending breaks.
     Open,
     Ended,
@@ -99,20 +95,21 @@ enum SessionFate {
     Repaired,
 }
 
-impl<'a, R: RecordAccess> Breaker<'a, R> {
-    pub(crate) fn new(
-        store: &'a RecordStore,
-        handle: R,
-        name: &'a str,
-        request: Break,
-        store_clock: StoreClock,
-    ) -> Self {
-        Self { store, handle, name, request, store_clock, may_have_written: AtomicBool::new(false) }
+impl<'a> Breaker<'a> {
+    pub(super) fn new(handle: &'a RecordHandle, request: Break, store_clock: StoreClock) -> Self {
+        Self {
+            store: handle.store(),
+            handle,
+            name: handle.name(),
+            request,
+            store_clock,
+            may_have_written: AtomicBool::new(false),
+        }
     }
 
     /// Breaks the lock, and decides again after each conflict. A corrupt record is replaced by one
     /// of this `kind`, with this `limit` of permits.
-    pub(crate) async fn execute(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
+    pub(super) async fn execute(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
         self.run_rounds(kind, limit).await.map_err(|error| {
             let is_refusal =
                 matches!(error.kind(), ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. });
@@ -177,7 +174,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 }
             };
 
-            match self.save(&self.handle, &snapshot, &next).await {
+            match self.save(self.handle, &snapshot, &next).await {
                 Ok(true) => {}
                 Ok(false) => continue,
                 // If we have replaced the corrupt record after all, we would break its next holder.
@@ -190,7 +187,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             }
 
             tracing::warn!(lock = %self.name, by, reason = reason.as_deref(), "broke a lease");
-            self.remove_tickets(&next, &progress.sessions).await?;
+            self.remove_tickets(&next, &progress.tickets).await;
             let Progress { targets, waiters, repaired, .. } = progress;
             let remaining = targets.iter().filter_map(|target| next.entry(target.id));
             let pending = remaining.map(|entry| entry.ttl).max();
@@ -206,7 +203,12 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
     }
 
     /// Writes `next` to `record` by compare-and-swap, and notes whether that may have had an effect.
-    async fn save(&self, record: &R, expected: &Snapshot, next: &Record) -> Result<bool> {
+    async fn save(
+        &self,
+        record: &RecordHandle,
+        expected: &Snapshot,
+        next: &Record,
+    ) -> Result<bool> {
         let result = record.save(expected, next).await;
         if result.as_ref().map_or_else(is_transient, |is_applied| *is_applied) {
             self.may_have_written.store(true, Ordering::Relaxed);
@@ -225,27 +227,21 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         }
     }
 
-    /// Removes the tickets among `sessions` whose owners are dead, and under which `written` has no
+    /// Removes those `tickets` whose owners are dead, and under which `written` has no
     /// entry any more. The ticket of a holder that has yet to stop is for that holder to delete.
-    async fn remove_tickets(
-        &self,
-        written: &Record,
-        sessions: &BTreeMap<SessionAddress, SessionFate>,
-    ) -> Result<()> {
-        let lock = key::key_of(Kind::Lock, &self.store.prefix, self.name)?;
+    async fn remove_tickets(&self, written: &Record, tickets: &BTreeMap<Ticket, TicketFate>) {
         let mut removals = Vec::new();
-        for (session, fate) in sessions {
-            let is_dead = self.request.now || *fate == SessionFate::Ended;
-            if session.ticket.is_some() && is_dead && !written.has_entry_under(session.id) {
-                removals.push(tickets::remove_with_entry(self.store, &self.handle, &lock, session));
+        for (ticket, fate) in tickets {
+            let is_dead = self.request.now || *fate == TicketFate::Ended;
+            if is_dead && !written.has_entry_under(ticket.id) {
+                removals.push(tickets::remove_with_entry(self.handle, ticket));
             }
         }
 
-        stream::iter(removals).buffer_unordered(CONCURRENT_SESSIONS).collect::<()>().await;
-        Ok(())
+        stream::iter(removals).buffer_unordered(CONCURRENT_TICKETS).collect::<()>().await;
     }
 
-    /// Chooses the targets in a valid record, writes to their sessions, and returns the lock's next
+    /// Chooses the targets in a valid record, writes to their tickets, and returns the lock's next
     /// record.
     async fn break_holders(
         &self,
@@ -294,17 +290,17 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 reason: reason.clone(),
             })
             .collect();
-        self.tell_sessions(current, &breaks, progress).await?;
-        let sessions = &progress.sessions;
-        progress.repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
+        self.tell_tickets(current, &breaks, progress).await?;
+        let tickets = &progress.tickets;
+        progress.repaired |= tickets.values().any(|fate| *fate == TicketFate::Repaired);
 
         // An entry stays so that its holder can notice the break and stop. That is pointless if the
-        // lease has expired, if the holder does not renew, or if its session is over.
+        // lease has expired, if the holder does not renew, or if its ticket is over.
         let remove_all = *is_immediate || self.has_expired(snapshot.clone()).await;
         let remove_at_once = |entry: &HolderEntry| {
-            let fate = entry.session_address().and_then(|session| sessions.get(&session));
-            let is_session_over = matches!(fate, Some(SessionFate::Ended | SessionFate::Repaired));
-            remove_all || !entry.is_renewed() || is_session_over
+            let fate = entry.ticket.as_ref().and_then(|ticket| tickets.get(ticket));
+            let is_ticket_over = matches!(fate, Some(TicketFate::Ended | TicketFate::Repaired));
+            remove_all || !entry.is_renewed() || is_ticket_over
         };
         Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
     }
@@ -315,11 +311,11 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
     /// We must not end their tickets. A living waiter could still be admitted from an older listing,
     /// and others would then remove its entry while it works. As it is, it just takes a new ticket.
     async fn choose_waiters(&self, snapshot: &Snapshot, current: &Record, progress: &mut Progress) {
-        if !current.kind.has_queue() || progress.queue_from.is_some() {
+        if progress.queue_from.is_some() {
             return;
         }
-        let Ok(key) = key::key_of(Kind::Lock, &self.store.prefix, self.name) else { return };
-        let listing = list::queue_or_empty(self.store, &key, current, snapshot.store_time()).await;
+        let key = self.handle.key();
+        let listing = list::queue_or_empty(self.store, key, current, snapshot.store_time()).await;
 
         let tickets = listing.waiting().iter().map(|listed| &listed.ticket);
         let waiters: Vec<_> = tickets.filter(|ticket| !ticket.has_priority()).collect();
@@ -330,7 +326,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         }
     }
 
-    /// Ends the sessions that a corrupt record still shows, and returns a free record to replace
+    /// Ends the tickets that a corrupt record still shows, and returns a free record to replace
     /// it.
     async fn replace_corrupt(
         &self,
@@ -346,7 +342,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             // What we cannot parse may be the valid, held lock of a newer version of the library.
             Scope::OnlyCorrupt => !error.may_be_newer,
             // A sound record that we have reached by another way has a holder whom we cannot tell
-            // to stop, because we would look for its session in the wrong folder (hazard H56).
+            // to stop, because we would look for its ticket in the wrong folder (hazard H56).
             Scope::Force => !error.is_other_place() || self.request.now,
         };
         if !may_replace {
@@ -360,18 +356,18 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         let by_time =
             initial_token(self.store, snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await?;
         let counter = by_time.max(issued);
-        // If no token is left after it, we fail now, before we have ended any session.
-        check_counter(&key::key_of(kind, &self.store.prefix, self.name)?, counter)?;
+        // If no token is left after it, we fail now, before we have ended any ticket.
+        check_counter(self.handle.key(), counter)?;
 
-        // Holders under a session do not read the lock's record, and would not notice that it was
+        // Holders under a ticket do not read the lock's record, and would not notice that it was
         // replaced. We cannot name their entries in a pending break, so we end their whole
-        // sessions.
+        // tickets.
         let endings: Vec<_> = salvaged
-            .sessions
+            .tickets
             .iter()
-            .map(|id| self.change_session(id, SessionChange::End))
+            .map(|ticket| self.change_ticket(ticket, TicketChange::End))
             .collect();
-        stream::iter(endings).buffered(CONCURRENT_SESSIONS).try_collect::<Vec<_>>().await?;
+        stream::iter(endings).buffered(CONCURRENT_TICKETS).try_collect::<Vec<_>>().await?;
 
         Ok(Record::free(kind, limit, counter))
     }
@@ -385,11 +381,10 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         let store = self.store;
         fetch_store_time(store, &mut snapshot, DEFAULT_REQUEST_TIMEOUT).await;
 
-        let no_sessions = Sessions::new();
-        let evidence =
-            snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_sessions);
+        let no_tickets = TicketStatuses::new();
+        let evidence = snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_tickets);
         let mut entries = snapshot.record().into_iter().flat_map(|record| &record.holders);
-        // An entry without a TTL of its own lives by its session, so the age of this record says
+        // An entry without a TTL of its own lives by its ticket, so the age of this record says
         // nothing about it.
         entries.all(|entry| {
             entry.own_ttl().is_some()
@@ -397,63 +392,57 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         })
     }
 
-    /// Adds each of `breaks` to the session of its holder, unless an earlier round has done that.
-    async fn tell_sessions(
+    /// Adds each of `breaks` to the ticket of its holder, unless an earlier round has done that.
+    async fn tell_tickets(
         &self,
         current: &Record,
         breaks: &[PendingBreak],
         progress: &mut Progress,
     ) -> Result<()> {
-        let mut sessions: BTreeMap<SessionAddress, Vec<PendingBreak>> = BTreeMap::new();
+        let mut tickets: BTreeMap<Ticket, Vec<PendingBreak>> = BTreeMap::new();
         for pending in breaks {
             let Some(entry) = current.entry(pending.id) else { continue };
-            let Some(session) = entry.session_address() else { continue };
-            if !progress.told.contains(&(session.id, entry.id)) {
-                sessions.entry(session).or_default().push(pending.clone());
+            let Some(ticket) = entry.ticket.clone() else { continue };
+            if !progress.told.contains(&(ticket.id, entry.id)) {
+                tickets.entry(ticket).or_default().push(pending.clone());
             }
         }
 
-        let changes: Vec<_> = sessions
+        let changes: Vec<_> = tickets
             .iter()
-            .map(|(id, breaks)| self.change_session(id, SessionChange::AddBreaks(breaks)))
+            .map(|(ticket, breaks)| self.change_ticket(ticket, TicketChange::AddBreaks(breaks)))
             .collect();
         let fates: Vec<_> =
-            stream::iter(changes).buffered(CONCURRENT_SESSIONS).try_collect().await?;
+            stream::iter(changes).buffered(CONCURRENT_TICKETS).try_collect().await?;
 
-        for ((session, breaks), fate) in sessions.into_iter().zip(fates) {
-            progress.told.extend(breaks.iter().map(|pending| (session.id, pending.id)));
-            progress.sessions.insert(session, fate);
+        for ((ticket, breaks), fate) in tickets.into_iter().zip(fates) {
+            progress.told.extend(breaks.iter().map(|pending| (ticket.id, pending.id)));
+            progress.tickets.insert(ticket, fate);
         }
         Ok(())
     }
 
-    /// As [`try_change_session`](Self::try_change_session), with retries while the store is
+    /// As [`try_change_ticket`](Self::try_change_ticket), with retries while the store is
     /// unavailable.
-    async fn change_session(
-        &self,
-        session: &SessionAddress,
-        change: SessionChange<'_>,
-    ) -> Result<SessionFate> {
+    async fn change_ticket(&self, ticket: &Ticket, change: TicketChange<'_>) -> Result<TicketFate> {
         let mut failures = 0;
         loop {
-            match self.try_change_session(session, change).await {
+            match self.try_change_ticket(ticket, change).await {
                 Ok(fate) => return Ok(fate),
                 Err(error) => self.pause_or_fail(error, &mut failures).await?,
             }
         }
     }
 
-    /// Applies `change` to `session`. An expired session is ended instead, and a corrupt one
+    /// Applies `change` to `ticket`. An expired ticket is ended instead, and a corrupt one
     /// is replaced if the break is forced.
-    async fn try_change_session(
+    async fn try_change_ticket(
         &self,
-        session: &SessionAddress,
-        change: SessionChange<'_>,
-    ) -> Result<SessionFate> {
-        let name = session.id.to_string();
-        let lock = key::key_of(Kind::Lock, &self.store.prefix, self.name)?;
-        let key = key::session_key(&self.store.prefix, &lock, session);
-        let handle = self.handle.session_record(session);
+        ticket: &Ticket,
+        change: TicketChange<'_>,
+    ) -> Result<TicketFate> {
+        let name = ticket.id.to_string();
+        let handle = self.handle.ticket(ticket);
 
         for _ in 0..MAX_CONFLICTS {
             let snapshot = handle.load().await?;
@@ -461,25 +450,25 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
 
             let (fate, next) = match (snapshot.record(), snapshot.corruption()) {
                 (Some(open), _) if !open.holders.is_empty() => match change {
-                    // Nobody would read a pending break in an expired session. Ending it lets us
+                    // Nobody would read a pending break in an expired ticket. Ending it lets us
                     // free the lock at once.
-                    SessionChange::AddBreaks(breaks)
+                    TicketChange::AddBreaks(breaks)
                         if !self.has_expired(snapshot.clone()).await =>
                     {
-                        (SessionFate::Open, session::add_breaks(open, breaks))
+                        (TicketFate::Open, ticket::add_breaks(open, breaks))
                     }
-                    _ => (SessionFate::Ended, Some(session::end(open, now.wall))),
+                    _ => (TicketFate::Ended, Some(ticket::end(open, now.wall))),
                 },
-                // A session without a holder or without a record has ended, and never returns.
-                (_, None) => (SessionFate::Ended, None),
-                // Replacing the session would end all its locks, which is more than a token asks
+                // A ticket without a holder or without a record has ended, and never returns.
+                (_, None) => (TicketFate::Ended, None),
+                // Replacing the ticket would end all its entries, which is more than a token asks
                 // for.
                 (_, Some((error, _))) if matches!(self.request.scope, Scope::Token(_)) => {
-                    return Err(unreadable_session(self.name, &key, error.clone()));
+                    return Err(unreadable_ticket(self.name, handle.key(), error.clone()));
                 }
                 // If the owner lives, its next renewal finds no entry of its own, and it loses the
-                // session (hazard H10).
-                (_, Some(_)) => (SessionFate::Repaired, Some(Record::closed_session())),
+                // ticket (hazard H10).
+                (_, Some(_)) => (TicketFate::Repaired, Some(Record::closed_ticket())),
             };
 
             let Some(next) = next else { return Ok(fate) };
@@ -487,11 +476,6 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
                 continue;
             }
 
-            // A session that we end by force may have a live owner, whose next renewal has to find
-            // it ended.
-            if matches!((change, fate), (SessionChange::AddBreaks(_), SessionFate::Ended)) {
-                delete_ended(self.store, &key, &snapshot, DEFAULT_REQUEST_TIMEOUT).await;
-            }
             return Ok(fate);
         }
         Err(too_many_conflicts(&name))
@@ -512,11 +496,7 @@ fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
     }
 
     let Some(first) = record.holders.first() else {
-        let why = match record.kind {
-            Kind::Latch => format!("it is {}, which nobody holds", record.kind.described()),
-            _ => "nobody holds it".to_owned(),
-        };
-        return Err(not_held(name, &why));
+        return Err(not_held(name, "nobody holds it"));
     };
 
     // After a hand-off, the holder has a reserved token that its entry does not show. The operator

@@ -9,7 +9,7 @@
 mod breaker;
 mod request;
 
-pub(crate) use crate::admin::break_lease::breaker::{Breaker, StoreClock};
+use crate::admin::break_lease::breaker::{Breaker, StoreClock};
 pub(crate) use crate::admin::break_lease::request::operator_name;
 pub use crate::admin::break_lease::request::{Break, BreakOutcome};
 use crate::driver::LockTarget;
@@ -24,13 +24,10 @@ pub(crate) async fn run(
     options: &LockOptions,
 ) -> Result<BreakOutcome> {
     let handle = target.record()?;
-    let store_clock =
-        if target.trusts_store_clock(options) { StoreClock::Trusted } else { StoreClock::Ignored };
-    let LockTarget { client, kind, name, access, .. } = target.clone();
+    let store_clock = if options.store_clock { StoreClock::Trusted } else { StoreClock::Ignored };
+    let LockTarget { kind, access, .. } = target.clone();
     let work = async move {
-        Breaker::new(&client.store, handle, &name, request, store_clock)
-            .execute(kind, access.limit)
-            .await
+        Breaker::new(&handle, request, store_clock).execute(kind, access.limit).await
     };
     target.client.call(work).await
 }

@@ -55,7 +55,7 @@ pub struct BreakOutcome {
     pub pending: Option<Duration>,
     /// The number of waiters that a forced break of a lock without holders has put out of the queue.
     pub waiters: usize,
-    /// Whether a corrupt record was replaced: the lock's own, or that of a session of a holder.
+    /// Whether a corrupt record was replaced: the lock's own, or that of a ticket of a holder.
     pub repaired: bool,
 }
 
@@ -71,7 +71,7 @@ impl Break {
         Self { scope: Scope::Token(token), ..Self::force() }
     }
 
-    /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a session of
+    /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a ticket of
     /// a holder. A record whose holder has reached it by another prefix or link is only replaced
     /// with [`now`](Self::now).
     ///

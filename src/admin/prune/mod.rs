@@ -85,7 +85,7 @@ impl Walk {
 
         let is_whole_store = self.prefix.is_empty();
 
-        // Sessions come first. One that we ended for the sake of a record would look recent afterwards.
+        // Tickets come first. One that we ended for the sake of a record would look recent afterwards.
         if is_whole_store {
             let own_objects = store.list(&key::own_folder(&store.prefix));
             own_objects
@@ -96,9 +96,6 @@ impl Walk {
         let records = store.list_records(&self.prefix);
         records.try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_record(it)).await?;
 
-        if is_whole_store && self.are_old_latches_gone() {
-            self.sweep_arrivals().await?;
-        }
         if is_whole_store {
             self.pruner.remove_empty_folders().await;
         }
@@ -110,48 +107,17 @@ impl Walk {
         self.count(&record.object.location, self.pruner.prune_record(&record.object).await)
     }
 
-    /// Prunes `object` if it is a session, a ticket or a scratch object.
+    /// Prunes `object` if it is a ticket or a scratch object.
     async fn visit_own(&self, object: ObjectMeta) -> Result<()> {
         let_others_run().await;
         let fate = match key::own_object(&self.pruner.store().prefix, &object.location) {
-            Some(OwnObject::Session(id)) => self.pruner.prune_session(&object, id).await,
             Some(OwnObject::Ticket { lock, ticket }) => {
                 self.pruner.prune_ticket(&object, &lock, &ticket).await
             }
             Some(OwnObject::Scratch) => self.pruner.prune_scratch(&object).await,
-            Some(OwnObject::Arrival(_)) | None => return Ok(()),
+            None => return Ok(()),
         };
         self.count(&object.location, fate)
-    }
-
-    /// Whether each latch that is left has been used recently. Arrival objects do not name their
-    /// latch, so only then is it certain that a folder of old ones is not needed.
-    fn are_old_latches_gone(&self) -> bool {
-        let report = self.progress.report();
-        let doubts = [KeptReason::NoTime, KeptReason::Unreadable];
-        let has_doubts =
-            report.unknown > 0 || doubts.iter().any(|reason| report.kept.contains_key(reason));
-        self.pruner.deletes_latches() && !has_doubts
-    }
-
-    /// Deletes the arrival objects that a latch's opener, or an interrupted run, has left behind.
-    async fn sweep_arrivals(&self) -> Result<()> {
-        let store = self.pruner.store();
-        let mut arrivals = store.list(&key::arrivals_root(&store.prefix));
-
-        let mut previous = None;
-        while let Some(object) = arrivals.try_next().await? {
-            if let Some(OwnObject::Arrival(folder)) =
-                key::own_object(&store.prefix, &object.location)
-                && previous != Some(folder)
-            {
-                previous = Some(folder);
-                if let Some(arrivals) = self.pruner.arrivals_if_all_old(folder).await? {
-                    self.pruner.delete_arrivals(&arrivals).await?;
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Adds what became of the object at `key` to the report.

@@ -20,7 +20,7 @@ pub struct PruneOptions {
 impl Default for PruneOptions {
     fn default() -> Self {
         let older_than = Self::DEFAULT_AGE;
-        let rules = Rules { older_than, payloads: false, crashes: false, latches: false };
+        let rules = Rules { older_than, payloads: false, crashes: false };
         Self { rules, min_age: Self::MIN_AGE, is_dry_run: false, progress: None }
     }
 }
@@ -45,8 +45,8 @@ impl PruneOptions {
         self
     }
 
-    /// Whether to delete records that have a [payload](crate::Payload), such as a cursor, the
-    /// address of a former leader, or the assignment of a group of shards. Default: no.
+    /// Whether to delete records that have a [payload](crate::Payload), such as a cursor or the
+    /// address of a former leader. Default: no.
     pub fn payloads(mut self, on: bool) -> Self {
         self.rules.payloads = on;
         self
@@ -57,16 +57,6 @@ impl PruneOptions {
     /// [given up](crate::once::Once::max_attempts) runs again. Default: no.
     pub fn crashes(mut self, on: bool) -> Self {
         self.rules.crashes = on;
-        self
-    }
-
-    /// Whether to delete latches and the rounds of barriers. A deleted latch is closed and has no
-    /// arrivals, so a process that waits for it afterwards would wait forever. Default: no.
-    ///
-    /// A closed latch stays if a member has arrived recently. A run over the whole store also deletes
-    /// old arrival objects that belong to no latch, which a dry run does not count.
-    pub fn latches(mut self, on: bool) -> Self {
-        self.rules.latches = on;
         self
     }
 

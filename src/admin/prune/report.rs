@@ -49,16 +49,10 @@ impl PruneReport {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum PrunedKind {
-    /// The record of a lock, read-write lock, semaphore, election or group of shards.
+    /// The record of a lock, read-write lock, semaphore or election.
     Lock,
     /// The record of work that runs once, with its result if it has one.
     Once,
-    /// The record of a latch, or of a round of a barrier.
-    Latch,
-    /// The object by which a member has arrived at a latch.
-    Arrival,
-    /// A session that has ended, or whose owner has died.
-    Session,
     /// The place of a dead waiter in the queue of a lock.
     Ticket,
     /// An object with which some process has checked the store, or has asked for its time.
@@ -71,9 +65,6 @@ impl PrunedKind {
         match self {
             Self::Lock => "lock",
             Self::Once => "once",
-            Self::Latch => "latch",
-            Self::Arrival => "arrival",
-            Self::Session => "session",
             Self::Ticket => "ticket",
             Self::Scratch => "scratch",
         }

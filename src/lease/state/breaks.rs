@@ -5,8 +5,8 @@
 //! Otherwise the next holder could start while the old one is still working (hazard H47).
 //!
 //! A lease with its own renewals finds the break in its record at the next renewal. A lease under a
-//! session does not, because only the session's record is renewed. The operator therefore writes
-//! the break into the session's record too. The session's state keeps these breaks, and each lease
+//! ticket does not, because only the ticket's record is renewed. The operator therefore writes
+//! the break into the ticket's record too. The ticket's state keeps these breaks, and each lease
 //! under it looks its own entry up (hazard H48).
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use crate::lease::state::loss::LossReason;
 use crate::runtime::clock::ClockReading;
 use crate::types::holder::HolderId;
 
-/// What one lease knows about breaks: its own, and for a session those of the entries under it.
+/// What one lease knows about breaks: its own, and for a ticket those of the entries under it.
 #[derive(Debug, Default)]
 pub(super) struct Breaks {
     /// Allocated at the first use, because few leases ever need it and a process may hold
@@ -25,28 +25,26 @@ pub(super) struct Breaks {
 
 #[derive(Debug, Default)]
 struct KnownBreaks {
-    /// The broken entries under this session. We keep them because the break of an entry may arrive
+    /// The broken entries under this ticket. We keep them because the break of an entry may arrive
     /// before its guard is made.
     entries: BTreeMap<HolderId, BrokenEntry>,
-    /// The entry whose break or other loss ends this whole session.
-    fatal_entry: Option<HolderId>,
     /// Whether the holder of this lease has stopped its work after a break.
     is_acknowledged: bool,
 }
 
-/// The break of an entry under a session.
+/// The break of an entry under a ticket.
 #[derive(Debug)]
 pub(super) struct BrokenEntry {
     pub(super) reason: LossReason,
-    /// The start of the session's validity when we first saw the break.
+    /// The start of the ticket's validity when we first saw the break.
     ///
-    /// Later renewals of the session do not count for this entry. Contenders let a broken entry
-    /// expire one TTL after the break, however long its session lives on.
+    /// Later renewals of the ticket do not count for this entry. Contenders let a broken entry
+    /// expire one TTL after the break, however long its ticket lives on.
     pub(super) valid_from: ClockReading,
 }
 
 impl Breaks {
-    /// Records that the entry `id` under this session is broken.
+    /// Records that the entry `id` under this ticket is broken.
     ///
     /// If we see the same break again, the first sighting counts, so that the entry's deadline
     /// never moves.
@@ -54,24 +52,10 @@ impl Breaks {
         self.known.get_or_insert_default().entries.entry(id).or_insert(broken);
     }
 
-    /// The break of the entry `id` under this session, if we have seen one. The lease of that entry
+    /// The break of the entry `id` under this ticket, if we have seen one. The lease of that entry
     /// asks at each refresh, and is lost if there is one.
     pub(super) fn broken_entry(&self, id: HolderId) -> Option<&BrokenEntry> {
         self.known.as_ref()?.entries.get(&id)
-    }
-
-    /// Chooses the entry whose break or other loss ends this whole session.
-    ///
-    /// That is the entry of a shard worker. The guards of its shards have no entries to look up, so
-    /// they would stay held after the break unless the session ended.
-    pub(super) fn set_fatal_entry(&mut self, id: HolderId) {
-        self.known.get_or_insert_default().fatal_entry = Some(id);
-    }
-
-    /// Whether a break of the entry `id` ends this whole session. The break of any other entry must
-    /// not, because the session also keeps locks alive that nobody has broken.
-    pub(super) fn is_fatal(&self, id: HolderId) -> bool {
-        self.known.as_ref().is_some_and(|known| known.fatal_entry == Some(id))
     }
 
     /// Records that the holder of this broken lease has stopped. Only the first call returns true.

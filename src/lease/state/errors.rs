@@ -19,7 +19,7 @@ pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
         // The program itself has ended the lease, so the work should stop and not be tried again.
         LeasePhase::Released => Error::new(
             ErrorKind::ShutDown,
-            "the lock was released by a shutdown, with its session, or by a task that shares it",
+            "the lock was released by a shutdown, or by a task that shares it",
         ),
         // Another process may have the lock of an overdue lease, so the work gets the same error as
         // after an expiry. The phase is only a held one if a late renewal has come just now.

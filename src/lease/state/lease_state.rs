@@ -8,17 +8,16 @@
 //! before every answer to "is it held?", so that answer never depends on a timer having fired. A
 //! timer of the driver, or of a quorum's task, refreshes too. That wakes the watchers when nobody
 //! asks, and lets the backend learn of a loss, so that it stops renewing and removes an entry that
-//! a session would keep alive.
+//! a ticket would keep alive.
 //!
 //! A lease gets its validity in one of three ways, which we call its [`Basis`]: from renewals of
-//! its own entry in the lock's record, from the renewals of a session that keeps many entries
-//! alive, or from the members of a quorum. Sessions and members are leases themselves.
+//! its own entry in the lock's record, from the renewals of a ticket that keeps many entries
+//! alive, or from the members of a quorum. Tickets and members are leases themselves.
 //!
-//! A lease ends at the earliest of up to three deadlines:
+//! A lease ends at the earlier of two deadlines:
 //!
 //! - Its *validity* ends 0.9 × TTL after the last acknowledged write was sent.
 //! - The *maximum hold*, if the user has set one, is measured from the acquisition.
-//! - The *heartbeat interval*, if the user has set one, is measured from the last heartbeat.
 //!
 //! There is one exception. With late renewals, the end of the validity only makes the lease
 //! [*overdue*](super::overdue): it is still *live*, which means that it has not ended, but it is not
@@ -28,9 +27,9 @@
 //!
 //! - A lease that has ended never becomes live again. Its holder may have been told to stop, and
 //!   another process may have taken the lock (hazard H11).
-//! - An overdue lease becomes held only by an acknowledged renewal: its own, or that of its session
+//! - An overdue lease becomes held only by an acknowledged renewal: its own, or that of its ticket
 //!   or of enough members (hazard H41).
-//! - A lease locks its session or its members while it holds its own mutex, and never the other way
+//! - A lease locks its ticket or its members while it holds its own mutex, and never the other way
 //!   round. They do not know the leases that depend on them, so no deadlock is possible.
 
 use std::sync::{Arc, OnceLock};
@@ -39,6 +38,7 @@ use std::time::{Duration, SystemTime};
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::breaks::{Breaks, BrokenEntry};
 use crate::lease::state::deadline::Deadline;
+use crate::lease::state::hold_time::HoldTime;
 use crate::lease::state::loss::LossReason;
 use crate::lease::state::members::{MemberState, Members, Tally};
 use crate::lease::state::occupancy::Occupancy;
@@ -47,7 +47,6 @@ use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::renewals::Renewals;
 use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
-use crate::lease::state::work_limits::WorkLimits;
 use crate::lease::state::work_outcome::WorkOutcome;
 use crate::record::{Explanation, Kind, Mode, PendingBreak, SharedHistoryEntry};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
@@ -60,7 +59,7 @@ use crate::types::token::FencingToken;
 /// The state of one acquisition in this process.
 #[derive(Debug)]
 pub(crate) struct LeaseState {
-    /// The name of the lock. The name of a session is its id.
+    /// The name of the lock. The name of a ticket is its id.
     pub(crate) name: Arc<str>,
     /// The id of this acquisition.
     pub(crate) id: HolderId,
@@ -87,8 +86,8 @@ pub(crate) struct LeaseState {
 enum Basis {
     /// The lease renews its own entry.
     OwnRenewals,
-    /// The entry lasts as long as this session, and only the session is renewed.
-    Session(Arc<LeaseState>),
+    /// The entry lasts as long as this ticket, and only the ticket is renewed.
+    Ticket(Arc<LeaseState>),
     /// The lease is a composite one, which lasts while enough of its members do.
     Members(Box<Mutex<Members<Arc<LeaseState>>>>),
 }
@@ -99,14 +98,14 @@ struct LeaseInner {
     /// The phase as of the last [refresh](LeaseState::refresh).
     phase: LeasePhase,
     renewals: Renewals,
-    work_limits: WorkLimits,
+    hold_time: HoldTime,
     work_outcome: WorkOutcome,
     allows_late_renewals: bool,
     /// Set while the phase is `Overdue`, and kept if the lease ends in it. It is boxed because few
     /// leases ever have one, and a process may hold thousands.
     overdue: Option<Box<Overdue>>,
-    /// Whether this is the lease of a session, which includes a ticket in a queue.
-    is_session: bool,
+    /// Whether this is the lease of a ticket.
+    is_ticket: bool,
     breaks: Breaks,
     /// Since when another process has waited for the lock, as the record last showed.
     wanted_since: Option<WallTime>,
@@ -115,12 +114,12 @@ struct LeaseInner {
 impl LeaseInner {
     /// Whether the lease would only be overdue after its deadline, and not lost.
     ///
-    /// Others delete a session that they have ended, and a delayed copy of its creation can then
+    /// Others delete a ticket that they have ended, and a delayed copy of its creation can then
     /// bring it back. A late renewal only tells that copy from the original by the count of
-    /// renewals, so a session needs one renewal in time first (hazard H66).
+    /// renewals, so a ticket needs one renewal in time first (hazard H66).
     fn may_renew_late(&self) -> bool {
-        let is_new_session = self.is_session && self.renewals.count() == 0;
-        self.allows_late_renewals && !is_new_session
+        let is_new_ticket = self.is_ticket && self.renewals.count() == 0;
+        self.allows_late_renewals && !is_new_ticket
     }
 
     /// Withdraws the warning, or ends the wait of an overdue lease, because of a renewal.
@@ -155,11 +154,11 @@ impl LeaseState {
         let inner = LeaseInner {
             phase: LeasePhase::Held,
             renewals: Renewals::new(now),
-            work_limits: WorkLimits::new(now),
+            hold_time: HoldTime::new(now),
             work_outcome: WorkOutcome::default(),
             allows_late_renewals: false,
             overdue: None,
-            is_session: false,
+            is_ticket: false,
             breaks: Breaks::default(),
             wanted_since: None,
         };
@@ -179,31 +178,31 @@ impl LeaseState {
         }
     }
 
-    /// Puts the lease under a session. Call this before [`with_entry`](Self::with_entry), which
+    /// Puts the lease under a ticket. Call this before [`with_entry`](Self::with_entry), which
     /// would otherwise take the lease for one with its own renewals.
-    pub(crate) fn under_session(self, session: Arc<Self>) -> Self {
+    pub(crate) fn under_ticket(self, ticket: Arc<Self>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
-        // A session that outlasted a lease under it would keep that lease's entry alive.
-        let allows_late_renewals = session.inner.lock().allows_late_renewals;
+        // A ticket that outlasted a lease under it would keep that lease's entry alive.
+        let allows_late_renewals = ticket.inner.lock().allows_late_renewals;
         self.inner.lock().allows_late_renewals = allows_late_renewals;
-        Self { basis: Basis::Session(session), ..self }
+        Self { basis: Basis::Ticket(ticket), ..self }
     }
 
     /// Lets the lease become overdue at its deadline, instead of lost. Call this after
-    /// [`under_session`](Self::under_session), because it also applies to the session. That matters
+    /// [`under_ticket`](Self::under_ticket), because it also applies to the ticket. That matters
     /// for a ticket, which is simply lost at its deadline as long as its owner only waits.
     pub(crate) fn with_late_renewals(self) -> Self {
         self.inner.lock().allows_late_renewals = true;
-        if let Some(session) = self.session() {
-            session.inner.lock().allows_late_renewals = true;
+        if let Some(ticket) = self.ticket() {
+            ticket.inner.lock().allows_late_renewals = true;
         }
         self
     }
 
-    /// Notes that this is the lease of a session, which a late renewal continues only if it has
+    /// Notes that this is the lease of a ticket, which a late renewal continues only if it has
     /// been renewed before.
-    pub(crate) fn mark_as_session(&self) {
-        self.inner.lock().is_session = true;
+    pub(crate) fn mark_as_ticket(&self) {
+        self.inner.lock().is_ticket = true;
     }
 
     /// Ties the lease to its entry in the record.
@@ -224,11 +223,6 @@ impl LeaseState {
         Self { entry, previous, ..self }
     }
 
-    /// Sets the hold before this one, for a lease that has no entry of its own.
-    pub(crate) fn with_previous(self, previous: Option<SharedHistoryEntry>) -> Self {
-        Self { previous, ..self }
-    }
-
     /// Notes how many attempts at work that runs once had gone wrong before this one.
     pub(crate) fn after_failed_attempts(self, failed_attempts: u32) -> Self {
         Self { failed_attempts, ..self }
@@ -242,7 +236,7 @@ impl LeaseState {
     /// Dates the hold from `start`, and not from when this state was made. The maximum hold is
     /// measured from there.
     pub(crate) fn held_since(self, start: ClockReading) -> Self {
-        self.inner.lock().work_limits.backdate_hold(start);
+        self.inner.lock().hold_time.backdate_hold(start);
         self
     }
 
@@ -307,7 +301,7 @@ impl LeaseState {
 
 // The passing of time.
 impl LeaseState {
-    /// Brings the phase up to date with the clocks, the session and the members. It wakes the
+    /// Brings the phase up to date with the clocks, the ticket and the members. It wakes the
     /// watchers if anything has changed.
     pub(crate) fn refresh(&self) {
         let now = self.clock.now();
@@ -345,9 +339,9 @@ impl LeaseState {
             }
         }
 
-        // The session comes first. If it has ended, our validity has often run out too, but only
-        // the session knows why.
-        if let Some(reason) = self.check_session() {
+        // The ticket comes first. If it has ended, our validity has often run out too, but only
+        // the ticket knows why.
+        if let Some(reason) = self.check_ticket() {
             self.lose(inner, reason, now);
             return true;
         }
@@ -356,7 +350,7 @@ impl LeaseState {
         // renewed says so, since the wall clock may have been set back meanwhile (hazard H8).
         let awaits_renewal = match &self.basis {
             Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,
-            Basis::Session(session) => session.inner.lock().phase == LeasePhase::Overdue,
+            Basis::Ticket(ticket) => ticket.inner.lock().phase == LeasePhase::Overdue,
             Basis::Members(_) => has_too_few_held_members,
         };
         let has_run_out = awaits_renewal || self.validity_deadline(inner).has_passed(now);
@@ -379,7 +373,7 @@ impl LeaseState {
         self.refresh();
         let inner = self.inner.lock();
         if inner.phase.is_live() {
-            // A member never queues, so it has no session, and its own renewals are what counts.
+            // A member never queues, so it has no ticket, and its own renewals are what counts.
             let is_overdue = inner.phase == LeasePhase::Overdue;
             MemberState::Live { valid_from: inner.renewals.valid_from(), is_overdue }
         } else {
@@ -426,7 +420,7 @@ impl LeaseState {
                 overdue.on_clocks_read(now);
                 false
             }
-            // Its session or its members have been renewed.
+            // Its ticket or its members have been renewed.
             (Some(_), false) => {
                 inner.become_held();
                 true
@@ -446,38 +440,38 @@ impl LeaseState {
             return Some(inner.renewals.reason_for_expiry());
         }
 
-        // The maximum hold or a missed heartbeat ends even a lease that is renewed in time. `None`
-        // if neither has passed, so that the lease goes on.
-        inner.work_limits.exceeded(&self.config, now)
+        // The maximum hold ends even a lease that is renewed in time.
+        let max_hold = inner.hold_time.max_hold_deadline(&self.config)?;
+        max_hold.has_passed(now).then_some(LossReason::MaxHold)
     }
 
-    /// Refreshes the session, if there is one, and returns the reason why it ends this lease.
-    fn check_session(&self) -> Option<LossReason> {
-        let session = self.session()?;
-        session.refresh();
-        let session_inner = session.inner.lock();
+    /// Refreshes the ticket, if there is one, and returns the reason why it ends this lease.
+    fn check_ticket(&self) -> Option<LossReason> {
+        let ticket = self.ticket()?;
+        ticket.refresh();
+        let ticket_inner = ticket.inner.lock();
 
-        // The session's renewals do not read the lock's record, so the session is where we learn
+        // The ticket's renewals do not read the lock's record, so the ticket is where we learn
         // of a break of our entry (hazard H48).
-        if let Some(broken) = session_inner.breaks.broken_entry(self.entry) {
+        if let Some(broken) = ticket_inner.breaks.broken_entry(self.entry) {
             return Some(broken.reason.clone());
         }
 
-        // Contenders may remove every entry whose session has ended. A guard that outlived it could
+        // Contenders may remove every entry whose ticket has ended. A guard that outlived it could
         // therefore overlap with the next holder.
-        match &session_inner.phase {
+        match &ticket_inner.phase {
             LeasePhase::Lost(reason) => Some(reason.clone()),
-            LeasePhase::Released => Some(LossReason::SessionClosed),
+            LeasePhase::Released => Some(LossReason::TicketClosed),
             LeasePhase::Held | LeasePhase::AtRisk | LeasePhase::Overdue => None,
         }
     }
 
     /// Moves a held lease between `Held` and `AtRisk`, and returns whether its phase has changed.
     fn update_risk(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
-        let is_at_risk = match self.session() {
-            // The session's renewals do not change the age of our own entry. By that age, the lease
+        let is_at_risk = match self.ticket() {
+            // The ticket's renewals do not change the age of our own entry. By that age, the lease
             // would soon be at risk forever.
-            Some(session) => session.inner.lock().phase == LeasePhase::AtRisk,
+            Some(ticket) => ticket.inner.lock().phase == LeasePhase::AtRisk,
             // Only a renewal withdraws the warning. A wall clock that is set back does not.
             None => {
                 inner.phase == LeasePhase::AtRisk
@@ -506,19 +500,17 @@ impl LeaseState {
 
     /// Whether the driver needs a timer for this lease.
     ///
-    /// A lease under a session normally needs none, because its watchers also watch the session,
+    /// A lease under a ticket normally needs none, because its watchers also watch the ticket,
     /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
-    /// it has passed, and the session would keep the entry in the record forever. The validity does
-    /// not count as its own, because it runs out together with the session's.
+    /// it has passed, and the ticket would keep the entry in the record forever. The validity does
+    /// not count as its own, because it runs out together with the ticket's.
     ///
-    /// A lease without a session always needs one, or its watchers would sleep through the warning
+    /// A lease without a ticket always needs one, or its watchers would sleep through the warning
     /// and the loss. A lease that has ended never does: once its deadline had passed, the timer
     /// would fire without pause.
     pub(crate) fn changes_by_time(&self) -> bool {
         let inner = self.inner.lock();
-        let has_work_limit =
-            self.config.max_hold.is_some() || self.config.heartbeat_every.is_some();
-        inner.phase.is_live() && (self.session().is_none() || has_work_limit)
+        inner.phase.is_live() && (self.ticket().is_none() || self.config.max_hold.is_some())
     }
 
     /// When the next [refresh](Self::refresh) is due, because the lease then becomes at risk or
@@ -542,9 +534,9 @@ impl LeaseState {
         // A held lease needs a refresh for its warning too. Once it is at risk, that time has
         // passed, and a timer for it would also fire without pause.
         if inner.phase == LeasePhase::Held {
-            // Under a session, the lease is at risk when the session is, so the session's setting
+            // Under a ticket, the lease is at risk when the ticket is, so the ticket's setting
             // says when.
-            let renewed_lease = self.session().unwrap_or(self);
+            let renewed_lease = self.ticket().unwrap_or(self);
             let warning =
                 Deadline::new(self.valid_from(&inner), renewed_lease.timing().at_risk_after);
             delay = delay.min(warning.remaining(now));
@@ -569,39 +561,36 @@ impl LeaseState {
         let _ = self.extension.set(config);
     }
 
-    /// The time from which the validity of this lease is measured. Under a session that is the
-    /// session's last renewal, because our own entry is not renewed regularly, and the lease would
+    /// The time from which the validity of this lease is measured. Under a ticket that is the
+    /// ticket's last renewal, because our own entry is not renewed regularly, and the lease would
     /// expire by its age.
     fn valid_from(&self, inner: &LeaseInner) -> ClockReading {
-        let Some(session) = self.session() else {
+        let Some(ticket) = self.ticket() else {
             return inner.renewals.valid_from();
         };
 
-        // Contenders let a broken entry expire by time, so the renewals of the session after the
+        // Contenders let a broken entry expire by time, so the renewals of the ticket after the
         // break must not move its deadline (hazard H48). The break has ended the lease, but
         // `status` still tells a supervisor by when the work must have stopped.
-        let session_inner = session.inner.lock();
-        match session_inner.breaks.broken_entry(self.entry) {
+        let ticket_inner = ticket.inner.lock();
+        match ticket_inner.breaks.broken_entry(self.entry) {
             Some(broken) => broken.valid_from,
-            None => session.valid_from(&session_inner),
+            None => ticket.valid_from(&ticket_inner),
         }
     }
 
-    /// When the holder stops trusting the lease, unless it or its session is renewed. That is 0.9 ×
+    /// When the holder stops trusting the lease, unless it or its ticket is renewed. That is 0.9 ×
     /// TTL after the last acknowledged write was sent, and so before any contender may take over.
     fn validity_deadline(&self, inner: &LeaseInner) -> Deadline {
         Deadline::for_holder(self.valid_from(inner), self.timing().ttl)
     }
 
     /// All deadlines of this lease. There is at least one, and the earliest counts. The validity
-    /// always has one. The limits of the work have one only if the user has set them and, for the
-    /// maximum hold, `lock_all` has not suspended it.
+    /// always has one. The maximum hold has one only if the user has set it, and `lock_all` has not
+    /// suspended it.
     fn deadlines(&self, inner: &LeaseInner) -> impl Iterator<Item = Deadline> {
-        let deadlines = [
-            Some(self.validity_deadline(inner)),
-            inner.work_limits.max_hold_deadline(&self.config),
-            inner.work_limits.heartbeat_deadline(&self.config),
-        ];
+        let deadlines =
+            [Some(self.validity_deadline(inner)), inner.hold_time.max_hold_deadline(&self.config)];
         deadlines.into_iter().flatten()
     }
 
@@ -626,8 +615,7 @@ impl LeaseState {
     }
 
     /// The end of the lease's validity by the monotonic clock, which is the deadline for writes
-    /// that rely on the lease. It is asked of sessions, and ignores the other three deadlines. A
-    /// shard worker also uses it after a break, to limit its wait for the guards of its shards.
+    /// that rely on the lease. It is asked of tickets, which have no other deadline.
     pub(crate) fn write_deadline(&self) -> BootTime {
         self.validity_deadline(&self.inner.lock()).boot()
     }
@@ -670,7 +658,7 @@ impl LeaseState {
     /// delays the maximum hold by it, once it has all its locks.
     pub(crate) fn held_for(&self) -> Duration {
         let now = self.clock.now();
-        self.inner.lock().work_limits.held_for(now)
+        self.inner.lock().hold_time.held_for(now)
     }
 
     /// How the hold before this one ended, if the record showed it. `None` for a first holder and
@@ -690,12 +678,10 @@ impl LeaseState {
     }
 
     /// Since when another process has waited, by its wall clock. We look at the lease's own record
-    /// first, and then at those of its members or its session.
+    /// first, and then at those of its members.
     ///
     /// A composite lease has no record, so its waiters show only at the members, and the one that
-    /// has waited longest counts. The record of a session has no waiters. The workers of shards
-    /// write a time there to tell each other that their group has changed, and that time is
-    /// returned too.
+    /// has waited longest counts.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
         let in_own_record = self.inner.lock().wanted_since;
         if let Some(since) = in_own_record {
@@ -703,8 +689,7 @@ impl LeaseState {
         }
 
         match &self.basis {
-            Basis::OwnRenewals => None,
-            Basis::Session(session) => session.wanted_since(),
+            Basis::OwnRenewals | Basis::Ticket(_) => None,
             Basis::Members(members) => {
                 members.lock().live().iter().filter_map(|member| member.wanted_since()).min()
             }
@@ -723,7 +708,7 @@ impl LeaseState {
         let boot_deadline = self.deadlines(&inner).map(Deadline::boot).min().unwrap_or_default();
         let wall_deadline = self.deadlines(&inner).map(Deadline::wall).min().unwrap_or_default();
 
-        let max_hold = inner.work_limits.max_hold_deadline(&self.config);
+        let max_hold = inner.hold_time.max_hold_deadline(&self.config);
         // This tells a supervisor that no renewal will move the deadline.
         let ends_at_max_hold = max_hold.is_some_and(|deadline| deadline.boot() == boot_deadline);
 
@@ -739,10 +724,10 @@ impl LeaseState {
             None => boot_deadline,
         };
 
-        // Under a session, it is the session's renewals that keep the lease alive. Our own count
+        // Under a ticket, it is the ticket's renewals that keep the lease alive. Our own count
         // and last error would say nothing about how they are going.
-        let session_inner = self.session().map(|session| session.inner.lock());
-        let renewals = &session_inner.as_deref().unwrap_or(&inner).renewals;
+        let ticket_inner = self.ticket().map(|ticket| ticket.inner.lock());
+        let renewals = &ticket_inner.as_deref().unwrap_or(&inner).renewals;
 
         LeaseStatus {
             phase: inner.phase.clone(),
@@ -757,7 +742,7 @@ impl LeaseState {
     }
 
     /// The number of changes so far, for [`changed_since`](Self::changed_since). Changes of the
-    /// session or the members only count once a refresh has applied them to this lease.
+    /// ticket or the members only count once a refresh has applied them to this lease.
     pub(super) fn changes(&self) -> u64 {
         self.inner.changes()
     }
@@ -790,10 +775,10 @@ impl LeaseState {
                 return false;
             }
 
-            // Under a session, only the session's renewal ends an overdue period.
+            // Under a ticket, only the ticket's renewal ends an overdue period.
             let is_held = match &mut inner.overdue {
                 Some(overdue) => {
-                    self.session().is_none() && overdue.on_renewed(sent, self.timing().ttl, now)
+                    self.ticket().is_none() && overdue.on_renewed(sent, self.timing().ttl, now)
                 }
                 None => true,
             };
@@ -825,22 +810,12 @@ impl LeaseState {
         });
     }
 
-    /// Records that the work has made progress, which restarts the heartbeat interval if the user
-    /// has set one. It does not revive a lease that has ended. Watchers are not woken, so they see
-    /// the later deadline only at the next change, or when they ask.
-    pub(crate) fn heartbeat(&self) {
-        // A heartbeat that comes too late must end the lease, and not hide the missed deadline.
-        self.refresh();
-        let now = self.clock.now();
-        self.inner.lock().work_limits.on_heartbeat(now);
-    }
-
     /// Lets the maximum hold begin `delay` after the acquisition. `Duration::MAX` suspends it.
     ///
     /// `lock_all` uses this so that the wait for its other locks does not count as part of the
     /// hold.
     pub(crate) fn delay_max_hold(&self, delay: Duration) {
-        self.modify_if_live(|inner, _| inner.work_limits.delay_max_hold(delay));
+        self.modify_if_live(|inner, _| inner.hold_time.delay_max_hold(delay));
     }
 }
 
@@ -851,17 +826,7 @@ impl LeaseState {
     /// Unlike `begin_release`, this needs no refresh first. If a deadline has passed unnoticed, the
     /// lease is lost either way, and `reason` says more than `Expired` would.
     pub(crate) fn end(&self, reason: LossReason) {
-        self.modify_if_live(|inner, now| {
-            self.lose(inner, reason.clone(), now);
-
-            // The session of a shard worker ends with its entry, and for the same reason.
-            if let Some(session) = self.session() {
-                let is_fatal = session.inner.lock().breaks.is_fatal(self.entry);
-                if is_fatal {
-                    session.end(reason);
-                }
-            }
-        });
+        self.modify_if_live(|inner, now| self.lose(inner, reason, now));
     }
 
     /// Ends the lease for its guard. This must happen before the release is written, because the
@@ -882,7 +847,7 @@ impl LeaseState {
 
             inner.phase = LeasePhase::Released;
             has_started = true;
-            metrics::histogram!("leaselock_hold_seconds").record(inner.work_limits.held_for(now));
+            metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
         });
 
         // The lease has ended by now: it was lost, earlier or just above, or else it was released,
@@ -904,7 +869,7 @@ impl LeaseState {
 
         tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
         metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);
-        metrics::histogram!("leaselock_hold_seconds").record(inner.work_limits.held_for(now));
+        metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
     }
 
     /// Runs `change` with the current time and wakes the watchers, unless the lease had ended at
@@ -924,35 +889,18 @@ impl LeaseState {
 
 // Breaks.
 impl LeaseState {
-    /// Records the breaks that the record of this session shows for entries under it.
+    /// Records the breaks that the record of this ticket shows for entries under it.
     ///
     /// The leases of those entries end at their next refresh. The backend calls this before it
-    /// reports the next renewal of the session, which must not move their deadlines (hazard H48).
+    /// reports the next renewal of the ticket, which must not move their deadlines (hazard H48).
     pub(crate) fn on_breaks_seen(&self, breaks: &[PendingBreak]) {
         for PendingBreak { id, by, reason } in breaks.iter().cloned() {
             let reason = LossReason::Broken { by, reason };
-            self.modify_if_live(|inner, now| {
+            self.modify_if_live(|inner, _| {
                 let valid_from = inner.renewals.valid_from();
-                inner
-                    .breaks
-                    .on_entry_broken(id, BrokenEntry { reason: reason.clone(), valid_from });
-
-                // Normally a break ends only the lease of that entry, and the session goes on for
-                // its other locks. But the entry of a shard worker ends the whole session, or the
-                // guards of its shards would stay held: see `end_with_entry`.
-                if inner.breaks.is_fatal(id) {
-                    self.lose(inner, reason, now);
-                }
+                inner.breaks.on_entry_broken(id, BrokenEntry { reason, valid_from });
             });
         }
-    }
-
-    /// Lets a later break or other loss of the entry `id` end this whole session.
-    ///
-    /// A worker of shards has one entry for all its shards, whose guards have no entries of their
-    /// own. They only learn of the loss of the worker's entry through the end of its session.
-    pub(crate) fn end_with_entry(&self, id: HolderId) {
-        self.modify_if_live(|inner, _| inner.breaks.set_fatal_entry(id));
     }
 
     /// Whether the lease was lost because an operator broke it, as of the last refresh. Unlike
@@ -989,29 +937,28 @@ impl LeaseState {
     }
 }
 
-// The session and the members.
+// The ticket and the members.
 impl LeaseState {
-    /// The session under which this lease is held. `None` if it renews its own entry, as a session
+    /// The ticket under which this lease is held. `None` if it renews its own entry, as a ticket
     /// itself does, or is the composite lease of a quorum.
-    pub(super) fn session(&self) -> Option<&Self> {
+    pub(super) fn ticket(&self) -> Option<&Self> {
         match &self.basis {
-            Basis::Session(session) => Some(session),
+            Basis::Ticket(ticket) => Some(ticket),
             Basis::OwnRenewals | Basis::Members(_) => None,
         }
     }
 
-    /// Whether this lease is held under that very session. This is how we find the locks to release
-    /// when a session is closed.
-    pub(crate) fn is_under(&self, session: &Arc<Self>) -> bool {
-        matches!(&self.basis, Basis::Session(own) if Arc::ptr_eq(own, session))
+    /// Whether this lease is held under that very ticket.
+    pub(crate) fn is_under(&self, ticket: &Arc<Self>) -> bool {
+        matches!(&self.basis, Basis::Ticket(own) if Arc::ptr_eq(own, ticket))
     }
 
     /// The leases at the single stores, if this is the composite lease of a quorum. Every other
-    /// lease has none, and gets its validity from its own renewals or its session's.
+    /// lease has none, and gets its validity from its own renewals or its ticket's.
     fn members(&self) -> Option<&Mutex<Members<Arc<Self>>>> {
         match &self.basis {
             Basis::Members(members) => Some(members),
-            Basis::OwnRenewals | Basis::Session(_) => None,
+            Basis::OwnRenewals | Basis::Ticket(_) => None,
         }
     }
 
@@ -1033,20 +980,20 @@ impl LeaseState {
         self.occupancy.as_ref().is_some_and(|it| it.keeps_waiting(store, kind, mode))
     }
 
-    /// Appends the ids under which records know this lease, its session, and the members that were
+    /// Appends the ids under which records know this lease, its ticket, and the members that were
     /// live at the last refresh.
     pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
-        // Entries refer to a session by its name, and not by the id of the session's own entry.
+        // Entries refer to a ticket by its name, and not by the id of the ticket's own entry.
         // That name is an id, while the name of a lock normally is not. Without the name,
-        // `Lock::expire` would not find the entry that a crashed process had under a session.
-        if let Ok(session_id) = self.name.parse() {
-            ids.push(session_id);
+        // `Lock::expire` would not find the entry that a crashed process had under a ticket.
+        if let Ok(ticket_id) = self.name.parse() {
+            ids.push(ticket_id);
         }
         ids.push(self.entry);
 
         match &self.basis {
             Basis::OwnRenewals => {}
-            Basis::Session(session) => session.collect_holder_ids(ids),
+            Basis::Ticket(ticket) => ticket.collect_holder_ids(ids),
             Basis::Members(members) => {
                 for member in members.lock().live() {
                     member.collect_holder_ids(ids);
@@ -1067,11 +1014,11 @@ mod tests {
 
     const BROKEN: LossReason = LossReason::Broken { by: None, reason: None };
 
-    /// A session and a lease with the id 2 under it, both acquired at 100 s.
-    fn session_and_lease(clock: &Arc<ManualClock>) -> (Arc<LeaseState>, LeaseState) {
-        let session = Arc::new(clock.lease(id(1), at(100)));
-        let lease = clock.lease(id(2), at(100)).under_session(Arc::clone(&session));
-        (session, lease)
+    /// A ticket and a lease with the id 2 under it, both acquired at 100 s.
+    fn ticket_and_lease(clock: &Arc<ManualClock>) -> (Arc<LeaseState>, LeaseState) {
+        let ticket = Arc::new(clock.lease(id(1), at(100)));
+        let lease = clock.lease(id(2), at(100)).under_ticket(Arc::clone(&ticket));
+        (ticket, lease)
     }
 
     fn break_of(id: HolderId) -> [PendingBreak; 1] {
@@ -1172,42 +1119,42 @@ mod tests {
     }
 
     #[test]
-    fn lease_under_a_session_lives_and_ends_with_it() {
+    fn lease_under_a_ticket_lives_and_ends_with_it() {
         let clock = ManualClock::new(at(120));
-        let (session, lease) = session_and_lease(&clock);
+        let (ticket, lease) = ticket_and_lease(&clock);
         assert!(!lease.changes_by_time());
 
-        session.extend(at(120));
+        ticket.extend(at(120));
         assert_eq!(lease.remaining(), seconds(27));
 
-        session.begin_release();
+        ticket.begin_release();
         assert!(!lease.is_held());
-        assert_eq!(lease.loss(), Some(LossReason::SessionClosed));
+        assert_eq!(lease.loss(), Some(LossReason::TicketClosed));
     }
 
     #[test]
-    fn break_under_a_session_ends_one_lease_and_freezes_its_deadline() {
+    fn break_under_a_ticket_ends_one_lease_and_freezes_its_deadline() {
         let clock = ManualClock::new(at(110));
-        let (session, lease) = session_and_lease(&clock);
+        let (ticket, lease) = ticket_and_lease(&clock);
 
-        session.on_breaks_seen(&break_of(id(2)));
-        session.extend(at(110));
+        ticket.on_breaks_seen(&break_of(id(2)));
+        ticket.extend(at(110));
 
-        assert!(session.is_held());
+        assert!(ticket.is_held());
         assert!(!lease.is_held());
         assert_eq!(lease.loss(), Some(BROKEN));
         assert_eq!(lease.write_deadline(), at(127).boot);
     }
 
     #[test]
-    fn break_of_the_fatal_entry_ends_the_session() {
+    fn break_of_the_fatal_entry_ends_the_ticket() {
         let clock = ManualClock::new(at(110));
-        let session = clock.lease(id(1), at(100));
-        session.end_with_entry(id(2));
+        let ticket = clock.lease(id(1), at(100));
+        ticket.end_with_entry(id(2));
 
-        session.on_breaks_seen(&break_of(id(2)));
+        ticket.on_breaks_seen(&break_of(id(2)));
 
-        assert!(session.is_broken());
+        assert!(ticket.is_broken());
     }
 
     #[test]
@@ -1250,16 +1197,16 @@ mod tests {
     }
 
     #[test]
-    fn lease_under_an_overdue_session_is_held_again_only_with_it() {
+    fn lease_under_an_overdue_ticket_is_held_again_only_with_it() {
         let clock = ManualClock::new(at(100));
-        let (session, lease) = session_and_lease(&clock);
+        let (ticket, lease) = ticket_and_lease(&clock);
         let lease = lease.with_late_renewals();
         clock.set(at(130));
 
         lease.extend(at(130));
         assert_eq!(lease.status().phase, LeasePhase::Overdue);
 
-        session.extend(at(130));
+        ticket.extend(at(130));
         assert_eq!(lease.phase(), LeasePhase::Held);
     }
 

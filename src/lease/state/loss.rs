@@ -50,16 +50,13 @@ pub enum LossReason {
     /// The [maximum hold](crate::Lock::max_hold) has passed.
     #[error("it reached its maximum hold")]
     MaxHold,
-    /// The work sent no [heartbeat](crate::Lock::heartbeat_every) in time.
-    #[error("the work showed no progress")]
-    NoProgress,
     /// Another process renewed the lease under the same id. This happens when a virtual machine is
     /// cloned while it holds the lock.
     #[error("a clone of this process renewed it")]
     Cloned,
-    /// The session of the lease was closed, or its store handle was shut down.
-    #[error("its session or its store handle was closed")]
-    SessionClosed,
+    /// The ticket that kept the lease alive was closed, or its store handle was shut down.
+    #[error("its ticket or its store handle was closed")]
+    TicketClosed,
     /// The library's task ended, which is a fault in this library or in the runtime.
     #[error("the task that renews it ended")]
     DriverStopped,
@@ -77,9 +74,8 @@ impl LossReason {
             Self::RecordDeleted => "record_deleted",
             Self::RecordUnreadable => "record_unreadable",
             Self::MaxHold => "max_hold",
-            Self::NoProgress => "no_progress",
             Self::Cloned => "cloned",
-            Self::SessionClosed => "session_closed",
+            Self::TicketClosed => "ticket_closed",
             // Dashboards and scripts match on this label, so it does not follow the variant's name.
             Self::DriverStopped => "keeper_stopped",
         }

@@ -6,7 +6,7 @@
 //! The state is made of parts. Each has private fields, is told the time, and calls no other part:
 //!
 //! - [`renewals`]: the last acknowledged write, from which the lease's validity is measured.
-//! - [`work_limits`]: the maximum hold and the heartbeat, which end the lease of a job that hangs.
+//! - [`hold_time`]: the maximum hold, which ends the lease of a job that hangs.
 //! - [`overdue`]: which renewal ends the wait of a lease that has outlasted its deadline.
 //! - [`work_outcome`]: whether the work has failed or was interrupted, for the release to say.
 //! - [`breaks`]: the leases that an operator has broken.
@@ -17,6 +17,7 @@
 mod breaks;
 mod deadline;
 mod errors;
+mod hold_time;
 mod lease_state;
 mod loss;
 mod members;
@@ -29,14 +30,12 @@ mod status;
 pub(super) mod testing;
 mod watch;
 mod watched;
-mod work_limits;
 mod work_outcome;
 
 pub(crate) use errors::{lost, lost_or_ended, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
 pub use loss::LossReason;
 pub(crate) use occupancy::Occupancy;
-pub(crate) use overdue::Overdue;
 pub use phase::LeasePhase;
 pub use status::LeaseStatus;
 pub use watch::LeaseWatch;

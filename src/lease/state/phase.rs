@@ -8,7 +8,7 @@
 //!                   │                                               │
 //!                   └───────────────────────┬───────────────────────┘
 //!                         ┌─────────────────┴─────────────────┐
-//!     the guard is        │                                   │   a deadline passes, the session
+//!     the guard is        │                                   │   a deadline passes, the ticket
 //!     released, dropped   │                                   │   ends, or the record shows a
 //!     or detached, or     │                                   │   takeover, a break, a deletion
 //!     the store shuts     ▼                                   ▼   or a clone

@@ -79,8 +79,8 @@ impl Renewals {
         self.valid_from = valid_from;
     }
 
-    /// The time from which the lease's own validity is measured. Under a session, regular renewals
-    /// do not move it, because they are the session's.
+    /// The time from which the lease's own validity is measured. Under a ticket, regular renewals
+    /// do not move it, because they are the ticket's.
     pub(super) fn valid_from(&self) -> ClockReading {
         self.valid_from
     }

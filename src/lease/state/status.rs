@@ -10,7 +10,7 @@ use crate::lease::state::phase::LeasePhase;
 pub struct LeaseStatus {
     /// The phase.
     pub phase: LeasePhase,
-    /// The number of acknowledged renewals. For a lease under a session, those of the session.
+    /// The number of acknowledged renewals. For a lease under a ticket, those of the ticket.
     pub renewals: u64,
     /// When the lease ends unless it is renewed, by the monotonic clock that counts suspend
     /// (`CLOCK_BOOTTIME`). That clock is the same in every process of this host, so another process
@@ -33,7 +33,7 @@ pub struct LeaseStatus {
     /// this is true, and end it otherwise. It is false
     /// - without [late renewals](crate::StoreBuilder::late_renewals),
     /// - after the end of the lease, and
-    /// - while the deadline is a final one: that of the maximum hold or of a heartbeat.
+    /// - while the deadline is that of the maximum hold, which is final.
     pub renews_late: bool,
 }
 

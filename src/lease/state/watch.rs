@@ -1,10 +1,10 @@
 //! [`LeaseWatch`]: follows the changes of a lease, or of several that are only useful together.
 //!
 //! Each lease counts its changes, and a watch remembers the counts that it has seen. A lease under
-//! a session needs more. Sessions do not know the leases under them, which may be thousands, so a
-//! renewal or the loss of a session does not touch those leases. Their watchers therefore also wait
-//! for changes of the session, and then *refresh* the lease themselves, which brings its phase up
-//! to date with the session and the clocks.
+//! a ticket needs more. Tickets do not know the leases under them, which may be thousands, so a
+//! renewal or the loss of a ticket does not touch those leases. Their watchers therefore also wait
+//! for changes of the ticket, and then *refresh* the lease themselves, which brings its phase up
+//! to date with the ticket and the clocks.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -90,15 +90,15 @@ impl LeaseWatch {
         }
     }
 
-    /// Whether a lease is renewed in the record of a [session](crate::Session) instead of its own.
-    /// The ticket of a reader or a permit in a crowd counts as one. Of several leases, one is
+    /// Whether a lease is renewed in its ticket instead of the lock's record, as that of a reader
+    /// or a permit among more than four holders is. Of several leases, one is
     /// enough. Such renewals do not show that the lock's record was deleted or replaced, but
     /// [`confirm`](crate::LockGuard::confirm) does.
-    pub fn is_under_session(&self) -> bool {
-        self.states().any(|state| state.session().is_some())
+    pub fn is_under_ticket(&self) -> bool {
+        self.states().any(|state| state.ticket().is_some())
     }
 
-    /// The ids under which the store knows this lease: those of its entries and of its sessions.
+    /// The ids under which the store knows this lease: those of its entries and of its tickets.
     ///
     /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
     /// that process stops the work and passes the ids to [`Lock::expire`](crate::Lock::expire), so
@@ -246,8 +246,8 @@ impl WatchedLease {
     /// Waits for a change that we have not seen yet.
     async fn changed(&mut self) {
         let state = &*self.state;
-        let Some(session) = state.session() else {
-            // Without a session, only the lease's own changes matter. We need no timer here,
+        let Some(ticket) = state.ticket() else {
+            // Without a ticket, only the lease's own changes matter. We need no timer here,
             // because the driver, or the task of a quorum, refreshes the lease at its deadlines and
             // that counts as a change.
             state.changed_since(self.seen.own).await;
@@ -255,40 +255,40 @@ impl WatchedLease {
             return;
         };
 
-        // We need no timer here either. The driver refreshes the session at its deadline, and this
-        // lease at any of its own, such as a maximum hold. The lease of a shard has none. `biased`
+        // We need no timer here either. The driver refreshes the ticket at its deadline, and this
+        // lease at any of its own, such as a maximum hold. `biased`
         // only keeps a simulation repeatable.
         tokio::select! {
             biased;
             () = state.changed_since(self.seen.own) => {}
-            // A session may outlive this lease, and its renewals are then of no interest any more.
+            // A ticket may outlive this lease, and its renewals are then of no interest any more.
             // Each of them would make us report the end of the lease once more.
-            () = session.changed_since(self.seen.session), if state.is_live() => {}
+            () = ticket.changed_since(self.seen.ticket), if state.is_live() => {}
         }
 
-        // The order matters. The refresh applies every change of the session that we count as seen,
+        // The order matters. The refresh applies every change of the ticket that we count as seen,
         // even if it was a change of our own that woke us. Without it we could count the loss of
-        // the session and never report it. A change of the session after the count wakes us again.
-        let session_changes = session.changes();
+        // the ticket and never report it. A change of the ticket after the count wakes us again.
+        let ticket_changes = ticket.changes();
         state.refresh();
-        self.seen = SeenChanges { own: state.changes(), session: session_changes };
+        self.seen = SeenChanges { own: state.changes(), ticket: ticket_changes };
     }
 }
 
-/// How many changes of a lease and of its session a watch has seen.
+/// How many changes of a lease and of its ticket a watch has seen.
 #[derive(Clone, Copy, Debug)]
 struct SeenChanges {
     own: u64,
-    /// Unused for a lease without a session.
-    session: u64,
+    /// Unused for a lease without a ticket.
+    ticket: u64,
 }
 
 impl SeenChanges {
     /// All changes so far. A watch that has seen these waits for the next change. A lease without a
-    /// session gets 0 for the session's count, which is never read.
+    /// ticket gets 0 for the ticket's count, which is never read.
     fn current(state: &LeaseState) -> Self {
-        let session = state.session().map_or(0, LeaseState::changes);
-        Self { own: state.changes(), session }
+        let ticket = state.ticket().map_or(0, LeaseState::changes);
+        Self { own: state.changes(), ticket }
     }
 }
 
@@ -319,13 +319,13 @@ mod tests {
     }
 
     #[test]
-    fn loss_of_the_session_is_reported_even_together_with_another_change() {
+    fn loss_of_the_ticket_is_reported_even_together_with_another_change() {
         let clock = ManualClock::new(at(100));
-        let session = Arc::new(clock.lease(id(1), at(100)));
-        let lease = Arc::new(clock.lease(id(2), at(100)).under_session(Arc::clone(&session)));
+        let ticket = Arc::new(clock.lease(id(1), at(100)));
+        let lease = Arc::new(clock.lease(id(2), at(100)).under_ticket(Arc::clone(&ticket)));
         let mut watch = LeaseWatch::new(&lease);
 
-        session.end(LossReason::RecordDeleted);
+        ticket.end(LossReason::RecordDeleted);
         lease.on_waiters_seen(Some(at(100).wall));
 
         assert_eq!(next_phase(&mut watch), Some(DELETED));

@@ -13,7 +13,7 @@
 mod decide;
 mod outage;
 mod pending;
-mod sessions;
+mod ticket_cache;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,19 +26,19 @@ use crate::machine::acquire::outage::{
 };
 use crate::machine::acquire::pending::PendingAcquire;
 pub(super) use crate::machine::acquire::pending::{OwnEntryInRecord, Resolution, Withdrawn};
-use crate::machine::acquire::sessions::SessionCache;
+use crate::machine::acquire::ticket_cache::TicketCache;
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanup;
 use crate::machine::context::Context;
 use crate::machine::in_flight::{InFlight, PendingWrite};
-use crate::machine::io::{AcquireRequest, Event, Role, SessionState, Wait};
+use crate::machine::io::{AcquireRequest, Event, Role, TicketState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, longest_pause_with, ticket_time};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
-use crate::record::{Kind, Record, SessionAddress};
+use crate::record::{Kind, Record};
 use crate::runtime::backoff::RETRYING;
 use crate::storage::{is_throttled, is_transient};
 use crate::types::error::Error;
@@ -54,16 +54,13 @@ pub(super) struct Acquirers {
     /// In the order of their operation ids.
     pending: Vec<PendingAcquire>,
     retry: RetryState,
-    sessions: SessionCache,
+    ticket_cache: TicketCache,
     /// Set while somebody polls.
     polls: Option<Box<PollSchedule>>,
     /// When they last asked for a read.
     polled_at: BootTime,
     /// If set, nobody decides before the response to a request that was sent after this point.
     must_read_after: Option<OpId>,
-    /// If set, they decide on each response, but do not sleep before that to a request which was sent
-    /// after this point.
-    woken_at: Option<OpId>,
 }
 
 /// The acquisitions for which a failed request was sent. A permanent error ends only these.
@@ -105,21 +102,6 @@ impl Acquirers {
         self.pending.is_empty()
     }
 
-    /// Whether packing the machine may forget all of this.
-    pub(super) fn is_idle(&self) -> bool {
-        let Self {
-            pending,
-            // These pace and inform the pending acquisitions. The next one starts afresh.
-            retry: _,
-            sessions: _,
-            polls: _,
-            polled_at: _,
-            must_read_after: _,
-            woken_at: _,
-        } = self;
-        pending.is_empty()
-    }
-
     pub(super) fn index_of(&self, op: OpId) -> Option<usize> {
         self.pending.iter().position(|acquire| acquire.op() == op)
     }
@@ -128,26 +110,9 @@ impl Acquirers {
         self.pending[index].request()
     }
 
-    /// Whether one of them has the id `id` in the record.
-    pub(super) fn contains(&self, id: HolderId) -> bool {
-        self.pending.iter().any(|acquire| acquire.id() == id)
-    }
-
-    /// Whether one of them has, or is about to write, an entry under the caller's `session`.
-    /// Closing that session would fail it.
-    pub(super) fn uses_session(&self, session: HolderId) -> bool {
-        self.pending.iter().any(|acquire| acquire.request().access.session == Some(session))
-    }
-
     /// Whether the ticket `id` has to stay for the sake of one of them.
     pub(super) fn uses_ticket(&self, id: HolderId) -> bool {
         self.pending.iter().any(|acquire| acquire.uses_ticket(id))
-    }
-
-    /// Whether the ticket `id` is that of an acquisition which stays under it in any case.
-    pub(super) fn always_keeps(&self, id: HolderId) -> bool {
-        let mut owners = self.pending.iter().filter(|acquire| acquire.ticket_id() == Some(id));
-        owners.any(|acquire| acquire.request().access.keeps_ticket)
     }
 
     /// Whether later acquisitions have to wait behind the one at `index`.
@@ -215,14 +180,6 @@ impl Acquirers {
     pub(super) fn will_hand_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
         self.pending.iter().any(|acquire| {
             acquire.request().can_hand_off() && is_same_config(&acquire.request().config, config)
-        })
-    }
-
-    /// Whether one of them is polling `record` for its turn, and would gain from being woken early.
-    /// A `Try` never sleeps, and one whose entry is in the record has had its turn.
-    pub(super) fn is_polling(&self, record: &Record) -> bool {
-        self.pending.iter().any(|acquire| {
-            acquire.request().wait != Wait::Try && record.entry(acquire.id()).is_none()
         })
     }
 
@@ -298,16 +255,15 @@ impl Acquirers {
     }
 
     /// Forgets what the acquisitions have shared, once none is left. The next one may come hours
-    /// later, and must not inherit a backoff or trust what we knew of sessions.
+    /// later, and must not inherit a backoff or trust what we knew of tickets.
     pub(super) fn reset_if_empty(&mut self) {
         if self.is_empty() {
             // Its capacity would be a third of the memory of a held lease.
             self.pending = Vec::new();
             self.retry.reset();
-            self.sessions = SessionCache::default();
+            self.ticket_cache = TicketCache::default();
             self.polls = None;
             self.must_read_after = None;
-            self.woken_at = None;
         }
     }
 
@@ -326,7 +282,7 @@ impl Acquirers {
         if self.is_empty() || in_flight.is_querying() || !self.retry.poll_ready(cx) {
             return false;
         }
-        self.sessions.begin_decision(snapshot, cx.now.boot);
+        self.ticket_cache.begin_decision(snapshot, cx.now.boot);
         true
     }
 
@@ -349,12 +305,14 @@ impl Acquirers {
     ) -> Next {
         let Round { batch, queue, tickets, outbox } = round;
         let mut decider = Decider {
-            must_read: is_older_than(view.snapshot, self.must_read_after),
+            must_read: self
+                .must_read_after
+                .is_some_and(|op| !view.snapshot.was_requested_after(op)),
             earlier,
             later: self.pending.len() - index - 1,
             polled_at: self.polled_at,
             acquire: &mut self.pending[index],
-            sessions: &mut self.sessions,
+            ticket_cache: &mut self.ticket_cache,
             queue,
             tickets,
             batch,
@@ -370,13 +328,8 @@ impl Acquirers {
     pub(super) fn poll_next_read(
         &mut self,
         first_blocked: Option<usize>,
-        snapshot: &Snapshot,
         cx: &mut Context<'_>,
     ) -> bool {
-        // The record may have changed after our last request, and no further wake-up would say so.
-        if !self.is_empty() && is_older_than(snapshot, self.woken_at) {
-            return true;
-        }
         // Nobody waits for a holder. Those that sleep have timers of their own, so a poll is
         // wasted.
         let Some(first_blocked) = first_blocked else { return false };
@@ -412,7 +365,7 @@ impl Acquirers {
     /// Notes that they are about to get a newer record, so that what they know of tickets is old.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         self.polled_at = now;
-        self.sessions.on_poll(snapshot, now);
+        self.ticket_cache.on_poll(snapshot, now);
     }
 
     /// Makes all acquisitions read the record before they decide again. We do that by drawing a new
@@ -420,12 +373,6 @@ impl Acquirers {
     /// is already in flight does not count.
     fn require_read(&mut self, outbox: &mut Outbox) {
         self.must_read_after = Some(outbox.next_op());
-    }
-
-    /// Makes the acquisitions read the record once more before they sleep. Unlike `require_read`, it
-    /// puts off no decision, or a stream of wake-ups would keep a waiter even past its timeout.
-    pub(super) fn read_again(&mut self, outbox: &mut Outbox) {
-        self.woken_at = Some(outbox.next_op());
     }
 
     // Responses
@@ -558,22 +505,22 @@ impl Acquirers {
         !self.is_empty() && self.retry.take_report_after(due_at)
     }
 
-    /// Keeps what we know of sessions from expiring before the decision that waits for this query
-    /// has gone on. On a slow store we might otherwise look up the same sessions in turn for ever.
+    /// Keeps what we know of tickets from expiring before the decision that waits for this query
+    /// has gone on. On a slow store we might otherwise look up the same tickets in turn for ever.
     pub(super) fn on_query_sent(&mut self) {
-        self.sessions.on_query_sent();
+        self.ticket_cache.on_query_sent();
     }
 
-    /// Keeps the answer about a session for the next decisions.
-    pub(super) fn on_session_checked(&mut self, session: &SessionAddress, state: SessionState) {
-        self.sessions.insert(session, state);
+    /// Keeps the answer about a ticket for the next decisions.
+    pub(super) fn on_ticket_checked(&mut self, ticket: HolderId, state: TicketState) {
+        self.ticket_cache.insert(ticket, state);
     }
 
     /// The store has passed its check, which can take many seconds. If we are about to create the
     /// record, its tokens start from the store's time in the response that found it absent. We read
-    /// again rather than rely on a time that old. A session needs no such token.
+    /// again rather than rely on a time that old. A ticket needs no such token.
     pub(super) fn on_store_checked(&mut self, snapshot: &Snapshot, outbox: &mut Outbox) {
-        let needs_token = |acquire: &PendingAcquire| acquire.request().kind != Kind::Session;
+        let needs_token = |acquire: &PendingAcquire| acquire.request().kind != Kind::Ticket;
         if snapshot.record().is_none() && self.pending.iter().any(needs_token) {
             self.require_read(outbox);
         }
@@ -601,10 +548,4 @@ impl SentFor<'_> {
             }
         }
     }
-}
-
-/// Whether there is such a `point` among the operations, and the snapshot was requested before it.
-/// `None` means that nobody has asked for a newer snapshot, so any will do.
-fn is_older_than(snapshot: &Snapshot, point: Option<OpId>) -> bool {
-    point.is_some_and(|point| !snapshot.was_requested_after(point))
 }

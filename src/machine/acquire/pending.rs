@@ -21,8 +21,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::guard::lost;
-use crate::lease::state::LossReason;
 use crate::machine::acquire::outage::{FailureStreak, tolerated_outage};
 use crate::machine::cleanup::{Cleanup, Traces};
 use crate::machine::context::Context;
@@ -191,12 +189,8 @@ impl PendingAcquire {
     }
 
     /// Whether its `entry` in `record` is to stay under a ticket for the whole hold.
-    pub(super) fn keeps_ticket(&self, record: &Record, entry: &HolderEntry) -> bool {
-        let access = self.request.access;
-        entry.ticket.is_some()
-            && entry.mode == Mode::Shared
-            && access.session.is_none()
-            && (access.keeps_ticket || is_crowded(record))
+    pub(super) fn keeps_ticket(record: &Record, entry: &HolderEntry) -> bool {
+        entry.ticket.is_some() && entry.mode == Mode::Shared && is_crowded(record)
     }
 
     /// Notes that its entry is about to be written under the ticket `id`, which has to stay open.
@@ -343,12 +337,6 @@ impl PendingAcquire {
             return Resolution::Undecided;
         }
 
-        // An entry dies with its session, so under the caller's there is nothing to be had any
-        // more.
-        if self.request.access.session.is_some_and(|session| !cx.is_session_held(session)) {
-            return Resolution::Failed(lost(&LossReason::SessionClosed));
-        }
-
         // Others may have ended a ticket that we could not renew in time, and removed its entry. We
         // take a new one, which gets the same place. A lock that is not fair also gives up its
         // ticket if the queue keeps failing, since it can do without.
@@ -447,14 +435,14 @@ impl PendingAcquire {
             // renewal. But a broken entry expires a TTL after its break, and the snapshot only
             // rules out a break before its request. So no later renewal counts (hazard H48).
             (Some(ticket), _) if tickets.is_usable(ticket, cx) => {
-                let renewed = cx.env.session_valid_from(ticket)?;
+                let renewed = cx.env.ticket_valid_from(ticket)?;
                 let is_older = cx.now.since(renewed) > cx.now.since(self.snapshot_requested);
                 if is_older { renewed } else { self.snapshot_requested }
             }
             (None, Presence::MaybeInRecord { sent }) => sent,
             (Some(_), _) | (None, Presence::NeverSent) => return None,
         };
-        let leaves_ticket = entry.ticket.is_some() && !self.keeps_ticket(record, entry);
+        let leaves_ticket = entry.ticket.is_some() && !Self::keeps_ticket(record, entry);
         Some(OwnEntryInRecord { record, entry, valid_from, leaves_ticket })
     }
 
@@ -471,7 +459,7 @@ impl PendingAcquire {
 
         // We may learn of our entry long after its lease began. With half of its time gone, the
         // guard would be at risk from the start, or others might have taken over already. An entry
-        // that stays under a session lasts as long as that, which `resolve` has checked.
+        // that stays under a ticket lasts as long as that, which `resolve` has checked.
         let has_own_deadline = own.leaves_ticket || own.entry.own_ttl().is_some();
         if has_own_deadline && cx.now.since(own.valid_from) >= until_first_renewal(own.entry.ttl) {
             return false;
@@ -487,12 +475,9 @@ impl PendingAcquire {
         // lease that nobody renews automatically would stay under the ticket, which we do renew.
         let is_as_requested = own.entry.ttl == config.ttl
             && own.entry.owner.known == config.owner
-            && config.identity.is_none()
-            && config.renew_every.is_some()
-            && self.request.access.session.is_none();
-        // The holders of a crowd make do with that, but the workers of a group know each other by
-        // their labels, which must not be cut.
-        if (own.leaves_ticket || self.request.access.keeps_ticket) && !is_as_requested {
+            && config.renew_every.is_some();
+        // The holders of a crowd make do with that.
+        if own.leaves_ticket && !is_as_requested {
             return false;
         }
 
@@ -557,7 +542,7 @@ impl PendingAcquire {
         if own.leaves_ticket {
             lease.leave_ticket_at_first_renewal(self.renews_in);
         }
-        if own.entry.session.is_some() {
+        if own.entry.ticket.is_some() {
             lease.begin_hold(cx.now);
         }
         // Any other lease, such as that of a fair lock or a quorum's member, always goes back to
@@ -577,7 +562,7 @@ impl PendingAcquire {
 
         // Others can admit a ticket, and an operator can break that entry, before we even know that
         // the ticket exists. The first renewal would clear the break unseen (hazard H48).
-        if own.record.kind == Kind::Session && !own.record.breaks.is_empty() {
+        if own.record.kind == Kind::Ticket && !own.record.breaks.is_empty() {
             outbox.emit(Event::BreaksSeen(own.record.breaks.clone()));
         }
         lease
@@ -598,10 +583,10 @@ impl PendingAcquire {
         };
 
         // An entry under our own ticket ends with that. But another task's ticket may live on.
-        let session = self.request.access.session.or(self.under_ticket);
+        let under = self.under_ticket;
         let has_written = self.may_be_in_record() || traces.mark.is_some();
         let cleanup =
-            has_written.then(|| Cleanup::for_acquisition(&self.request, session, traces, now));
+            has_written.then(|| Cleanup::for_acquisition(&self.request, under, traces, now));
         Withdrawn { op: self.op, request: self.request, cleanup }
     }
 }

@@ -50,11 +50,11 @@ pub(in crate::machine) struct HeldLease {
     config: Arc<LeaseConfig>,
     /// Our id and our count of renewals, by which we recognise the entry in a record.
     entry: OwnEntry,
-    /// The session that keeps the entry alive in place of renewals of its own.
-    session: Option<HolderId>,
-    /// The ticket by which contenders judge the entry. In a crowd it is also the `session`.
+    /// In a crowd: the ticket that keeps the entry alive in place of renewals of its own.
+    crowd_ticket: Option<HolderId>,
+    /// The ticket by which contenders judge the entry, until we give it up.
     ///
-    /// Otherwise our guard behaves as if the entry had a lease of its own, which began with the
+    /// Outside a crowd, our guard behaves as if the entry had a lease of its own, which began with the
     /// ticket's last renewal. Its first renewal makes that true, and the ticket is then deleted. So
     /// a short hold costs no further write, and a long one is an ordinary lease.
     ticket: Option<HolderId>,
@@ -79,7 +79,7 @@ pub(in crate::machine) struct HeldLease {
     /// entry stays until the guard ends, so that no waiter starts while the work still runs
     /// (hazard H47).
     broken: Option<Box<PendingBreak>>,
-    /// Whether we have seen that break in this record, and not only in that of the session.
+    /// Whether we have seen that break in this record, and not only in that of the ticket.
     is_break_in_record: bool,
 }
 
@@ -117,7 +117,7 @@ impl HeldLease {
                 renewals: entry.renewals,
                 has_ambiguous_renewal: false,
             },
-            session: entry.session,
+            crowd_ticket: entry.ticket_id(),
             ticket: entry.ticket_id(),
             valid_from,
             renews_in: entry.renews_in(),
@@ -138,7 +138,7 @@ impl HeldLease {
         renews_in: Option<Duration>,
     ) {
         debug_assert!(self.ticket.is_some(), "only a ticket is left in this way");
-        self.session = None;
+        self.crowd_ticket = None;
         self.renews_in = renews_in;
     }
 
@@ -161,7 +161,7 @@ impl HeldLease {
             token,
             valid_from: self.valid_from,
             renewals: self.entry.renewals,
-            session: self.session,
+            ticket: self.crowd_ticket,
             held_since: Some(self.hold_start),
             previous,
             failed_attempts: 0,
@@ -181,8 +181,8 @@ impl HeldLease {
         &self.config
     }
 
-    pub(in crate::machine) fn session(&self) -> Option<HolderId> {
-        self.session
+    pub(in crate::machine) fn crowd_ticket(&self) -> Option<HolderId> {
+        self.crowd_ticket
     }
 
     /// The ticket that has to stay for the sake of this lease.
@@ -197,7 +197,7 @@ impl HeldLease {
 
     /// Whether the entry is still under a ticket, but gets a lease of its own by its next renewal.
     pub(in crate::machine) fn is_leaving_ticket(&self) -> bool {
-        self.ticket.is_some() && self.session.is_none()
+        self.ticket.is_some() && self.crowd_ticket.is_none()
     }
 
     /// Whether the next write for this lease removes its entry.
@@ -212,7 +212,7 @@ impl HeldLease {
         let has_nothing_to_say = self.release.as_ref().is_some_and(|release| {
             matches!(release.kind(), ReleaseKind::Release | ReleaseKind::Abandon)
         });
-        let stays_under_ticket = self.ticket.is_some() && self.session.is_some();
+        let stays_under_ticket = self.ticket.is_some() && self.crowd_ticket.is_some();
         stays_under_ticket && has_nothing_to_say && self.is_release_due()
     }
 
@@ -225,21 +225,10 @@ impl HeldLease {
         !self.ops.is_empty()
     }
 
-    /// Whether nothing will happen to it until its guard asks for something. The machine may then
-    /// be packed into a form that has no timer and makes no requests. A lease without `renews_in`
-    /// is one under a session, one with manual renewals, or one whose renewals were stopped or
-    /// broken.
-    pub(super) fn is_idle(&self) -> bool {
-        !self.is_releasing()
-            && !self.has_ops()
-            && self.renews_in.is_none()
-            && self.session_with_unrecorded_break().is_none()
-    }
-
-    /// The session that has told us of a break which this record still lacks. The operator may have
-    /// failed in between, and the entry would then last as long as that session.
-    pub(super) fn session_with_unrecorded_break(&self) -> Option<HolderId> {
-        if self.broken.is_some() && !self.is_break_in_record { self.session } else { None }
+    /// The ticket that has told us of a break which this record still lacks. The operator may have
+    /// failed in between, and the entry would then last as long as that ticket.
+    pub(super) fn ticket_with_unrecorded_break(&self) -> Option<HolderId> {
+        if self.broken.is_some() && !self.is_break_in_record { self.crowd_ticket } else { None }
     }
 
     /// Whether its entry was under a ticket when the hold began.
@@ -324,7 +313,7 @@ impl HeldLease {
 
         // `since` takes the larger difference of both clocks. After the host has slept, only the
         // wall clock may show that a renewal is overdue (hazard H7). There is no `renews_in` under
-        // a session, for manual renewals, or after a break.
+        // a ticket, for manual renewals, or after a break.
         let time_left = self.renews_in?.saturating_sub(cx.now.since(self.valid_from));
         cx.poll_deadline(cx.after(time_left)).then_some(Mutation::Renew)
     }
@@ -366,9 +355,9 @@ impl HeldLease {
             renewal.reserve = tokens;
         }
 
-        // An entry that stays under its session needs no further renewal, so it announces none.
-        if self.session.is_none() {
-            renewal.leaves_session = true;
+        // An entry that stays under its ticket needs no further renewal, so it announces none.
+        if self.crowd_ticket.is_none() {
+            renewal.leaves_ticket = true;
             renewal.next_in = config.until_renewal(cx.env.rng());
         }
         lock::renew(current, self.entry, renewal, cx.now.wall)
@@ -383,7 +372,7 @@ impl HeldLease {
     ) -> Result<Record, EntryLost> {
         let mut record = Cow::Borrowed(current);
 
-        // We may have learned of a break from our session's record, before the operator has reached
+        // We may have learned of a break from our ticket's record, before the operator has reached
         // this one. The history should say "broken" all the same.
         if let Some(pending_break) = &self.broken {
             record.to_mut().add_break(pending_break);
@@ -424,14 +413,14 @@ impl HeldLease {
     /// further attempts would only keep the caller waiting.
     pub(super) fn write_deadline(&self, cx: &Context<'_>) -> BootTime {
         // A release keeps the deadline that it got first. The times below can move on, with each
-        // renewal of the session or with the clock, and its caller could wait for ever.
+        // renewal of the ticket or with the clock, and its caller could wait for ever.
         if let Some(deadline) = self.release.as_ref().and_then(|release| release.deadline()) {
             return deadline;
         }
 
-        let lease_end = match self.session {
-            // With a session that has ended, the deadline is in the past.
-            Some(session) => cx.env.session_end(session).unwrap_or_default(),
+        let lease_end = match self.crowd_ticket {
+            // With a ticket that has ended, the deadline is in the past.
+            Some(ticket) => cx.env.ticket_end(ticket).unwrap_or_default(),
             None => self.valid_from.boot.plus(holder_validity(self.config.ttl)),
         };
 
@@ -489,7 +478,7 @@ impl HeldLease {
             // may have been counting since then. The time of the response would be too late.
             self.valid_from = write.start.at;
             self.renews_in = entry.renews_in();
-            self.session = entry.session;
+            self.crowd_ticket = entry.ticket_id();
             // We may have given up the ticket while this write was in flight, and never take it back.
             if entry.ticket.is_none() {
                 self.ticket = None;
@@ -687,10 +676,10 @@ impl HeldLease {
 
     /// The cleanup that is needed if we forget this lease while its entry may be in the record.
     ///
-    /// An entry with its own TTL just expires. One under a session would keep the lock for as long
-    /// as the session is renewed (hazards H26, H36).
+    /// An entry with its own TTL just expires. One under a ticket would keep the lock for as long
+    /// as the ticket is renewed (hazards H26, H36).
     pub(super) fn cleanup(&self, cx: &Context<'_>) -> Option<Cleanup> {
-        let session = self.session?;
+        let ticket = self.crowd_ticket?;
 
         // The cleanup takes the place of the release, and has to say what that would have said.
         let explanation = match self.release.as_ref().map(|release| release.kind()) {
@@ -699,7 +688,7 @@ impl HeldLease {
             None => Some(Box::new(Explanation::lease_lost())),
         };
         let config = Arc::clone(&self.config);
-        Some(Cleanup::for_lease(self.entry.id, config, session, cx.now.boot, explanation))
+        Some(Cleanup::for_lease(self.entry.id, config, ticket, cx.now.boot, explanation))
     }
 
     /// Ends the lease with `outcome`, and answers everything that its guard still waits for.

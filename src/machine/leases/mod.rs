@@ -67,9 +67,9 @@ impl Leases {
         self.leases.iter().any(|lease| lease.id() == id)
     }
 
-    /// Whether one of our entries is kept alive by `session`. Closing that session would end it.
-    pub(super) fn uses_session(&self, session: HolderId) -> bool {
-        self.leases.iter().any(|lease| lease.session() == Some(session))
+    /// Whether one of our entries is kept alive by `ticket`. Closing that ticket would end it.
+    pub(super) fn has_lease_under(&self, ticket: HolderId) -> bool {
+        self.leases.iter().any(|lease| lease.crowd_ticket() == Some(ticket))
     }
 
     /// Whether the ticket `id` has to stay for the sake of a lease.
@@ -107,22 +107,6 @@ impl Leases {
     /// Whether there is a lease that is not being released.
     pub(super) fn is_any_in_use(&self) -> bool {
         self.leases.iter().any(|lease| !lease.is_releasing())
-    }
-
-    /// Whether an entry under a session is being released. Thousands of those may end at once, so
-    /// the driver limits how many of their requests it sends at a time.
-    pub(super) fn is_releasing_under_session(&self) -> bool {
-        self.leases.iter().any(|lease| lease.session().is_some() && lease.is_releasing())
-    }
-
-    /// The lease, if there is just one and nothing will happen to it by itself. The machine can
-    /// then be packed into its compact form, which has room for one lease and no timer.
-    pub(super) fn only_idle_lease(&self) -> Option<&HeldLease> {
-        let Self { leases, ticket_ends } = self;
-        match &leases[..] {
-            [lease] if lease.is_idle() && ticket_ends.is_empty() => Some(lease),
-            _ => None,
-        }
     }
 
     /// The oldest holder in the snapshot that is not one of ours. `None` if all holders are ours,
@@ -226,7 +210,7 @@ impl Leases {
     }
 
     /// As [`remove`](Self::remove), for a lease whose entry may still be in the record. Returns a
-    /// cleanup if the entry is under a session, which would keep it alive. Any other just expires.
+    /// cleanup if the entry is under a ticket, which would keep it alive. Any other just expires.
     fn abandon(
         &mut self,
         index: usize,
@@ -307,7 +291,7 @@ impl Leases {
         let lease = &mut self.leases[index];
         lease.complete_local_ops(snapshot, in_flight, outbox);
         // The lease has run out before its release was acknowledged. Others can take the lock over
-        // anyway, so we stop keeping the caller. An entry under a session gets a cleanup.
+        // anyway, so we stop keeping the caller. An entry under a ticket gets a cleanup.
         if lease.poll_release_deadline(in_flight, cx) {
             return self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx);
         }
@@ -356,12 +340,12 @@ impl Leases {
     }
 
     /// The write by which a broken `lease` sees to it that its entry expires, even if its program
-    /// hangs and keeps the guard. It is only needed while we go on renewing the entry's session.
+    /// hangs and keeps the guard. It is only needed while we go on renewing the entry's ticket.
     fn poll_break(&self, lease: &HeldLease, cx: &Context<'_>) -> Option<Mutation> {
-        let session = lease.session_with_unrecorded_break()?;
+        let ticket = lease.ticket_with_unrecorded_break()?;
         // A ticket that no other task uses is left to expire, which spares a crowd these writes.
-        let is_given_up = lease.comes_from_ticket() && !self.uses_ticket(session);
-        let lives_on = !is_given_up && cx.env.session_end(session).is_some();
+        let is_given_up = lease.comes_from_ticket() && !self.uses_ticket(ticket);
+        let lives_on = !is_given_up && cx.env.ticket_end(ticket).is_some();
         lives_on.then_some(Mutation::RecordBreak)
     }
 
@@ -457,9 +441,9 @@ impl Leases {
         if let Some(record) = snapshot.record() {
             outbox.emit(Event::WaitersSeen(record.wanted_since));
 
-            // The holder of a lock under a session does not read that lock's record. So an operator
-            // announces its break in the record of the session, which is renewed (hazard H48).
-            if record.kind == Kind::Session && !record.breaks.is_empty() {
+            // The holder of a lock under a ticket does not read that lock's record. So an operator
+            // announces its break in the record of the ticket, which is renewed (hazard H48).
+            if record.kind == Kind::Ticket && !record.breaks.is_empty() {
                 outbox.emit(Event::BreaksSeen(record.breaks.clone()));
             }
         }

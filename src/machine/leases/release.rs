@@ -29,8 +29,8 @@ pub(super) struct Release {
     op: Option<OpId>,
     kind: ReleaseKind,
     stage: Stage,
-    /// No write begins later. It is fixed once, because under a session it would otherwise move
-    /// with every renewal of the session, and the caller could wait for ever.
+    /// No write begins later. It is fixed once, because under a ticket it would otherwise move
+    /// with every renewal of the ticket, and the caller could wait for ever.
     deadline: Option<BootTime>,
 }
 

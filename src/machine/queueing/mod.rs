@@ -13,7 +13,7 @@
 //! - [`Priority`] uses the queue for a process that is no waiter, but keeps losing races for the record.
 //!
 //! A listing only ever decides who tries to write, and when. Whether that write is allowed is
-//! decided from the record and from reads of single sessions. So a mistake about listings makes a
+//! decided from the record and from reads of single tickets. So a mistake about listings makes a
 //! wait unfair, longer or more expensive, but cannot give a lock two holders.
 
 mod poll;

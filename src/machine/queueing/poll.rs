@@ -12,11 +12,12 @@
 //! All of this only affects how soon a waiter notices a release. It can never make it acquire
 //! wrongly.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::lease::options::PollPolicy;
-use crate::protocol::admission::queue::ListedTicket;
-use crate::record::{Kind, Mode, Record, Ticket, hold_times};
+use crate::protocol::admission::queue::{ListedTicket, MAX_OWN_LEASES};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, hold_times};
 use crate::runtime::rng::Randomness;
 use crate::types::time::BootTime;
 
@@ -32,6 +33,11 @@ const MAX_PARTS: u32 = 4;
 /// then send fewer than 8,000 reads a second, even if they are readers who share the next turn.
 const PAUSE_PER_TICKET_AHEAD: Duration = Duration::from_millis(1);
 
+/// The longest pause of a first waiter whose polls list the queue. On S3 a listing costs as much as
+/// 12.5 reads. With this pause, a wait of 1,000 hours costs less than $10, and a release is noticed
+/// after about 1.5 s on average.
+const LONGEST_WITH_LISTINGS: Duration = Duration::from_secs(3);
+
 /// How far away the turn of a waiter with a ticket is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) struct Outlook {
@@ -46,6 +52,9 @@ pub(in crate::machine) struct Outlook {
     pub(in crate::machine) least_wait: Duration,
     /// The same time, judging by the median of those holds.
     likely_wait: Duration,
+    /// Whether each of its polls lists the queue. Holders in a crowd release by deleting their
+    /// tickets, so that is how the first waiter finds out that one has left.
+    needs_listings: bool,
 }
 
 impl Outlook {
@@ -89,8 +98,15 @@ impl Outlook {
             unmoved_since,
             least_wait: wait_if_each_holds_for(holds.first()),
             likely_wait: wait_if_each_holds_for(holds.get(holds.len().saturating_sub(1) / 2)),
+            needs_listings: ahead.is_empty() && record.is_some_and(has_many_tickets),
         }
     }
+}
+
+/// Whether the holders in `record` have too many tickets for a contender to read each of them.
+fn has_many_tickets(record: &Record) -> bool {
+    let tickets: BTreeSet<_> = record.holders.iter().filter_map(HolderEntry::ticket_id).collect();
+    tickets.len() > MAX_OWN_LEASES
 }
 
 /// The longest pause between two polls of a waiter that has `ticket`, whatever its policy says.
@@ -182,9 +198,14 @@ impl PollSchedule {
         let uncertainty = outlook.likely_wait - outlook.least_wait;
         let part = unmoved_for.max(uncertainty) / PARTS_OF_A_WAIT;
 
+        let mut longest = self.policy.longest_at_front().saturating_mul(place);
+        if outlook.needs_listings {
+            longest = longest.max(LONGEST_WITH_LISTINGS);
+        }
+
         (until_turn / 2)
             .max(part * place.min(MAX_PARTS))
-            .min(self.policy.longest_at_front().saturating_mul(place))
+            .min(longest)
             .max(PAUSE_PER_TICKET_AHEAD * outlook.ahead)
     }
 
@@ -228,6 +249,7 @@ mod tests {
             unmoved_since: START,
             least_wait: wait,
             likely_wait: wait,
+            needs_listings: false,
         }
     }
 
@@ -257,6 +279,19 @@ mod tests {
         for (waited, expected) in [(0, 5), (1600, 100), (16_000, 1000), (3_600_000, 5000)] {
             assert_eq!(pause(&mut without_ticket(), START.plus(ms(waited))), ms(expected));
         }
+    }
+
+    #[test]
+    fn only_the_first_waiter_behind_a_crowd_pauses_longer_for_the_price_of_its_listings() {
+        let longest_pause = |holders: u32, ahead: &[Ticket]| {
+            let readers: Vec<_> = (1..=holders).map(reader).collect();
+            let record = admitted(&Record::free(Kind::RwLock, 1, token(7)), &readers);
+            let outlook = Outlook::new(Some(&record), &writer(99), &listed(ahead), START, ms(60));
+            pause(&mut in_queue(outlook), START.plus(MINUTE))
+        };
+        assert_eq!(longest_pause(16, &[]), ms(3000));
+        assert_eq!(longest_pause(4, &[]), ms(500));
+        assert_eq!(longest_pause(16, &[writer(98)]), ms(1000));
     }
 
     #[test]

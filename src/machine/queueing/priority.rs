@@ -73,11 +73,6 @@ impl Priority {
         self.ticket_id().is_some_and(|id| tickets.is_opening(id))
     }
 
-    /// Whether packing the machine may forget all of this.
-    pub(in crate::machine) fn is_idle(&self) -> bool {
-        self.ticket_id().is_none() && self.withheld.is_empty()
-    }
-
     fn ticket_id(&self) -> Option<HolderId> {
         Some(self.run.as_ref()?.ticket.as_ref()?.id)
     }

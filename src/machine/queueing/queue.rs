@@ -60,8 +60,6 @@ pub(in crate::machine) struct Queue {
     round_trip: Duration,
     /// The version of the record that we knew when we last asked for a listing.
     requested_at_version: Option<Nonce>,
-    /// Whether another process of this host has woken us since then.
-    was_woken: bool,
     /// Whether the last listing has shown a waiter. This outlasts the listing itself.
     has_seen_waiters: bool,
     /// The counter of the record, and since when we have seen it at that value.
@@ -160,12 +158,6 @@ impl Queue {
         self.requested_at_version != snapshot.record().map(|record| record.nonce)
     }
 
-    /// Whether we have been woken since we last asked for a listing. The reason may be that a ticket
-    /// has gone, which the record does not show.
-    pub(in crate::machine) fn was_woken(&self) -> bool {
-        self.was_woken
-    }
-
     /// Whether the lock has got a new holder since we asked for the latest listing.
     pub(in crate::machine) fn has_moved(&self, snapshot: &Snapshot) -> bool {
         let Some(listed) = &self.listed else { return false };
@@ -180,32 +172,6 @@ impl Queue {
     /// Whether the last listing has shown a waiter, even if the record gives no sign of one.
     pub(in crate::machine) fn has_seen_waiters(&self) -> bool {
         self.has_seen_waiters
-    }
-
-    /// Whether no listing is on its way, so that packing the machine may forget all of this.
-    pub(in crate::machine) fn is_idle(&self) -> bool {
-        let Self {
-            in_flight,
-            // A listing proves nothing, and the next one tells all of this again.
-            listed: _,
-            has_seen_waiters: _,
-            ended: _,
-            suspected: _,
-            dead: _,
-            // These only decide when to list.
-            round_trip: _,
-            requested_at_version: _,
-            was_woken: _,
-            progress: _,
-            overdue_at: _,
-            retry_at: _,
-            retries: _,
-            failures: _,
-            unusable_until: _,
-            // A machine whose lease is being released is not packed.
-            release_wait: _,
-        } = self;
-        in_flight.is_none()
     }
 
     /// Whether the listing that we have asked for has failed at least once.
@@ -244,7 +210,6 @@ impl Queue {
         let seen_token = record.map_or(FencingToken::ZERO, |record| record.token);
         self.in_flight = Some(Request { op: outbox.next_op(), seen_token, sent: cx.now.boot });
         self.requested_at_version = record.map(|record| record.nonce);
-        self.was_woken = false;
         let from = record.and_then(|record| record.queue_from);
         outbox.push_background_action(Action::ListTickets(snapshot.store_time(), from));
     }
@@ -353,11 +318,6 @@ impl Queue {
         if let Some(listed) = &mut self.listed {
             listed.is_current = false;
         }
-    }
-
-    /// Notes that another process of this host has woken us.
-    pub(in crate::machine) fn on_woken(&mut self) {
-        self.was_woken = true;
     }
 
     /// Follows the progress of the queue in a new snapshot.

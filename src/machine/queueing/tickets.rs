@@ -30,7 +30,7 @@ pub(in crate::machine) struct OwnTickets {
 struct OwnTicket {
     ticket: Ticket,
     stage: Stage,
-    /// Whether the store has acknowledged that its session has the whole TTL in its name.
+    /// Whether the store has acknowledged that its ticket has the whole TTL in its name.
     has_full_ttl: bool,
     /// Whether we have to let it expire, and must not delete it. See [`TicketEnd::Lost`].
     must_expire: bool,
@@ -103,7 +103,7 @@ impl OwnTickets {
 
     /// Whether an entry under the ticket `id` may be given to a guard now.
     pub(in crate::machine) fn is_usable(&self, id: HolderId, cx: &Context<'_>) -> bool {
-        self.get(id).is_some_and(|own| own.stage == Stage::Open) && cx.is_session_held(id)
+        self.get(id).is_some_and(|own| own.stage == Stage::Open) && cx.is_ticket_held(id)
     }
 
     /// The ticket `id`, if others may end it sooner than a guard under it would stop.
@@ -299,7 +299,7 @@ mod tests {
         let held = admitted(&free, &[reader(1)]);
         let is_shared = |tickets: &OwnTickets, record, ttl, now| {
             let mut env = TestEnv::new();
-            env.sessions.insert(ticket.id, START);
+            env.tickets.insert(ticket.id, START);
             tickets.find_shared(record, ttl, &Context::new(now, &mut env)).is_some()
         };
 

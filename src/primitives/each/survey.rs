@@ -88,7 +88,7 @@ impl Survey {
             keys.push('\n');
         }
 
-        // The other options are about the work of an item, such as its heartbeat.
+        // The other options are about the work of an item, such as its maximum hold.
         let options = LockOptions {
             ttl: options.ttl,
             owner: options.owner.clone(),

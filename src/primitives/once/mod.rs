@@ -887,7 +887,7 @@ impl Once {
         // If the success has to acquire the key again, the caller's `dead_if` could remove a run
         // that came first. That risk is only worth taking for work that is still to be done. And no
         // work would send a heartbeat.
-        let options = LockOptions { dead_if: None, heartbeat_every: None, ..options };
+        let options = LockOptions { dead_if: None, ..options };
         RunSettings { target, options, retention, fingerprint, period, record_timeout, unrecorded }
     }
 

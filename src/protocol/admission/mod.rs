@@ -1,8 +1,8 @@
 //! Whether a contender has room beside the holders of a lock.
 //!
 //! This is mutual exclusion, and most of the work is to find out which holders are alive. An entry
-//! with its own lease expires by time. An entry under a *session* lasts as long as that session, a
-//! lease in another record. Nothing here does I/O, so if a decision depends on sessions that the
+//! with its own lease expires by time. An entry under a *ticket* lasts as long as that ticket, a
+//! lease in another record. Nothing here does I/O, so if a decision depends on tickets that the
 //! caller has not read, we ask for them, and the caller decides again.
 //!
 //! Whether it is also the contender's *turn* is a separate question, which [`queue`] answers. A
@@ -14,9 +14,8 @@ pub mod quorum;
 
 use std::time::Duration;
 
-use crate::protocol::expiry::{Evidence, Expiry, ExpiryRule, SessionStatus, check_expiry};
-use crate::record::{EndReason, HolderEntry, Mode, Record, SessionAddress};
-use crate::types::holder::HolderId;
+use crate::protocol::expiry::{Evidence, Expiry, ExpiryRule, TicketStatus, check_expiry};
+use crate::record::{EndReason, HolderEntry, Mode, Record, Ticket};
 use crate::types::time::BootTime;
 
 /// The end of a wait that time alone does not end.
@@ -31,25 +30,13 @@ pub struct Access {
     pub permits: u32,
     /// The limit that it expects the semaphore to have. Otherwise 1.
     pub limit: u32,
-    /// The session of the caller, under which it wants to hold the lock.
-    pub session: Option<HolderId>,
     /// Whether it is *fair*, and takes a ticket as soon as another process is in its way.
     pub queue: bool,
-    /// Whether it always takes a ticket of its own, and stays under that for the whole hold. A shard
-    /// worker does, because its ticket is its session. This needs a shared mode, and a wait.
-    pub keeps_ticket: bool,
 }
 
 impl Access {
     /// The whole lock, under a lease of its own, and not fair.
-    pub const EXCLUSIVE: Self = Self {
-        mode: Mode::Exclusive,
-        permits: 1,
-        limit: 1,
-        session: None,
-        queue: false,
-        keeps_ticket: false,
-    };
+    pub const EXCLUSIVE: Self = Self { mode: Mode::Exclusive, permits: 1, limit: 1, queue: false };
 }
 
 /// Whether a contender may become a holder.
@@ -62,9 +49,9 @@ pub(super) enum Admission {
     },
     /// Holders are in its way. The first of them expires at `until` unless it renews.
     Blocked { until: BootTime },
-    /// The answer depends on these sessions. The caller must read them, and end those that have
+    /// The answer depends on these tickets. The caller must read them, and end those that have
     /// expired.
-    NeedsSessions(Vec<SessionAddress>),
+    NeedsTickets(Vec<Ticket>),
 }
 
 /// Decides whether a contender with this `access` may become a holder.
@@ -78,9 +65,9 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     let mut next_expiry = NEVER;
     for entry in &current.holders {
         match holder_liveness(entry, evidence) {
-            HolderLiveness::NeedsSession(session) => unknown.push(session),
+            HolderLiveness::NeedsTicket(ticket) => unknown.push(ticket),
             HolderLiveness::AliveUntil(until) => next_expiry = next_expiry.min(until),
-            HolderLiveness::SessionEnded(reason) => ended.push((entry.id, reason)),
+            HolderLiveness::TicketEnded(reason) => ended.push((entry.id, reason)),
             // An expired holder that is in nobody's way may yet continue by a late renewal.
             HolderLiveness::Expired(_) if has_room => {}
             HolderLiveness::Expired(rule) => {
@@ -97,9 +84,8 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
         ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
         let mut record = Box::new(current.clone());
         for (id, reason) in ended {
-            let has_deleted_ticket = reason == EndReason::Released
-                && current.entry(id).is_some_and(|entry| entry.ticket.is_some());
-            if has_deleted_ticket {
+            // Only the deletion of its ticket gives an entry this reason.
+            if reason == EndReason::Released {
                 record.move_departed_holder_to_history(id, evidence.now.wall);
             } else {
                 record.move_holder_to_history(id, reason, evidence.now.wall);
@@ -113,10 +99,10 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     if unknown.is_empty() {
         return Admission::Blocked { until: next_expiry };
     }
-    // Many entries can be under one session.
+    // Many entries can be under one ticket.
     unknown.sort();
     unknown.dedup();
-    Admission::NeedsSessions(unknown)
+    Admission::NeedsTickets(unknown)
 }
 
 /// `current` without the holders whose own leases have expired, and the rule by which one of them has.
@@ -136,20 +122,20 @@ pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Rec
 
 /// Whether a holder's entry may be removed.
 enum HolderLiveness {
-    /// No. Unless it or its session is renewed, it expires at this time.
+    /// No. Unless it or its ticket is renewed, it expires at this time.
     AliveUntil(BootTime),
     /// Yes, because its own lease has expired by this rule.
     Expired(ExpiryRule),
-    /// Yes, because its session has ended. The history gets this reason.
-    SessionEnded(EndReason),
-    /// That depends on this session.
-    NeedsSession(SessionAddress),
+    /// Yes, because its ticket has ended. The history gets this reason.
+    TicketEnded(EndReason),
+    /// That depends on this ticket.
+    NeedsTicket(Ticket),
 }
 
-/// Checks the two things that can end an entry: its own lease, and its session.
+/// Checks the two things that can end an entry: its own lease, and its ticket.
 fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLiveness {
     // An entry without a TTL of its own is never renewed. Checking it by time would take the lock
-    // from a holder whose session is alive.
+    // from a holder whose ticket is alive.
     let mut own_end = NEVER;
     if entry.own_ttl().is_some() {
         match check_expiry(entry, evidence) {
@@ -158,39 +144,34 @@ fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLivene
         }
     }
 
-    let Some(session) = entry.session_address() else { return HolderLiveness::AliveUntil(own_end) };
-    match evidence.sessions.get(&session.id) {
-        Some(SessionStatus::Open(Expiry::AliveUntil(until))) => {
+    let Some(ticket) = &entry.ticket else { return HolderLiveness::AliveUntil(own_end) };
+    match evidence.tickets.get(&ticket.id) {
+        Some(TicketStatus::Open(Expiry::AliveUntil(until))) => {
             HolderLiveness::AliveUntil(own_end.min(*until))
         }
-        Some(SessionStatus::Ended) => HolderLiveness::SessionEnded(EndReason::Expired),
-        Some(SessionStatus::Closed) => HolderLiveness::SessionEnded(reason_for_closing(entry)),
-        // Expiry is not enough. A renewal of the session may still be in flight, and our write of
+        Some(TicketStatus::Ended) => HolderLiveness::TicketEnded(EndReason::Expired),
+        Some(TicketStatus::Closed) => HolderLiveness::TicketEnded(reason_for_closing(entry)),
+        // Expiry is not enough. A renewal of the ticket may still be in flight, and our write of
         // the lock's record would not stop it, so its owner would go on trusting its entry. The
-        // caller must first end the session in the session's own record (hazard H25).
-        Some(SessionStatus::Open(Expiry::Expired(_))) | None => {
-            HolderLiveness::NeedsSession(session)
+        // caller must first end the ticket in the ticket's own record (hazard H25).
+        Some(TicketStatus::Open(Expiry::Expired(_))) | None => {
+            HolderLiveness::NeedsTicket(ticket.clone())
         }
     }
 }
 
-/// What the history says about an entry whose session was closed by its owner.
+/// What the history says about an entry whose ticket was closed by its owner.
 pub(crate) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
-    match &entry.ticket {
-        // This is how a holder in a crowd releases.
-        Some(_) if entry.was_in_crowd => EndReason::Released,
-        // Any other holder would have written its release, so this waiter left before it learned of
-        // its turn. Calling that a release would hide a crash of the holder before it.
-        Some(_) => EndReason::Abandoned,
-        // A program's session was closed while it still had this lock.
-        None => EndReason::Expired,
-    }
+    // This is how a holder in a crowd releases. Any other holder would have written its release, so
+    // this waiter left before it learned of its turn. Calling that a release would hide a crash of
+    // the holder before it.
+    if entry.was_in_crowd { EndReason::Released } else { EndReason::Abandoned }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::expiry::{Sessions, takeover_delay};
+    use crate::protocol::expiry::{TicketStatuses, takeover_delay};
     use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire, resize};
     use crate::protocol::testing::{
         TTL, acquired, admitted, decide_after, id, intent, reader, released, token, writer,
@@ -198,7 +179,7 @@ mod tests {
     use crate::record::{Kind, MAX_HISTORY, MAX_HOLDERS, Ticket};
 
     const SOON: BootTime = BootTime::new(Duration::from_secs(19));
-    const ALIVE: SessionStatus = SessionStatus::Open(Expiry::AliveUntil(SOON));
+    const ALIVE: TicketStatus = TicketStatus::Open(Expiry::AliveUntil(SOON));
 
     fn shared(permits: u32, limit: u32) -> Access {
         Access { mode: Mode::Shared, permits, limit, ..Access::EXCLUSIVE }
@@ -209,23 +190,23 @@ mod tests {
         current: &Record,
         number: u128,
         access: Access,
-        sessions: &Sessions,
+        tickets: &TicketStatuses,
         watched: Duration,
     ) -> AcquireDecision {
         decide_after(Some(current), watched, |record, evidence| {
-            let evidence = Evidence { sessions, ..evidence.clone() };
+            let evidence = Evidence { tickets, ..evidence.clone() };
             let params = AcquireParams { access, ..intent(current.kind, number, 0) };
             acquire(record, &evidence, &params)
         })
     }
 
     fn decide(current: &Record, number: u128, access: Access) -> AcquireDecision {
-        decide_knowing(current, number, access, &Sessions::new(), Duration::ZERO)
+        decide_knowing(current, number, access, &TicketStatuses::new(), Duration::ZERO)
     }
 
-    /// The decision of a writer that has read these `sessions`.
-    fn decide_as_writer(current: &Record, sessions: &Sessions) -> AcquireDecision {
-        decide_knowing(current, 99, Access::EXCLUSIVE, sessions, Duration::ZERO)
+    /// The decision of a writer that has read these `tickets`.
+    fn decide_as_writer(current: &Record, tickets: &TicketStatuses) -> AcquireDecision {
+        decide_knowing(current, 99, Access::EXCLUSIVE, tickets, Duration::ZERO)
     }
 
     /// A semaphore whose holders have one permit each, under leases of their own.
@@ -247,25 +228,28 @@ mod tests {
         let ticket = writer(1);
         let record = held_under(&[writer(1)]);
         let decide = |status| decide_as_writer(&record, &[(ticket.id, status)].into());
-        let check = AcquireDecision::CheckSessions(vec![ticket.address()]);
+        let check = AcquireDecision::CheckTickets(vec![ticket.address()]);
 
         let long = takeover_delay(TTL) * 2;
-        assert_eq!(decide_knowing(&record, 99, Access::EXCLUSIVE, &Sessions::new(), long), check);
+        assert_eq!(
+            decide_knowing(&record, 99, Access::EXCLUSIVE, &TicketStatuses::new(), long),
+            check
+        );
         assert_eq!(decide(ALIVE), AcquireDecision::BusyUntil(SOON));
-        assert_eq!(decide(SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation))), check);
-        assert_eq!(acquired(decide(SessionStatus::Ended)).holders[0].id, id(99));
+        assert_eq!(decide(TicketStatus::Open(Expiry::Expired(ExpiryRule::Observation))), check);
+        assert_eq!(acquired(decide(TicketStatus::Ended)).holders[0].id, id(99));
     }
 
     #[test]
     fn history_says_how_the_ticket_of_a_removed_entry_has_ended() {
         for (ticket, status, reason) in [
-            (writer(1), SessionStatus::Ended, EndReason::Expired),
-            (reader(1), SessionStatus::Ended, EndReason::Expired),
-            (writer(1), SessionStatus::Closed, EndReason::Abandoned),
-            (reader(1), SessionStatus::Closed, EndReason::Abandoned),
+            (writer(1), TicketStatus::Ended, EndReason::Expired),
+            (reader(1), TicketStatus::Ended, EndReason::Expired),
+            (writer(1), TicketStatus::Closed, EndReason::Abandoned),
+            (reader(1), TicketStatus::Closed, EndReason::Abandoned),
         ] {
-            let sessions = [(ticket.id, status)].into();
-            let record = acquired(decide_as_writer(&held_under(&[ticket]), &sessions));
+            let tickets = [(ticket.id, status)].into();
+            let record = acquired(decide_as_writer(&held_under(&[ticket]), &tickets));
             assert_eq!(record.history[0].ended, reason);
         }
     }
@@ -277,8 +261,8 @@ mod tests {
         queue::note_crowd(&mut record);
         record.holders.truncate(1);
 
-        let sessions = [(crowd[0].id, SessionStatus::Closed)].into();
-        let record = acquired(decide_as_writer(&record, &sessions));
+        let tickets = [(crowd[0].id, TicketStatus::Closed)].into();
+        let record = acquired(decide_as_writer(&record, &tickets));
 
         assert_eq!(record.history[0].ended, EndReason::Released);
     }
@@ -286,17 +270,17 @@ mod tests {
     #[test]
     fn crash_stays_in_the_history_when_a_crowd_leaves_with_it() {
         let crowd: Vec<_> = (0..MAX_HISTORY as u32 * 2).map(reader).collect();
-        let mut sessions: Sessions =
-            crowd.iter().map(|ticket| (ticket.id, SessionStatus::Closed)).collect();
-        sessions.insert(crowd[0].id, SessionStatus::Ended);
+        let mut tickets: TicketStatuses =
+            crowd.iter().map(|ticket| (ticket.id, TicketStatus::Closed)).collect();
+        tickets.insert(crowd[0].id, TicketStatus::Ended);
 
-        let record = acquired(decide_as_writer(&held_under(&crowd), &sessions));
+        let record = acquired(decide_as_writer(&held_under(&crowd), &tickets));
 
         assert_eq!(record.history.last().unwrap().ended, EndReason::Expired);
     }
 
     #[test]
-    fn contender_with_room_asks_for_no_session() {
+    fn contender_with_room_asks_for_no_ticket() {
         let record = acquired(decide(&held_under(&[reader(1)]), 2, shared(1, 1)));
         assert_eq!(record.holders.len(), 2);
     }
@@ -304,10 +288,10 @@ mod tests {
     #[test]
     fn contender_waits_for_the_first_of_several_leases_to_end() {
         let tickets = [reader(1), reader(2)];
-        let later = SessionStatus::Open(Expiry::AliveUntil(SOON.plus(TTL)));
+        let later = TicketStatus::Open(Expiry::AliveUntil(SOON.plus(TTL)));
         for [first, second] in [[ALIVE, later], [later, ALIVE]] {
-            let sessions = [(tickets[0].id, first), (tickets[1].id, second)].into();
-            let decision = decide_as_writer(&held_under(&tickets), &sessions);
+            let tickets = [(tickets[0].id, first), (tickets[1].id, second)].into();
+            let decision = decide_as_writer(&held_under(&tickets), &tickets);
             assert_eq!(decision, AcquireDecision::BusyUntil(SOON));
         }
     }
@@ -332,13 +316,13 @@ mod tests {
     fn reader_above_the_maximum_waits_for_another_to_leave() {
         let crowd: Vec<_> = (0..MAX_HOLDERS as u32).map(reader).collect();
         let full = held_under(&crowd);
-        let mut sessions: Sessions = crowd.iter().map(|ticket| (ticket.id, ALIVE)).collect();
+        let mut tickets: TicketStatuses = crowd.iter().map(|ticket| (ticket.id, ALIVE)).collect();
         let decide =
-            |sessions: &Sessions| decide_knowing(&full, 99, shared(1, 1), sessions, Duration::ZERO);
-        assert_eq!(decide(&sessions), AcquireDecision::BusyUntil(SOON));
+            |tickets: &Tickets| decide_knowing(&full, 99, shared(1, 1), tickets, Duration::ZERO);
+        assert_eq!(decide(&tickets), AcquireDecision::BusyUntil(SOON));
 
-        sessions.insert(crowd[5].id, SessionStatus::Closed);
+        tickets.insert(crowd[5].id, TicketStatus::Closed);
 
-        assert_eq!(acquired(decide(&sessions)).holders.len(), MAX_HOLDERS);
+        assert_eq!(acquired(decide(&tickets)).holders.len(), MAX_HOLDERS);
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::protocol::expiry::takeover_delay;
-use crate::record::{EndReason, Kind, MAX_HISTORY, Mode, Record, SessionAddress, Ticket};
+use crate::record::{EndReason, HolderEntry, Kind, MAX_HISTORY, Mode, Record, Ticket};
 use crate::types::holder::HolderId;
 use crate::types::time::{WallTime, micros};
 use crate::types::token::FencingToken;
@@ -114,7 +114,7 @@ impl ListedTicket {
     }
 
     /// Whether its waiter has probably died. That is reason enough to pass it over, but only the
-    /// end of its session allows us to remove an entry under it.
+    /// end of its ticket allows us to remove an entry under it.
     pub fn looks_expired(&self) -> bool {
         self.time_left() == Some(Duration::ZERO)
     }
@@ -245,7 +245,7 @@ pub fn admit_waiters(
         }
 
         record.token = record.token.next();
-        record.add_holder(ticket.to_entry(record.token, now));
+        record.add_holder(HolderEntry::admitted(ticket, record.token, now));
     }
 }
 
@@ -283,9 +283,9 @@ pub fn use_turn(record: &mut Record, id: HolderId, ticket: HolderId) {
 
 /// Puts the entry `id`, which its contender has just added to `record`, under a ticket of its
 /// process.
-pub fn hold_under(record: &mut Record, id: HolderId, ticket: SessionAddress) {
+pub fn hold_under(record: &mut Record, id: HolderId, ticket: Ticket) {
     if let Some(entry) = record.entry_mut(id) {
-        entry.move_to_session(Some(ticket));
+        entry.put_under(ticket);
     }
 }
 

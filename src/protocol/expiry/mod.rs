@@ -15,19 +15,19 @@
 //! first.
 //!
 //! That is the *observation* rule. With it alone, a process that has just started would wait a
-//! whole TTL for a holder that died last week. Two more [rules](ExpiryRule) can end a lease sooner.
-//! Each of the three is safe by itself, so one is enough.
+//! whole TTL for a holder that died last week. A second [rule](ExpiryRule) can end a lease sooner, by the
+//! store's clock. Each of the two is safe by itself, so one is enough.
 //!
-//! An entry under a *session* is not renewed itself. These rules then apply to the session's own
-//! record, see [`session`].
+//! An entry under a *ticket* is not renewed itself. These rules then apply to the ticket's own
+//! record, see [`ticket`].
 
-pub mod session;
+pub mod ticket;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::record::{HolderEntry, OnceResult, Record};
-use crate::types::holder::{HolderId, Identity};
+use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
@@ -101,7 +101,7 @@ impl Observations {
             version: EntryVersion::from(entry),
             first_seen: self.since(entry).unwrap_or(received),
         };
-        // The age of an entry that only its session ends says nothing, and a crowd has hundreds.
+        // The age of an entry that only its ticket ends says nothing, and a crowd has hundreds.
         let timed = record.holders.iter().filter(|entry| entry.own_ttl().is_some());
         self.entries = timed.map(observed).collect();
     }
@@ -181,22 +181,23 @@ impl StoreTime {
     }
 }
 
-/// What a contender has found in the record of a session.
+/// What a contender has found in the record of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum SessionStatus {
-    /// The session has ended for good, because somebody found it expired. The entries under it may
+pub enum TicketStatus {
+    /// The ticket has ended for good, because somebody found it expired. The entries under it may
     /// be removed.
     Ended,
     /// As `Ended`, but its owner has ended it.
     Closed,
-    /// Nobody has ended the session. Even if its lease has expired, a renewal may still be applied.
+    /// Nobody has ended the ticket. Even if its lease has expired, a renewal may still be applied.
     Open(Expiry),
 }
 
-/// The sessions whose records a contender has read, by their ids.
-pub type Sessions = BTreeMap<HolderId, SessionStatus>;
+/// The tickets whose records a contender has read, by their ids.
+pub type TicketStatuses = BTreeMap<HolderId, TicketStatus>;
 
-/// Everything besides the record from which a contender can tell that a lease has ended.
+/// Everything besides the record from which a contender can tell that a lease has ended. An equal
+/// host or label is no proof that a holder is dead (hazard H37).
 #[derive(Clone, Debug)]
 pub struct Evidence<'a> {
     /// The contender's clocks at the decision.
@@ -205,11 +206,8 @@ pub struct Evidence<'a> {
     pub observations: &'a Observations,
     /// What it knows about the store's clock. `None` turns the store-clock rule off.
     pub store: Option<StoreTime>,
-    /// The contender's identity: a name of which the user vouches that only one process has it at
-    /// a time. Nothing else here counts as proof that a holder is dead (hazard H37).
-    pub identity: Option<&'a Identity>,
-    /// The sessions of other holders.
-    pub sessions: &'a Sessions,
+    /// The tickets of other holders.
+    pub tickets: &'a TicketStatuses,
 }
 
 /// A rule that lets a contender take over.
@@ -219,8 +217,6 @@ pub enum ExpiryRule {
     Observation,
     /// The entry is old enough by the store's clock, and the contender's wall clock agrees.
     StoreClock,
-    /// The contender is a new process with the holder's identity, so the holder has crashed.
-    SameIdentity,
 }
 
 impl ExpiryRule {
@@ -229,7 +225,6 @@ impl ExpiryRule {
         match self {
             Self::Observation => "observation",
             Self::StoreClock => "store_clock",
-            Self::SameIdentity => "crash",
         }
     }
 }
@@ -243,17 +238,11 @@ pub enum Expiry {
     AliveUntil(BootTime),
 }
 
-/// Checks by all three rules whether the lease of `entry` has expired.
+/// Checks by both rules whether the lease of `entry` has expired.
 ///
-/// This ignores sessions. For an entry that only its session ends, `Expired` does not allow a
+/// This ignores tickets. For an entry that only its ticket ends, `Expired` does not allow a
 /// takeover, because such an entry is never renewed and always looks old after one TTL.
 pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
-    if let (Some(ours), Some(holders)) = (evidence.identity, &entry.identity)
-        && ours.replaces(holders)
-    {
-        return Expiry::Expired(ExpiryRule::SameIdentity);
-    }
-
     // An entry that we have not observed may have been written this very moment.
     let now = evidence.now.boot;
     let first_seen = evidence.observations.since(entry).unwrap_or(now);
@@ -316,8 +305,7 @@ mod tests {
     }
 
     fn expiry(record: &Record, observations: &Observations, now: ClockReading) -> Expiry {
-        let evidence =
-            Evidence { now, observations, store: None, identity: None, sessions: &Sessions::new() };
+        let evidence = Evidence { now, observations, store: None, tickets: &TicketStatuses::new() };
         check_expiry(&record.holders[0], &evidence)
     }
 
@@ -393,9 +381,8 @@ mod tests {
     }
 
     fn by_store(store: StoreTime, now: Duration) -> Expiry {
-        let (observations, sessions) = (&Observations::default(), &Sessions::new());
-        let evidence =
-            Evidence { now: at(now), observations, store: Some(store), identity: None, sessions };
+        let (observations, tickets) = (&Observations::default(), &TicketStatuses::new());
+        let evidence = Evidence { now: at(now), observations, store: Some(store), tickets };
         check_expiry(&record().holders[0], &evidence)
     }
 
@@ -439,21 +426,5 @@ mod tests {
             margin: Duration::ZERO,
         };
         assert_eq!(by_store(store, Duration::ZERO), Expiry::AliveUntil(boot(WAIT)));
-    }
-
-    #[test]
-    fn next_process_with_the_same_identity_takes_over() {
-        let process = |number| Identity { name: "pod".to_owned(), process: id(number) };
-        let restarted = process(2);
-        let evidence = Evidence {
-            now: at(Duration::ZERO),
-            observations: &Observations::default(),
-            store: None,
-            identity: Some(&restarted),
-            sessions: &Sessions::new(),
-        };
-        let mut entry = record().holders.remove(0);
-        entry.identity = Some(process(1));
-        assert_eq!(check_expiry(&entry, &evidence), Expiry::Expired(ExpiryRule::SameIdentity));
     }
 }

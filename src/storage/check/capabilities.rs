@@ -89,13 +89,6 @@ impl Capabilities {
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
     }
 
-    /// For a store that needs the metadata check only. Its clock cannot sleep, as the other checks
-    /// require, so the user vouches for its conditions.
-    pub(in crate::storage) fn trusted_except_for_metadata() -> Self {
-        let knowledge = Knowledge { state: CheckState::Trusted, ..Knowledge::default() };
-        Self { knowledge: Mutex::new(knowledge), ..Self::default() }
-    }
-
     /// Whether a write that admits a holder may be sent without a check. If it is false, the store
     /// may be one that ignores conditions, and such a write could give a lock two holders.
     pub(in crate::storage) fn is_verified(&self) -> bool {

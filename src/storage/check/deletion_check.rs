@@ -37,7 +37,7 @@ pub(crate) struct DeletionCheck {
     /// Why no record may be deleted, if that is so.
     pub(crate) unfit: Option<Error>,
     /// Whether the store takes the update of a missing object for a creation. A late renewal would
-    /// then bring back a session that was deleted.
+    /// then bring back a ticket that was deleted.
     pub(crate) updates_create: bool,
 }
 
@@ -234,7 +234,7 @@ impl RecordStore {
 
     async fn pause(&self, time: Duration) {
         if !time.is_zero() {
-            self.pause_until(self.transport.now().plus(time)).await;
+            self.transport.pause_until(self.transport.now().plus(time)).await;
         }
     }
 

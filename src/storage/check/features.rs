@@ -28,11 +28,10 @@ const TRY_AGAIN: &str = "try again";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Feature {
-    /// Locks with one holder, elections, sessions and work that runs once. All other features build
+    /// Locks with one holder, elections and work that runs once. All other features build
     /// on them.
     PlainLocks,
-    /// Fair locks, read-write locks, semaphores, shards and latches, whose waiters and members each
-    /// have an object of their own.
+    /// Fair locks, read-write locks and semaphores, whose waiters each have an object of their own.
     Queues,
     /// The end of the retention of work that runs once.
     Retention,
@@ -87,7 +86,7 @@ impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::PlainLocks => "plain locks",
-            Self::Queues => "queues (fair and read-write locks, semaphores, shards, latches)",
+            Self::Queues => "queues (fair and read-write locks, semaphores)",
             Self::Retention => "the retention of once",
             Self::Pruning => "pruning",
         })

@@ -45,7 +45,7 @@ pub(in crate::storage) async fn remove(transport: &Transport) {
     while let Some(Ok(())) = deletions.next().await {}
 }
 
-/// The folder also holds sessions and tickets. The key of a ticket contains the name of its lock,
+/// The folder also holds tickets. The key of a ticket contains the name of its lock,
 /// which the user chooses, so the object must lie directly in the folder.
 fn is_of_a_check(object: &ObjectMeta) -> bool {
     let mut parts = object.location.as_ref().rsplit('/');

@@ -167,7 +167,7 @@ impl RecordStore {
         .await
     }
 
-    /// Looks for the object at `scratch` in a listing, and lists the folders of waiters and members.
+    /// Looks for the object at `scratch` in a listing, and lists the folder of `ticket`.
     async fn try_listing(&self, scratch: &Path, ticket: &Path) -> Result<()> {
         // On Azure, `object_store` leaves out an object whose key is the whole prefix of the listing.
         let mut name = scratch.filename().unwrap_or_default().to_owned();
@@ -180,8 +180,7 @@ impl RecordStore {
         if !is_listed.await? {
             return Err(unfit("a listing does not show an object that exists"));
         }
-        self.start_listing(&ticket.parent().unwrap_or_default()).await?;
-        self.start_listing(&key::arrivals_root(&self.prefix)).await
+        self.start_listing(&ticket.parent().unwrap_or_default()).await
     }
 
     /// Asks for the first page of a listing.

@@ -83,7 +83,6 @@ pub(super) struct Transport {
     prefix: Path,
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Randomness>,
-    timers: Timers,
 
     /// Reads have their own estimate, since they may come from a cache while writes wait for a
     /// disk.
@@ -105,14 +104,6 @@ pub(super) struct Transport {
     has_read_object: AtomicBool,
     /// `None` if the requests have no bound. Listings share it, because they outlive a borrow.
     queue: Option<Arc<RequestQueue>>,
-}
-
-/// Whether the sleeps of the clock end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Timers {
-    Fire,
-    /// The clock only tells the time. No request times out, and a pause would last forever.
-    NeverFire,
 }
 
 /// An object as it was read.
@@ -173,7 +164,6 @@ impl Transport {
         opened: OpenedStore,
         clock: Arc<dyn Clock>,
         rng: Arc<dyn Randomness>,
-        timers: Timers,
     ) -> Self {
         let OpenedStore { objects, deleter, backend, listing, prefix, queue, .. } = opened;
         let is_remote = matches!(backend, Backend::Cloud { .. } | Backend::Custom);
@@ -187,11 +177,10 @@ impl Transport {
             prefix,
             clock,
             rng,
-            timers,
             read_rtt: Mutex::default(),
             write_rtt: Mutex::default(),
             listing_rtt: Mutex::default(),
-            hedges: is_remote && timers == Timers::Fire,
+            hedges: is_remote,
             hedge_budgets: Default::default(),
             pacer: Pacer::default(),
             servers: Mutex::default(),
@@ -574,7 +563,7 @@ impl Transport {
 
             let Ok(Err(error)) = deleted else { return };
             let is_throttled = RequestError::classify_unobserved(error).is_throttled();
-            if !is_throttled || self.timers == Timers::NeverFire {
+            if !is_throttled {
                 return;
             }
             let resume = self.now().plus(backoff.next());
@@ -833,12 +822,9 @@ impl Transport {
         Backoff::new(RETRYING.at_least(self.usual_read_time()), Arc::clone(&self.rng))
     }
 
-    /// Sleeps between two requests. A store that was opened for use without a runtime has no
-    /// timers, and there we skip the pause, because it would never end.
+    /// Sleeps between two requests.
     pub(super) async fn pause_until(&self, resume: BootTime) {
-        if self.timers == Timers::Fire {
-            self.clock.sleep_until(resume).await;
-        }
+        self.clock.sleep_until(resume).await;
     }
 }
 
@@ -888,7 +874,6 @@ mod tests {
                 OpenedStore { backend, ..opened },
                 Arc::new(SystemClock),
                 Arc::new(SystemRandomness),
-                Timers::Fire,
             )
         }
     }

@@ -23,10 +23,10 @@ mod watch;
 use std::time::Duration;
 
 use crate::machine::acquire::pending::PendingAcquire;
-use crate::machine::acquire::sessions::SessionCache;
+use crate::machine::acquire::ticket_cache::TicketCache;
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::context::Context;
-use crate::machine::errors::{limit_mismatch, session_ended_while_opening, wrong_kind};
+use crate::machine::errors::{limit_mismatch, ticket_ended_while_opening, wrong_kind};
 use crate::machine::handoff::HandoffQueues;
 use crate::machine::in_flight::ReadMode;
 use crate::machine::io::{AcquireRequest, Query, Reply, Role};
@@ -95,7 +95,7 @@ pub(super) struct Decider<'a> {
     pub(super) acquire: &'a mut PendingAcquire,
     /// Whether all acquisitions have been told to read again, and have not done so yet.
     pub(super) must_read: bool,
-    pub(super) sessions: &'a mut SessionCache,
+    pub(super) ticket_cache: &'a mut TicketCache,
     pub(super) queue: &'a mut Queue,
     pub(super) tickets: &'a mut OwnTickets,
     /// What the earlier acquisitions of this process have decided in this round.
@@ -142,15 +142,15 @@ impl Decider<'_> {
             // Others have found our ticket and ended it while we were paused. They rely on that end
             // being final, so we must not take its record as we would take a free lock.
             AcquireDecision::Write { .. }
-                if request.kind == Kind::Session && self.view.snapshot.record().is_some() =>
+                if request.kind == Kind::Ticket && self.view.snapshot.record().is_some() =>
             {
-                Next::Finish(Err(session_ended_while_opening(name)))
+                Next::Finish(Err(ticket_ended_while_opening(name)))
             }
             AcquireDecision::Write { record, takeover } => {
                 self.take_lock(record, takeover, is_last_attempt, cx)
             }
             AcquireDecision::AlreadyHeld => self.activate_grant(cx),
-            AcquireDecision::CheckSessions(sessions) => self.check_sessions(sessions, cx),
+            AcquireDecision::CheckTickets(tickets) => self.check_tickets(tickets, cx),
             // The name is in use as another primitive, or with other permits. Waiting will not cure
             // that.
             AcquireDecision::WrongKind(found) => {
@@ -221,10 +221,9 @@ impl Decider<'_> {
         let snapshot = self.view.snapshot;
         let request = self.acquire.request();
 
-        let sessions = self.session_statuses(is_last_attempt, cx);
+        let tickets = self.ticket_statuses(is_last_attempt, cx);
         let margin = request.config.store_clock.then(|| cx.env.store().margin);
-        let mut evidence = snapshot.evidence(cx.now, margin, &sessions);
-        evidence.identity = request.config.identity.as_ref();
+        let mut evidence = snapshot.evidence(cx.now, margin, &tickets);
 
         // `Last-Modified` is that of the snapshot. If the record is old, an entry that the batch
         // has only just added would look as old, and we would take it over at once.
@@ -270,7 +269,6 @@ impl Decider<'_> {
             id: request.id,
             ttl: request.config.ttl,
             owner: request.config.owner.clone(),
-            identity: request.config.identity.clone(),
             payload: request.config.payload.clone(),
             token_floor,
             reserve: self.view.handoff.tokens_to_reserve(request),
@@ -358,7 +356,7 @@ impl Decider<'_> {
         {
             self.queue.on_ticket_ended(ticket);
         }
-        let keeps_ticket = self.acquire.keeps_ticket(current, entry);
+        let keeps_ticket = PendingAcquire::keeps_ticket(current, entry);
         // This writes only the ticket, so a crowd does not compete for the record.
         if keeps_ticket
             && let Some(ticket) = entry.ticket_id().and_then(|id| self.tickets.unextended(id))
@@ -418,9 +416,9 @@ impl Decider<'_> {
 
         // An earlier record of this name may have been deleted. The tokens of the new one start
         // from the store's time, so that they still exceed all earlier ones (hazard H9). A
-        // session's name has never been used before.
+        // ticket's name has never been used before.
         let creates_record = snapshot.record().is_none();
-        if creates_record && !snapshot.has_initial_token() && request.kind != Kind::Session {
+        if creates_record && !snapshot.has_initial_token() && request.kind != Kind::Ticket {
             return Some(self.query(Query::InitialToken(snapshot.store_time())));
         }
 

@@ -10,15 +10,15 @@ use std::time::Duration;
 use super::{Decider, Earlier, Next};
 use crate::machine::batch::Mutation;
 use crate::machine::context::{Context, NEVER};
-use crate::machine::io::{Query, Role, SessionLiveness, SessionState};
+use crate::machine::io::{Query, Role, TicketLiveness, TicketState};
 use crate::machine::queueing::{Outlook, Waiter, longest_pause_with, ticket_time};
 use crate::protocol::admission::queue::{
     CONFLICTS_BEFORE_PRIORITY, ListedTicket, MAX_OWN_LEASES, MAX_UNLISTED_TURNS, first_overtaken,
     hold_under, is_crowded, ticket_ttl, use_turn,
 };
-use crate::protocol::expiry::{Expiry, SessionStatus, Sessions};
+use crate::protocol::expiry::{Expiry, TicketStatus, TicketStatuses};
 use crate::protocol::lock;
-use crate::record::{HolderEntry, Kind, MAX_TTL, Mode, Record, SessionAddress, Ticket};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
@@ -58,9 +58,7 @@ impl Decider<'_> {
                 || !record.accepts_limit(request.access.limit, request.access.permits)
                 || (self.acquire.may_be_in_record() && record.entry(request.id).is_some())
         };
-        if !request.is_for_queue()
-            || self.replaces_holder()
-            || self.batch.current(self.view.snapshot).is_some_and(is_settled)
+        if !request.is_for_queue() || self.batch.current(self.view.snapshot).is_some_and(is_settled)
         {
             return None;
         }
@@ -96,12 +94,6 @@ impl Decider<'_> {
         if !self.may_use_queue(cx) {
             self.acquire.waiter_mut().0.leave();
             return false;
-        }
-        if self.acquire.request().access.keeps_ticket {
-            let (waiter, request) = self.acquire.waiter_mut();
-            waiter.join(request);
-            debug_assert!(waiter.has_joined(), "only a caller that may wait can keep a ticket");
-            return true;
         }
         // It may fit into the write that is being prepared. If not, it decides again afterwards.
         if !self.batch.is_empty() {
@@ -242,12 +234,6 @@ impl Decider<'_> {
             self.list(cx);
         }
 
-        // If we have room, a wake-up may mean the same before the record says so.
-        let has_room = record.is_some_and(|it| it.has_room(ticket.mode, ticket.permits));
-        if is_near && has_room && ticket.mode == Mode::Shared && self.queue.was_woken() {
-            self.list(cx);
-        }
-
         if self.batch.is_empty()
             && let Some(next) = self.watch(ticket, &head, cx)
         {
@@ -307,7 +293,7 @@ impl Decider<'_> {
         cx: &mut Context<'_>,
     ) -> Option<Next> {
         let snapshot = self.view.snapshot;
-        if !record.kind.has_queue() || !self.may_use_queue(cx) || self.replaces_holder() {
+        if !record.kind.has_queue() || !self.may_use_queue(cx) {
             return None;
         }
 
@@ -338,8 +324,8 @@ impl Decider<'_> {
             let (waiter, _) = self.acquire.waiter_mut();
             let is_new = is_last_attempt && !waiter.on_tickets_ahead(ahead).contains(&earlier.id);
             // Nobody else may be watching that waiter, and not every store's listing shows its age.
-            if !is_new && !self.sessions.contains(earlier.id) {
-                return Some(self.query_sessions(vec![(earlier.address(), earlier.ttl)]));
+            if !is_new && !self.ticket_cache.contains(earlier.id) {
+                return Some(self.query_tickets(vec![earlier.clone()]));
             }
             if !self.batch.is_empty() {
                 return Some(Next::Sleep);
@@ -361,20 +347,18 @@ impl Decider<'_> {
 
         // Holders in a crowd leave their entries behind. We remove them even though we have room,
         // or the record would only ever grow.
-        let statuses = self.session_statuses(is_last_attempt, cx);
-        let sessions = record.holders.iter().filter(|entry| entry.ticket.is_some());
-        let mut unlisted: Vec<_> = sessions
-            .filter_map(HolderEntry::session_address)
-            .filter(|session| !statuses.contains_key(&session.id))
-            .collect();
+        let statuses = self.ticket_statuses(is_last_attempt, cx);
+        let tickets = record.holders.iter().filter_map(|entry| entry.ticket.as_ref());
+        let mut unlisted: Vec<_> =
+            tickets.filter(|ticket| !statuses.contains_key(&ticket.id)).cloned().collect();
         unlisted.dedup();
         if is_crowded(record) && self.queue.current_listing().is_some() && !unlisted.is_empty() {
-            return Some(self.check_sessions(unlisted, cx));
+            return Some(self.check_tickets(unlisted, cx));
         }
         None
     }
 
-    /// Puts our new entry in `record` under a ticket if it keeps one or joins a crowd, and marks it
+    /// Puts our new entry in `record` under a ticket if it joins a crowd, and marks it
     /// as the turn of our own ticket if we have one. Returns what has to happen before that, if
     /// anything.
     pub(super) fn tie_to_ticket(&mut self, record: &mut Record, cx: &Context<'_>) -> Option<Next> {
@@ -382,7 +366,7 @@ impl Decider<'_> {
         let id = request.id;
         let own = self.acquire.waiter().ticket();
 
-        if request.access.keeps_ticket || self.joins_crowd(record) {
+        if self.joins_crowd(record) {
             let Some(ticket) = own.or(self.tickets.find_shared(record, request.config.ttl, cx))
             else {
                 // Another task's ticket will do for us too, once that task holds the lock.
@@ -396,9 +380,9 @@ impl Decider<'_> {
             if self.tickets.is_opening(ticket.id) {
                 return Some(self.await_queue());
             }
-            let address = ticket.address();
-            self.acquire.on_put_under_ticket(address.id);
-            hold_under(record, id, address);
+            let ticket = ticket.clone();
+            self.acquire.on_put_under_ticket(ticket.id);
+            hold_under(record, id, ticket);
         } else if self.needs_admission(cx) {
             return Some(self.open_ticket(cx));
         }
@@ -426,9 +410,7 @@ impl Decider<'_> {
 
     /// Whether `record`, which has us as a holder, is crowded or is about to be.
     fn joins_crowd(&self, record: &Record) -> bool {
-        let access = self.acquire.request().access;
-        // Under the caller's session, the entry needs no renewals anyway.
-        if access.mode != Mode::Shared || access.session.is_some() {
+        if self.acquire.request().access.mode != Mode::Shared {
             return false;
         }
 
@@ -476,14 +458,18 @@ impl Decider<'_> {
 
 // Finding out which holders are still there.
 impl Decider<'_> {
-    /// What we know of the holders' sessions, and which of them we take to be alive without a read.
+    /// What we know of the holders' tickets, and which of them we take to be alive without a read.
     /// A wrong guess only makes us wait longer.
-    pub(super) fn session_statuses(&self, is_last_attempt: bool, cx: &Context<'_>) -> Sessions {
-        let mut statuses = self.sessions.statuses(self.view.snapshot);
+    pub(super) fn ticket_statuses(
+        &self,
+        is_last_attempt: bool,
+        cx: &Context<'_>,
+    ) -> TicketStatuses {
+        let mut statuses = self.ticket_cache.statuses(self.view.snapshot);
         let Some(record) = self.batch.current(self.view.snapshot) else { return statuses };
         let mut assume_alive = |id, until| {
             if cx.now.boot < until {
-                statuses.entry(id).or_insert(SessionStatus::Open(Expiry::AliveUntil(until)));
+                statuses.entry(id).or_insert(TicketStatus::Open(Expiry::AliveUntil(until)));
             }
         };
 
@@ -511,7 +497,7 @@ impl Decider<'_> {
             let access = self.acquire.request().access;
             let has_room = record.has_room(access.mode, access.permits);
             for listed in listing.all() {
-                let time_left = if has_room || self.sessions.is_extended(listed.ticket.id) {
+                let time_left = if has_room || self.ticket_cache.is_extended(listed.ticket.id) {
                     listed.time_left_if_extended()
                 } else {
                     listed.time_left()
@@ -524,52 +510,41 @@ impl Decider<'_> {
         statuses
     }
 
-    /// The decision depends on whether `sessions` are alive. We read their records only if we have
+    /// The decision depends on whether `tickets` are alive. We read their records only if we have
     /// to.
-    pub(super) fn check_sessions(
-        &mut self,
-        sessions: Vec<SessionAddress>,
-        cx: &mut Context<'_>,
-    ) -> Next {
+    pub(super) fn check_tickets(&mut self, tickets: Vec<Ticket>, cx: &mut Context<'_>) -> Next {
         // Some may be our own, of which we know without a read that they are alive. One of ours
         // that is overdue may have been ended by others, so it is looked up like theirs.
-        for session in &sessions {
-            if let Some(until) = cx.env.session_end(session.id)
+        for ticket in &tickets {
+            if let Some(until) = cx.env.ticket_end(ticket.id)
                 && cx.now.boot < until
             {
-                self.sessions.insert(
-                    session,
-                    SessionState::Open(SessionLiveness { until, renewed_by: until }),
+                self.ticket_cache.insert(
+                    ticket.id,
+                    TicketState::Open(TicketLiveness { until, renewed_by: until }),
                 );
                 return Next::Retry;
             }
         }
 
-        // Without a record, the sessions come from the batch, which is then written first.
-        let Some(record) = self.view.snapshot.record() else { return self.read() };
-        let tickets = sessions.iter().filter(|session| session.ticket.is_some()).count();
+        // Without a record, the tickets come from the batch, which is then written first.
+        if self.view.snapshot.record().is_none() {
+            return self.read();
+        }
         let may_list = self.queue.is_usable(cx.now.boot) && self.queue.current_listing().is_none();
-        if tickets > MAX_OWN_LEASES
+        if tickets.len() > MAX_OWN_LEASES
             && may_list
             && let Some(next) = self.await_listing(cx)
         {
             return next;
         }
 
-        // If a session's own record is corrupt, it expires by the TTL that its entries state. If
-        // the snapshot has none, because only the batch mentions it, the longest possible TTL is
-        // safe.
-        let with_ttl = |session: SessionAddress| {
-            let entries = record.holders.iter().filter(|entry| entry.session == Some(session.id));
-            let ttl = entries.map(|entry| entry.ttl).max().unwrap_or(MAX_TTL);
-            (session, ttl)
-        };
-        self.query_sessions(sessions.into_iter().map(with_ttl).collect())
+        self.query_tickets(tickets)
     }
 
-    pub(super) fn query_sessions(&self, sessions: Vec<(SessionAddress, Duration)>) -> Next {
+    pub(super) fn query_tickets(&self, tickets: Vec<Ticket>) -> Next {
         let store_clock = self.acquire.request().config.store_clock;
-        self.query(Query::Sessions { sessions, store_clock })
+        self.query(Query::CheckTickets { tickets, store_clock })
     }
 }
 
@@ -578,16 +553,6 @@ impl Decider<'_> {
     /// Whether this acquisition uses tickets and listings. A fair one has to, even while they fail.
     pub(super) fn may_use_queue(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().access.queue || self.queue.is_usable(cx.now.boot)
-    }
-
-    /// Whether it is the restarted successor of a holder. It then goes before the queue, because it
-    /// alone may take over at once. Behind other waiters, all would wait for that lease to expire.
-    fn replaces_holder(&self) -> bool {
-        let Some(ours) = &self.acquire.request().config.identity else { return false };
-        self.view
-            .snapshot
-            .holder()
-            .is_some_and(|holder| holder.identity.as_ref().is_some_and(|it| ours.replaces(it)))
     }
 
     /// Its place in the queue, or the place that a ticket would give it.

@@ -14,8 +14,8 @@ use crate::machine::batch::Mutation;
 use crate::machine::context::Context;
 use crate::protocol::admission::queue::MAX_OWN_LEASES;
 use crate::protocol::admission::without_expired;
-use crate::protocol::expiry::{Sessions, takeover_delay};
-use crate::record::{HolderEntry, Record, SessionAddress, Ticket};
+use crate::protocol::expiry::{TicketStatuses, takeover_delay};
+use crate::record::{HolderEntry, Record, Ticket};
 use crate::types::time::BootTime;
 
 impl Decider<'_> {
@@ -32,16 +32,17 @@ impl Decider<'_> {
         if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, cx)) {
             return Some(next);
         }
-        self.watch_sessions(ticket, in_its_way, cx)
+        self.watch_tickets(ticket, in_its_way, cx)
     }
 
     /// Whether holders in `record` that may be alive leave no room for the first ticket, `head`.
     ///
-    /// An entry whose session has ended stays until the first waiter removes it. If we took that for
+    /// An entry whose ticket has ended stays until the first waiter removes it. If we took that for
     /// the reason why the queue stands still, we would not suspect the first waiter of being dead too.
     fn keeps_out(&self, record: &Record, head: &Ticket) -> bool {
-        let has_ended =
-            |entry: &HolderEntry| entry.session.is_some_and(|id| self.sessions.has_ended(id));
+        let has_ended = |entry: &HolderEntry| {
+            entry.ticket_id().is_some_and(|id| self.ticket_cache.has_ended(id))
+        };
         let mut alive = Cow::Borrowed(record);
         if record.holders.iter().any(has_ended) {
             alive.to_mut().holders.retain(|entry| !has_ended(entry));
@@ -68,9 +69,9 @@ impl Decider<'_> {
             return Some(self.read());
         }
 
-        let no_sessions = Sessions::new();
+        let no_tickets = TicketStatuses::new();
         let (record, rule) =
-            without_expired(record, &snapshot.evidence(cx.now, None, &no_sessions))?;
+            without_expired(record, &snapshot.evidence(cx.now, None, &no_tickets))?;
         let request = self.acquire.request();
         let deadline = cx.after(request.config.request_timeout);
         self.batch.push(record.into(), request.id, Mutation::RemoveExpired, deadline);
@@ -78,14 +79,14 @@ impl Decider<'_> {
         Some(Next::Batched)
     }
 
-    /// Reads the tickets and sessions before us when that is due, which ends those that have expired.
+    /// Reads the tickets before us when that is due, which ends those that have expired.
     /// `in_its_way` is the record if its holders keep the first waiter out.
     ///
     /// While the queue moves, those at its front deal with the dead. When it stands still, each waiter
     /// watches the one before it, as in ZooKeeper. If that has ended, a new listing shows by their ages
     /// who else has died. A listing without ages cannot, and dead tickets would expire one after the
     /// other. So we time all of those, all the time.
-    fn watch_sessions(
+    fn watch_tickets(
         &mut self,
         ticket: &Ticket,
         in_its_way: Option<&Record>,
@@ -95,8 +96,8 @@ impl Decider<'_> {
         let lacks_ages = predecessor.age.is_none();
         let ahead = if lacks_ages { earlier } else { &[] };
         let tickets = ahead.iter().chain([predecessor]).map(|listed| &listed.ticket);
-        let mut watched: Vec<_> = tickets.map(|it| (it.address(), it.ttl)).collect();
-        let shortest_ttl = watched.iter().map(|(_, ttl)| *ttl).min()?.min(Ticket::MAX_WAITING_TTL);
+        let mut watched: Vec<_> = tickets.cloned().collect();
+        let shortest_ttl = watched.iter().map(|it| it.ttl).min()?.min(Ticket::MAX_WAITING_TTL);
 
         let listed_for = cx.now.boot.since(self.queue.listed_at()?);
         let may_look_expired = predecessor.time_left().is_some_and(|left| listed_for >= left);
@@ -110,11 +111,10 @@ impl Decider<'_> {
             }
             None => grace(cx),
         };
-        watched.extend(in_its_way.map(|record| self.sessions_of(record, cx)).unwrap_or_default());
+        watched.extend(in_its_way.map(|record| self.tickets_of(record, cx)).unwrap_or_default());
 
         let (waiter, _) = self.acquire.waiter_mut();
-        let expiries =
-            watched.iter().filter_map(|(session, _)| self.sessions.expiry_of(session.id));
+        let expiries = watched.iter().filter_map(|it| self.ticket_cache.expiry_of(it.id));
         if let Some(until) = expiries.filter(|until| cx.now.boot < *until).min() {
             waiter.on_watched(until);
         }
@@ -134,7 +134,7 @@ impl Decider<'_> {
         if in_its_way.is_none() && may_look_expired {
             self.list(cx);
         }
-        Some(self.query_sessions(watched))
+        Some(self.query_tickets(watched))
     }
 
     /// How long after the last move we first look, if the holder in `record` has been admitted and may
@@ -149,22 +149,22 @@ impl Decider<'_> {
         Some(grace(cx).saturating_mul(waiter.outlook()?.ahead.max(1)))
     }
 
-    /// The sessions of the oldest holders in other processes that may be alive, each with its TTL. A
+    /// The tickets of the oldest holders in other processes that may be alive. A
     /// crowd has hundreds, which would be too many for every waiter to read.
-    fn sessions_of(&self, record: &Record, cx: &Context<'_>) -> Vec<(SessionAddress, Duration)> {
-        let mut sessions: Vec<(SessionAddress, Duration)> = Vec::new();
+    fn tickets_of(&self, record: &Record, cx: &Context<'_>) -> Vec<Ticket> {
+        let mut tickets: Vec<Ticket> = Vec::new();
         for entry in &record.holders {
-            let Some(session) = entry.session_address() else { continue };
-            let is_known = self.sessions.has_ended(session.id)
-                || cx.is_session_held(session.id)
-                || sessions.iter().any(|(other, _)| other.id == session.id);
+            let Some(ticket) = &entry.ticket else { continue };
+            let is_known = self.ticket_cache.has_ended(ticket.id)
+                || cx.is_ticket_held(ticket.id)
+                || tickets.iter().any(|other| other.id == ticket.id);
             if !is_known {
-                sessions.push((session, entry.ttl));
+                tickets.push(ticket.clone());
             }
-            if sessions.len() == MAX_OWN_LEASES {
+            if tickets.len() == MAX_OWN_LEASES {
                 break;
             }
         }
-        sessions
+        tickets
     }
 }

@@ -1,60 +1,53 @@
-//! Remembers which sessions of other processes are alive.
+//! Remembers which tickets of other processes are alive.
 //!
-//! An entry under a session is valid for as long as its session is. The lock's record does not say
-//! whether that is so: it takes a read of the session's own record. The protocol stops with
-//! [`CheckSessions`](crate::protocol::lock::AcquireDecision::CheckSessions) when it needs such
+//! An entry under a ticket is valid for as long as its ticket is. The lock's record does not say
+//! whether that is so: it takes a read of the ticket's own record. The protocol stops with
+//! [`CheckTickets`](crate::protocol::lock::AcquireDecision::CheckTickets) when it needs such
 //! answers, we look them up and put them here, and the decision is made again.
 //!
-//! Believing wrongly that a session is alive only makes us wait longer. Its end is what lets us
+//! Believing wrongly that a ticket is alive only makes us wait longer. Its end is what lets us
 //! take a lock, so that only ever comes from the store, and it is final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::machine::io::SessionState;
+use crate::machine::io::TicketState;
 use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::queue::is_crowded;
-use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, takeover_delay};
-use crate::record::{SessionAddress, Ticket};
+use crate::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, takeover_delay};
+use crate::record::Ticket;
 use crate::types::holder::HolderId;
 use crate::types::time::BootTime;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct SessionCache {
-    sessions: BTreeMap<HolderId, CachedSession>,
+pub(super) struct TicketCache {
+    states: BTreeMap<HolderId, TicketState>,
     /// The tickets of holders that a read has shown to last longer than that of any waiter.
     extended: BTreeSet<HolderId>,
     /// Whether the last decision has stopped to wait for a query.
     is_mid_decision: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct CachedSession {
-    state: SessionState,
-    is_ticket: bool,
-}
-
-impl SessionCache {
-    /// Remembers what we have found out about a session.
-    pub(super) fn insert(&mut self, session: &SessionAddress, state: SessionState) {
-        self.sessions
-            .insert(session.id, CachedSession { state, is_ticket: session.ticket.is_some() });
+impl TicketCache {
+    /// Remembers what we have found out about a ticket.
+    pub(super) fn insert(&mut self, id: HolderId, state: TicketState) {
+        self.states.insert(id, state);
     }
 
-    /// Whether we know what has become of the session `id`.
+    /// Whether we know what has become of the ticket `id`.
     pub(super) fn contains(&self, id: HolderId) -> bool {
-        self.sessions.contains_key(&id)
+        self.states.contains_key(&id)
     }
 
-    /// Whether we know that the session `id` has ended.
+    /// Whether we know that the ticket `id` has ended.
     pub(super) fn has_ended(&self, id: HolderId) -> bool {
-        self.sessions.get(&id).is_some_and(|it| !matches!(it.state, SessionState::Open(_)))
+        self.states.get(&id).is_some_and(|it| !matches!(it, TicketState::Open(_)))
     }
 
-    /// When the session `id` expires unless it is renewed, if we know that it is open.
+    /// When the ticket `id` expires unless it is renewed, if we know that it is open.
     pub(super) fn expiry_of(&self, id: HolderId) -> Option<BootTime> {
-        match self.sessions.get(&id)?.state {
-            SessionState::Open(liveness) => Some(liveness.until),
-            SessionState::Ended | SessionState::Closed => None,
+        match self.states.get(&id)? {
+            TicketState::Open(liveness) => Some(liveness.until),
+            TicketState::Ended | TicketState::Closed => None,
         }
     }
 
@@ -73,26 +66,26 @@ impl SessionCache {
     /// Notes that the acquisitions read the record again.
     ///
     /// A holder may delete its ticket at any moment, and the record does not show that. So we trust
-    /// a ticket only until the next poll. We also forget the ended sessions that the record no
+    /// a ticket only until the next poll. We also forget the ended tickets that the record no
     /// longer names, or a long wait would take more and more memory.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
-        if self.sessions.is_empty() {
+        if self.states.is_empty() {
             return;
         }
         let holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
-        let named: BTreeSet<_> = holders.filter_map(|entry| entry.session).collect();
+        let named: BTreeSet<_> = holders.filter_map(|entry| entry.ticket_id()).collect();
 
         let end_of_waiters = now.plus(takeover_delay(Ticket::MAX_WAITING_TTL));
-        for (id, session) in &self.sessions {
-            if matches!(session.state, SessionState::Open(it) if it.until > end_of_waiters) {
+        for (id, state) in &self.states {
+            if matches!(state, TicketState::Open(it) if it.until > end_of_waiters) {
                 self.extended.insert(*id);
             }
         }
         self.extended.retain(|id| named.contains(id));
 
-        self.sessions.retain(|id, session| match session.state {
-            SessionState::Open(_) => !session.is_ticket,
-            SessionState::Ended | SessionState::Closed => named.contains(id),
+        self.states.retain(|id, state| match state {
+            TicketState::Open(_) => false,
+            TicketState::Ended | TicketState::Closed => named.contains(id),
         });
     }
 
@@ -105,32 +98,32 @@ impl SessionCache {
             self.is_mid_decision = false;
             return;
         }
-        // A session that has ended stays so and is kept. A live one is forgotten when its time is
+        // A ticket that has ended stays so and is kept. A live one is forgotten when its time is
         // up, which makes the next decision read it again. Otherwise we would never notice its
         // death.
-        self.sessions.retain(|id, session| match session.status(*id, snapshot) {
-            SessionStatus::Open(Expiry::AliveUntil(until)) => now < until,
+        self.states.retain(|id, state| match state.status(*id, snapshot) {
+            TicketStatus::Open(Expiry::AliveUntil(until)) => now < until,
             _ => true,
         });
     }
 
     /// The results in the form that the protocol takes.
-    pub(super) fn statuses(&self, snapshot: &Snapshot) -> Sessions {
-        self.sessions.iter().map(|(id, session)| (*id, session.status(*id, snapshot))).collect()
+    pub(super) fn statuses(&self, snapshot: &Snapshot) -> TicketStatuses {
+        self.states.iter().map(|(id, state)| (*id, state.status(*id, snapshot))).collect()
     }
 }
 
-impl CachedSession {
-    /// The status of the session `id`. For a live one, it says when we have to read it again.
+impl TicketState {
+    /// The status of the ticket `id`. For a live one, it says when we have to read it again.
     ///
     /// If a holder dies, the time to its expiry runs from when we first saw its last renewal. So we
-    /// read a holder's session after each renewal, or a takeover could take two TTLs. Other sessions
+    /// read a holder's ticket after each renewal, or a takeover could take two TTLs. Other tickets
     /// are read when they would expire, and so are those of a crowd, which has too many.
-    fn status(&self, id: HolderId, snapshot: &Snapshot) -> SessionStatus {
-        let liveness = match self.state {
-            SessionState::Open(liveness) => liveness,
-            SessionState::Ended => return SessionStatus::Ended,
-            SessionState::Closed => return SessionStatus::Closed,
+    fn status(self, id: HolderId, snapshot: &Snapshot) -> TicketStatus {
+        let liveness = match self {
+            TicketState::Open(liveness) => liveness,
+            TicketState::Ended => return TicketStatus::Ended,
+            TicketState::Closed => return TicketStatus::Closed,
         };
         let until = match snapshot.record() {
             Some(record) if !is_crowded(record) && record.has_entry_under(id) => {
@@ -138,24 +131,24 @@ impl CachedSession {
             }
             _ => liveness.until,
         };
-        SessionStatus::Open(Expiry::AliveUntil(until))
+        TicketStatus::Open(Expiry::AliveUntil(until))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::io::SessionLiveness;
+    use crate::machine::io::TicketLiveness;
     use crate::machine::testing::{START, TTL, found, id, token};
     use crate::protocol::testing::{admitted, reader};
     use crate::record::{Kind, Record};
 
-    fn session(number: u128) -> SessionAddress {
-        SessionAddress { id: id(number), ticket: None }
+    fn ticket(number: u128) -> Ticket {
+        Ticket { id: id(number), ticket: None }
     }
 
-    fn open_until(until: BootTime) -> SessionState {
-        SessionState::Open(SessionLiveness { until, renewed_by: until })
+    fn open_until(until: BootTime) -> TicketState {
+        TicketState::Open(TicketLiveness { until, renewed_by: until })
     }
 
     #[test]
@@ -163,11 +156,11 @@ mod tests {
         let [live, ended, unnamed] = [1, 2, 3].map(reader);
         let free = Record::free(Kind::RwLock, 1, token(0));
         let record = admitted(&free, &[live.clone(), ended.clone()]);
-        let mut cache = SessionCache::default();
-        cache.insert(&session(4), open_until(START.boot.plus(TTL)));
+        let mut cache = TicketCache::default();
+        cache.insert(&ticket(4), open_until(START.boot.plus(TTL)));
         cache.insert(&live.address(), open_until(START.boot.plus(TTL)));
-        cache.insert(&ended.address(), SessionState::Ended);
-        cache.insert(&unnamed.address(), SessionState::Closed);
+        cache.insert(&ended.address(), TicketState::Ended);
+        cache.insert(&unnamed.address(), TicketState::Closed);
 
         cache.on_poll(&Snapshot::default().after_read(found(record, 1)), START.boot);
 
@@ -181,23 +174,23 @@ mod tests {
         for (count, expected) in [(1, renewed_by), (4, renewed_by), (5, until)] {
             let readers: Vec<_> = (1..=count).map(reader).collect();
             let record = admitted(&Record::free(Kind::RwLock, 1, token(0)), &readers);
-            let mut cache = SessionCache::default();
-            let state = SessionState::Open(SessionLiveness { until, renewed_by });
+            let mut cache = TicketCache::default();
+            let state = TicketState::Open(TicketLiveness { until, renewed_by });
             cache.insert(&readers[0].address(), state);
 
             let statuses = cache.statuses(&Snapshot::default().after_read(found(record, 1)));
 
-            assert_eq!(statuses[&readers[0].id], SessionStatus::Open(Expiry::AliveUntil(expected)));
+            assert_eq!(statuses[&readers[0].id], TicketStatus::Open(Expiry::AliveUntil(expected)));
         }
     }
 
     #[test]
-    fn live_session_is_forgotten_only_between_decisions_and_an_ended_one_never() {
+    fn live_ticket_is_forgotten_only_between_decisions_and_an_ended_one_never() {
         let snapshot = Snapshot::default();
         let until = START.boot.plus(TTL);
-        let mut cache = SessionCache::default();
-        cache.insert(&session(1), open_until(until));
-        cache.insert(&session(2), SessionState::Ended);
+        let mut cache = TicketCache::default();
+        cache.insert(&ticket(1), open_until(until));
+        cache.insert(&ticket(2), TicketState::Ended);
 
         cache.on_query_sent();
         cache.begin_decision(&snapshot, until);
