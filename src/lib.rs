@@ -119,33 +119,26 @@ pub mod inspect;
 #[doc(hidden)]
 pub mod internals;
 mod lease;
-// The items of some private modules are `pub` only so that `internals` can export them.
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-mod machine;
 mod platform;
 mod primitives;
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-mod protocol;
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-mod record;
 mod runtime;
 #[cfg(feature = "schedule")]
 pub mod schedule;
+// Some of its items are `pub` only so that `internals` can export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod storage;
 mod store;
 pub mod testing;
-mod types;
 
 pub use admin::break_lease::{Break, BreakOutcome};
 pub use admin::listing::Listing;
 pub use admin::{check, history, prune};
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
-pub use lease::guard::{LockGuard, ReleaseOutcome};
+pub use lease::guard::LockGuard;
 pub use lease::holding::{HeldLock, Holding};
-pub use lease::options::{DeadIf, LockOptions, PollPolicy};
-pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
+pub use lease::options::{DeadIf, LockOptions};
+pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch};
 #[cfg(unix)]
 pub use leaselock_directory as directory;
 /// The version of `object_store` whose types appear in this API.
@@ -156,18 +149,19 @@ pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
 pub use primitives::{each, election, once, quorum};
-pub use record::Payload;
-pub use record::escape::escape;
+pub use proto::lease::{LossReason, PollPolicy, ReleaseOutcome};
+pub use proto::record::Payload;
+pub use proto::types::error::{Error, ErrorKind, Result};
+pub use proto::types::holder::HolderId;
+pub use proto::types::token::FencingToken;
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::check::diagnosis;
 pub use storage::conditional_store;
 #[cfg(feature = "__http")]
 pub use storage::credentials;
+pub use storage::escape::escape;
 pub use store::{Store, StoreBuilder, open};
-pub use types::error::{Error, ErrorKind, Result};
-pub use types::holder::HolderId;
-pub use types::token::FencingToken;
 
 /// Compiles the examples in the documents, so that they stay correct.
 #[cfg(doctest)]

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use object_store::ObjectStore;
 use object_store::path::Path;
+use proto::record::Kind;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::rng::SeededRandomness;
 use tokio::sync::oneshot;
 
 use crate::admin::check::Check;
@@ -31,9 +35,7 @@ use crate::primitives::once::{Once, UnrecordedSuccesses};
 use crate::primitives::quorum::Quorum;
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
-use crate::record::Kind;
 use crate::runtime::clock::{Clock, timeout};
-use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
@@ -41,8 +43,6 @@ use crate::storage::check::diagnosis::Diagnosis;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::{Callback, CallbackError, Credentials, Occasion};
 use crate::storage::open::{self, OpenOptions};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
 
 /// Opens the store at `url`.
 ///

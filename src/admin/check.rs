@@ -7,13 +7,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use proto::record::{is_forgotten, ms, rfc3339_or_null};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::time::WallTime;
 use serde::Serialize;
 
 use crate::driver::client::Client;
 use crate::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
-use crate::record::{is_forgotten, ms, rfc3339_or_null};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::time::WallTime;
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.

@@ -6,13 +6,14 @@
 
 use std::sync::{Arc, OnceLock};
 
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::machine::{Snapshot, Update};
+use proto::record::{EndReason, HolderEntry};
+use proto::storage::is_transient;
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
+
 use crate::driver::{LockTarget, list, tickets};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::machine::{Snapshot, Update};
-use crate::record::{EndReason, HolderEntry};
-use crate::storage::is_transient;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
 
 /// Removes the entry that `holders` identifies from the record of `target`, and deletes its
 /// ticket. Without such an entry, it removes the tickets that `holders` names from the queue.

@@ -4,17 +4,17 @@
 //! the success of a run that finished a moment earlier, and one who wants to erase a result must
 //! never stop a run.
 
+use proto::machine::{MAX_CONFLICTS, too_many_conflicts};
+use proto::protocol::once;
+use proto::record::{Kind, PendingBreak, Record};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use serde::Serialize;
 
 use crate::admin::break_lease::operator_name;
 use crate::driver::LockTarget;
 use crate::inspect::Completed;
-use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
-use crate::protocol::once;
-use crate::record::{Kind, PendingBreak, Record};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// A request to erase a result or failed attempts: see [`Once::forget`](crate::once::Once::forget).
 #[derive(Clone, Debug)]

@@ -4,11 +4,11 @@
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
+use proto::record::rfc3339_or_null;
+use proto::types::error::Result;
 use serde::Serialize;
 
 use crate::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
-use crate::record::rfc3339_or_null;
-use crate::types::error::Result;
 
 /// The histories of many locks and keys, merged into one.
 #[derive(Clone, Debug, Default, Serialize)]

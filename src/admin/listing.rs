@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use proto::types::error::Result;
+use proto::types::time::WallTime;
 
 use crate::admin::history::{self, History};
 use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
-use crate::types::error::Result;
-use crate::types::time::WallTime;
 
 /// A listing of the locks, and of the work that runs once, whose names start with a prefix. Make
 /// one with [`Store::listing`](crate::Store::listing).

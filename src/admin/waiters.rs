@@ -5,12 +5,13 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::list;
 use crate::inspect::LockInfo;
-use crate::record::key::{self, OwnObject};
 use crate::storage::RecordStore;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::key;
+use crate::storage::key::OwnObject;
 
 const CONCURRENT_READS: usize = 16;
 

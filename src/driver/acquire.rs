@@ -4,17 +4,14 @@
 //! reply. That future can therefore be dropped at any moment without abandoning a write. The handle
 //! then tells the machine to undo whatever it has written (hazards H2, H16).
 
-use std::time::Duration;
-
+use proto::machine::{AcquireRequest, OpId};
+use proto::record::HolderEntry;
+use proto::types::error::{Result, ended_early};
 use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
-use crate::machine::{AcquireRequest, OpId, Wait};
-use crate::record::HolderEntry;
-use crate::runtime::clock::Clock;
 use crate::runtime::tasks::Spawn;
-use crate::types::error::{Result, ended_early};
 
 /// A pending acquisition. Dropping it before the reply cancels the acquisition.
 pub(crate) struct AcquireHandle {
@@ -84,20 +81,6 @@ impl Drop for AcquireHandle {
     }
 }
 
-// This is not beside `Wait`, because the machine must not read a clock.
-impl Wait {
-    /// A wait of at most `timeout` from now. Zero does not wait, and `None` waits forever.
-    pub(crate) fn from_timeout(timeout: Option<Duration>, clock: &dyn Clock) -> Self {
-        match timeout {
-            // A deadline that has already passed would not leave time for even one attempt, so the
-            // caller could not get a free lock.
-            Some(Duration::ZERO) => Self::Try,
-            Some(timeout) => Self::Until(clock.now().boot.plus(timeout)),
-            None => Self::Forever,
-        }
-    }
-}
-
 /// Defines the three ways to wait as methods: forever, not at all, and up to a timeout. Each calls
 /// the method `$contend` with its own arguments and a [`Wait`].
 macro_rules! waiting_methods {
@@ -108,7 +91,7 @@ macro_rules! waiting_methods {
     ) => {
         $(#[$docs])+
         pub async fn $name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* $crate::machine::Wait::Forever).await
+            self.$contend($($argument,)* proto::machine::Wait::Forever).await
         }
 
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), without waiting.")]
@@ -122,7 +105,7 @@ macro_rules! waiting_methods {
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
         pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* $crate::machine::Wait::Try).await
+            self.$contend($($argument,)* proto::machine::Wait::Try).await
         }
 
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), waiting for at")]
@@ -141,7 +124,7 @@ macro_rules! waiting_methods {
             $($argument: $kind,)*
             limit: impl Into<Option<std::time::Duration>>,
         ) -> Result<$guard> {
-            let wait = $crate::machine::Wait::from_timeout(limit.into(), &**self.clock());
+            let wait = proto::machine::Wait::from_timeout(limit.into(), self.clock().now().boot);
             self.$contend($($argument,)* wait).await
         }
     };

@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::lease::ReleaseOutcome;
+use proto::machine::OpId;
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
 use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::services::ShutdownToken;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::update::{Decide, Updated};
-use crate::lease::guard::ReleaseOutcome;
 use crate::lease::state::LeaseState;
-use crate::machine::OpId;
 use crate::runtime::clock::BootTime;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
 
 /// Where the outcome of a release goes. `None` if nobody waits, as when the guard was dropped.
 pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;

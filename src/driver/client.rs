@@ -5,6 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
+use proto::machine::{AcquireRequest, Role, Update, Wait};
+use proto::protocol::admission::Access;
+use proto::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::acquire::AcquireHandle;
@@ -17,19 +24,13 @@ use crate::driver::{execute, list, telemetry};
 use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::holding::{HeldLock, Holding, Nesting, waits_for_itself};
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LockOptions};
+use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
-use crate::lease::state::LeaseState;
-use crate::machine::{AcquireRequest, Role, Update, Wait};
-use crate::protocol::admission::Access;
-use crate::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record, key};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
 use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
+use crate::storage::key;
 
 /// How long a shutdown waits for releases and cleanups. Leases that remain then simply expire.
 /// Without a limit, a store that does not respond could keep the program from exiting.

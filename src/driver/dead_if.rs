@@ -11,22 +11,23 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use proto::machine::{Snapshot, Update, Wait};
+use proto::protocol::admission::queue::ListedTicket;
+use proto::protocol::expiry::ticket;
+use proto::protocol::lock::{break_lease, may_be_declared_dead};
+use proto::record::{HolderEntry, Mode, PendingBreak, Ticket};
+use proto::types::error::Result;
+use proto::types::holder::Owner;
+use proto::types::token::FencingToken;
+
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
 use crate::driver::{list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DeadIf;
-use crate::machine::{Snapshot, Update, Wait};
-use crate::protocol::admission::queue::ListedTicket;
-use crate::protocol::expiry::ticket;
-use crate::protocol::lock::{break_lease, may_be_declared_dead};
-use crate::record::{HolderEntry, Mode, PendingBreak, Ticket};
 use crate::runtime::clock::timeout;
 use crate::runtime::tasks::Spawn;
-use crate::types::error::Result;
-use crate::types::holder::Owner;
-use crate::types::token::FencingToken;
 
 /// The delay between two rounds of questions doubles within these bounds. A callback may use an API
 /// with a rate limit: GitHub, for example, allows a workflow 1,000 requests an hour.
@@ -198,7 +199,7 @@ async fn force_release(
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
             Some(open) if !open.holders.is_empty() => Ok(ticket::add_breaks(open, &breaks)),
             // The ticket has ended, or its record is corrupt and cannot be renewed. Its owner
-            // needs no notice then, because its entries end with the ticket.
+            // need not be told then, because its entries end with the ticket.
             _ => Ok(None),
         };
         record.ticket(ticket).update(Update::DEFAULT, add_breaks).await?;

@@ -2,15 +2,16 @@
 //!
 //! The machine asks while its record is locked, so nothing here may wait or drive a record.
 
+use proto::lease::LossReason;
+use proto::machine::{Environment, OpId, Snapshot, StoreProfile};
+use proto::record::Record;
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
+use proto::types::rng::Randomness;
+
 use crate::driver::attachments::Attachments;
 use crate::driver::services::Services;
-use crate::lease::state::LossReason;
-use crate::machine::{Environment, OpId, Snapshot, StoreProfile};
-use crate::record::Record;
 use crate::runtime::clock::{BootTime, ClockReading};
-use crate::runtime::rng::Randomness;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
 
 /// The real [`Environment`], for one call into one machine.
 pub(super) struct DriverEnv<'a> {

@@ -13,18 +13,19 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use proto::machine::{Action, Query, QueryResult, Response, TicketState, Write};
+use proto::protocol::expiry::{TicketStatus, ticket};
+use proto::record::Ticket;
+use proto::storage::{Version, WriteOutcome};
+use proto::types::error::{Error, ErrorKind, Result, shut_down};
 use tracing::Instrument;
 
 use crate::driver::record::RecordHandle;
 use crate::driver::store_time::initial_token;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::driver::{list, tickets};
-use crate::machine::{Action, Query, QueryResult, Response, TicketState, Write};
-use crate::protocol::expiry::{TicketStatus, ticket};
-use crate::record::Ticket;
 use crate::runtime::tasks::Spawn;
-use crate::storage::{Priority, Version, WriteOutcome};
-use crate::types::error::{Error, ErrorKind, Result, shut_down};
+use crate::storage::Priority;
 
 /// After this many actions, a task leaves the next one to a new task. A store in memory responds
 /// without ever yielding, so one busy record could otherwise keep the thread to itself. The value

@@ -8,12 +8,13 @@ use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use proto::lease::{ReleaseKind, ReleaseOutcome};
+use proto::record::{Explanation, Kind};
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{BeginRelease, LeaseState};
-use crate::record::{Explanation, Kind};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 

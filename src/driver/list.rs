@@ -12,17 +12,19 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::protocol::admission::queue::{ListedTicket, Listing};
+use proto::record::{Record, Ticket};
+use proto::storage::{Read, StoreTimeBounds};
+use proto::types::error::{Error, ErrorKind, Result, shut_down};
+use proto::types::holder::HolderId;
+use proto::types::time::WallTime;
 use tokio::sync::mpsc;
 
 use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::protocol::admission::queue::{ListedTicket, Listing};
-use crate::record::{Record, Ticket, key};
-use crate::storage::{ListedRecord, Read, RecordStore, StoreTimeBounds};
-use crate::types::error::{Error, ErrorKind, Result, shut_down};
-use crate::types::holder::HolderId;
-use crate::types::time::WallTime;
+use crate::storage::key;
+use crate::storage::{ListedRecord, RecordStore};
 
 /// The largest number of records that are being read, or that wait for the caller. The value is a
 /// judgment call: more make a long listing faster, but cost connections, and reads that are wasted
@@ -103,8 +105,7 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
 
     if let Some(corruption) = read.corruption {
         let (error, _salvaged) = *corruption;
-        let problem = Some(error.to_string());
-        return Ok(LockInfo { name, state: LockState::Unreadable, problem, ..LockInfo::default() });
+        return Ok(LockInfo::unreadable(&name, &error));
     }
     // The lock has never been used, or its record was deleted, perhaps since it was listed.
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
@@ -115,8 +116,10 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
     }
     record.holders.retain(|entry| entry.ticket_id().is_none_or(|id| !gone.contains(&id)));
 
+    let now = store.clock.now();
+    let margin = store.time_margin();
     let mut info =
-        LockInfo::with_expiry_checked(&name, &record, read.last_modified, store_time, &store);
+        LockInfo::with_expiry_checked(&name, &record, read.last_modified, store_time, now, margin);
     info.read_at = read.now.or(store_time).map(|now| now.at_least);
     if let Some(listing) = listing {
         info.add_queue(&record, &listing);

@@ -1,4 +1,4 @@
-//! Runs the [machine](crate::machine) of each record: gives it the time, performs its actions, and
+//! Runs the [machine](proto::machine) of each record: gives it the time, performs its actions, and
 //! delivers its events to callers and guards. What to write to a record is the machine's decision.
 //!
 //! A record has no task of its own. Its machine sits behind a mutex, and the thread that has an

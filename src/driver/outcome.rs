@@ -1,16 +1,17 @@
 //! How an acquisition ends for its caller.
 
+use proto::machine::Snapshot;
+use proto::record::OnceResult;
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::lease::guard::LockGuard;
-use crate::machine::Snapshot;
-use crate::record::OnceResult;
 use crate::runtime::clock::BootTime;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The result of an acquisition that has not failed.
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
     Acquired(LockGuard),
-    /// It did not get the lock. See [`Reply::Busy`](crate::machine::Reply::Busy).
+    /// It did not get the lock. See [`Reply::Busy`](proto::machine::Reply::Busy).
     Busy(Box<Snapshot>, Option<BootTime>),
     /// The work that was to run under the lease has a result already.
     Done(Box<OnceResult>),

@@ -23,6 +23,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use object_store::path::Path;
+use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseOp, LossReason, ReleaseOutcome};
+use proto::machine::{
+    AcquireRequest, Action, Context, Event, Grant, NEVER, OpId, RecordMachine, Reply, Response,
+    Snapshot, Update, Wait,
+};
+use proto::record::{HolderEntry, Kind, Mode, Record, Ticket};
+use proto::types::backoff::RETRYING;
+use proto::types::error::{Result, ended_early, shut_down};
 use tokio::sync::oneshot;
 
 use crate::driver::attachments::{Attachments, Caller, ReleaseReply};
@@ -34,20 +42,13 @@ use crate::driver::slot_cache::{SlotCache, SlotId};
 use crate::driver::telemetry;
 use crate::driver::timer::{NewTask, Timed, Timer};
 use crate::driver::update::{MAX_ATTEMPTS, Updated};
-use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::lease::state::{LeaseState, LossReason, Occupancy};
-use crate::machine::{
-    AcquireRequest, Action, Context, Event, Grant, NEVER, OpId, RecordMachine, Reply, Response,
-    Snapshot, Update, Wait,
-};
-use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, key};
-use crate::runtime::backoff::RETRYING;
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
+use crate::lease::state::{LeaseState, Occupancy};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 use crate::storage::RecordStore;
-use crate::types::error::{Result, ended_early, shut_down};
+use crate::storage::key;
 
 /// Starts a task that performs an action, and gives the response to the record. It is a callback
 /// because performing an action may drive other records, such as that of a ticket.
@@ -724,7 +725,7 @@ impl LockedRecord<'_> {
             // The entry has been broken, taken over or deleted, or has expired. A guard that was
             // not told would go on trusting its lease until its own deadline.
             Event::Lost(guard, reason) => {
-                // Contenders delete a ticket when they take its locks. The user must not be sent
+                // Contenders delete a ticket when they remove its entries. The user must not be sent
                 // to look for a program that deletes records.
                 let is_ticket = key::kind_of(self.record.key()) == Kind::Ticket;
                 let reason = match reason {

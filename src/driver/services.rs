@@ -8,16 +8,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use proto::lease::LeaseConfig;
+use proto::machine::StoreProfile;
+use proto::types::error::{Result, ended_early, shut_down};
 use tokio::sync::{OnceCell, oneshot, watch};
 
 use crate::driver::guards::GuardList;
 use crate::driver::ticket_leases::TicketLeases;
-use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::machine::StoreProfile;
+use crate::lease::options::LockOptions;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
-use crate::types::error::{Result, ended_early, shut_down};
 
 #[derive(Debug)]
 pub(super) struct Services {

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::record::Kind;
+use proto::record::Kind;
 
 /// How many records a namespace remembers, beyond twice those in use, before it evicts the idle
 /// ones. The value is a judgment call between memory and the reads that their snapshots save.

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
-use crate::machine::Snapshot;
-use crate::storage::{RecordStore, StoreTimeBounds};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
+use proto::machine::Snapshot;
+use proto::storage::StoreTimeBounds;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
+
+use crate::storage::RecordStore;
 
 /// Adds the store's time to `snapshot`. That may cost requests, so we only do it if the time could
 /// prove that a lease or a stored result has expired.

@@ -3,15 +3,16 @@
 //! The subscriber and the recorder are code of the user, and may panic (hazard H31). Tickets are
 //! leases too, but a program does not ask for them as locks, so they are not counted as such.
 
+use proto::lease::ReleaseOutcome;
+use proto::machine::AcquireRequest;
+use proto::protocol::expiry::ExpiryRule;
+use proto::record::{Kind, Record};
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
+
 use crate::driver::outcome::AcquireOutcome;
-use crate::lease::guard::ReleaseOutcome;
-use crate::machine::AcquireRequest;
-use crate::protocol::expiry::ExpiryRule;
-use crate::record::{Kind, Record};
 use crate::runtime::clock::ClockReading;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// Counts an attempt to acquire.
 pub(super) fn report_attempt() {

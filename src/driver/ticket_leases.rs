@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::types::holder::HolderId;
+
 use crate::lease::guard::LockGuard;
 use crate::lease::state::LeaseState;
 use crate::runtime::mutex::Mutex;
-use crate::types::holder::HolderId;
 
 /// An open ticket. Dropping it releases the ticket, so each record that relies on the ticket
 /// keeps an `Arc` of it.

@@ -6,15 +6,15 @@
 use std::time::Duration;
 
 use object_store::path::Path;
+use proto::machine::{Snapshot, TicketLiveness, Update};
+use proto::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, ticket};
+use proto::record::{HolderEntry, RecordError};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
 
 use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
-use crate::machine::{Snapshot, TicketLiveness, Update};
-use crate::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, ticket};
-use crate::record::{HolderEntry, RecordError};
 use crate::runtime::clock::{BootTime, ClockReading};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
 
 /// Finds out whether the ticket of another owner is alive, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {

@@ -9,21 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseOp, request_allowance};
+use proto::machine::{AcquireRequest, MAX_CONFLICTS, Role, Update, Wait, too_many_conflicts};
+use proto::protocol::admission::Access;
+use proto::protocol::expiry::{holder_validity, ticket, until_first_renewal};
+use proto::record::{Kind, Record, Ticket};
+use proto::storage::is_transient;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
 
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::record::RecordHandle;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
-use crate::lease::guard::LeaseOp;
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions, request_allowance};
-use crate::machine::{AcquireRequest, MAX_CONFLICTS, Role, Update, Wait, too_many_conflicts};
-use crate::protocol::admission::Access;
-use crate::protocol::expiry::{holder_validity, ticket, until_first_renewal};
-use crate::record::{Kind, Record, Ticket, key};
+use crate::lease::options::LockOptions;
 use crate::runtime::tasks::Spawn;
-use crate::storage::is_transient;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
+use crate::storage::key;
 
 /// For how long a shutdown waits for the deletion of a ticket that has been closed by a write. It is in
 /// nobody's way, and only stays until it is pruned.

@@ -13,12 +13,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use proto::machine::NEVER;
 use tokio::sync::Notify;
 
 use crate::driver::panics::MAX_PANICS;
 use crate::driver::services::Services;
 use crate::driver::slot_cache::SlotId;
-use crate::machine::NEVER;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::mutex::Mutex;
 

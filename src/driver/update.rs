@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL};
-use crate::machine::{Snapshot, Update};
-use crate::record::Record;
+use proto::machine::Snapshot;
+use proto::record::Record;
+use proto::types::error::Result;
+
 use crate::runtime::clock::{ClockReading, WallTime};
-use crate::types::error::Result;
 
 /// The "modify" of an update: returns the record to write over a snapshot, or `None` to write
 /// nothing. It is called again after each conflict, and runs while the record is locked.
@@ -35,15 +35,4 @@ impl Updated {
         let record = self.snapshot.shared_record()?;
         Some((Arc::clone(record), sent))
     }
-}
-
-impl Update {
-    /// Generous timeouts, for an update that has no lease's deadline to meet.
-    pub(crate) const DEFAULT: Self = Self {
-        needs_fresh_read: true,
-        expect_present: false,
-        may_take_priority: true,
-        request_timeout: DEFAULT_REQUEST_TIMEOUT,
-        total_timeout: DEFAULT_TTL,
-    };
 }

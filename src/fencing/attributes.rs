@@ -1,8 +1,7 @@
 //! The attributes of objects, from the texts that a program in another language passes.
 
 use object_store::{Attribute, Attributes};
-
-use crate::types::error::{Error, ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 
 const HEADERS: [(&str, Attribute); 5] = [
     ("Cache-Control", Attribute::CacheControl),

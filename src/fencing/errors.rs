@@ -4,11 +4,11 @@
 //! have to stop. After `Conflict`, someone has changed the object without a larger token.
 
 use object_store::path::Path;
+use proto::protocol::fencing::fenced_by;
+use proto::types::error::{Error, ErrorKind};
+use proto::types::token::FencingToken;
 
-use crate::protocol::fencing::fenced_by;
 use crate::storage::objects::FencedObject;
-use crate::types::error::{Error, ErrorKind};
-use crate::types::token::FencingToken;
 
 /// The error for an object that has a larger token than `ours`. It is also counted in the metrics.
 pub(super) fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {

@@ -10,18 +10,19 @@ use std::fmt;
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attributes, UpdateVersion};
+use proto::protocol::fencing::{Claim, claim, is_empty, next};
+use proto::record::{MAX_WRITE_IDS, WriteId};
+use proto::storage::WriteOutcome;
+use proto::types::error::{ErrorKind, Result};
+use proto::types::token::FencingToken;
 
 use crate::fencing::errors::{fenced, refused};
 use crate::fencing::objects::Objects;
 use crate::fencing::requests::WriteResult;
 use crate::lease::guard::{LockGuard, lost_or_ended};
 use crate::lease::state::{LeaseState, LeaseWatch};
-use crate::protocol::fencing::{Claim, claim, is_empty, next};
-use crate::record::{MAX_WRITE_IDS, WriteId};
-use crate::storage::WriteOutcome;
 use crate::storage::objects::{FencedObject, NewObject};
-use crate::types::error::{ErrorKind, Result};
-use crate::types::token::FencingToken;
+use crate::storage::to_condition;
 
 /// Writes objects with a guard's fencing token: see [`LockGuard::fence`]. Cheap to clone.
 ///
@@ -227,7 +228,7 @@ impl Claimed {
 
     /// The version at the claim or the last [`put`](Self::put), for your own conditional requests.
     pub fn version(&self) -> UpdateVersion {
-        self.stored.version.clone().into()
+        to_condition(&self.stored.version)
     }
 
     /// The attributes and metadata, without the library's.

@@ -12,15 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::Attributes;
 use object_store::path::Path;
+use proto::protocol::fencing::{fenced_by, is_empty, next};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 
 use crate::driver::client::Client;
 use crate::fencing::errors::fenced;
 use crate::fencing::requests::{ObjectAccess, ObjectRequests, WriteResult};
-use crate::protocol::fencing::{fenced_by, is_empty, next};
 use crate::storage::RecordStore;
 use crate::storage::objects::{FencedObject, NewObject};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::path::Path;
+use proto::protocol::fencing::{FencedWrite, outcome};
+use proto::record::WriteId;
+use proto::storage::{RetryPolicy, Version, WriteOutcome};
+use proto::types::backoff::Backoff;
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::client::Client;
 use crate::fencing::errors::conflict;
-use crate::protocol::fencing::{FencedWrite, outcome};
-use crate::record::{WriteId, key};
-use crate::runtime::backoff::Backoff;
+use crate::storage::RecordStore;
+use crate::storage::key;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject};
-use crate::storage::{RecordStore, RetryPolicy, Version, WriteOutcome};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// A store, and how to send requests for its objects.
 #[derive(Clone, Debug)]

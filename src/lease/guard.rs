@@ -21,22 +21,20 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures::future::{self, BoxFuture, FutureExt, Shared};
+use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
+use proto::record::{Explanation, PastHolder, Payload};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use tokio::sync::oneshot;
 
-pub use crate::lease::backend::ReleaseOutcome;
 pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-pub use crate::lease::backend::{LeaseOp, ReleaseKind};
 use crate::lease::holding::Holding;
-use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_held_error};
-pub(crate) use crate::lease::state::{lost, lost_or_ended};
-use crate::record::{Explanation, PastHolder, Payload};
+pub(crate) use crate::lease::state::lost_or_ended;
+use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
 use crate::runtime::tasks::Spawn;
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// A lock that is held while [`is_held`](Self::is_held) returns true.
 ///
@@ -49,9 +47,9 @@ use crate::types::token::FencingToken;
 /// [`token`](Self::token), and let them refuse smaller ones.
 ///
 /// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from
-/// its next request to that record. That is usually the next renewal. But a lock under a
-/// [`Ticket`](crate::Ticket), and a reader or a permit among more than four holders, renew a
-/// [ticket](LeaseWatch::is_under_ticket) instead. They stay held until the release, unless you
+/// its next request to that record. That is usually the next renewal. But a reader or a permit
+/// among more than four holders renews its [ticket](LeaseWatch::is_under_ticket) instead. It stays
+/// held until the release, unless you
 /// call [`confirm`](Self::confirm) or run [`confirm_at_each_renewal`](Self::confirm_at_each_renewal).
 ///
 /// Tasks share a guard in an `Arc`. The last clone releases the lock, unless one of them has called
@@ -656,7 +654,7 @@ impl LockGuard {
                 }
                 Ok(result) => result,
                 // The backend has dropped the command, because it no longer has the lease. It was
-                // not lost, so a shutdown or the closing of its ticket has normally released it.
+                // not lost, so a shutdown has normally released it.
                 Err(_) => Err(lost_or_ended(None)),
             }
         }
@@ -681,7 +679,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown, the end of its ticket or
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown or
     ///   [another task](Self::release_shared) released the lock before that.
     ///
     /// # Cancel safety
@@ -838,7 +836,7 @@ impl LockGuard {
         // The guard must be invalid before the write is sent, because the next holder may acquire
         // the lock before the store's response reaches us.
         let loss = match self.state.begin_release() {
-            // A shutdown or the closing of the ticket may have released the lease already. The
+            // A shutdown may have released the lease already. The
             // backend writes no second release. It normally drops our command, and the outcome is
             // then `Unconfirmed`.
             BeginRelease::Started | BeginRelease::AlreadyReleased => None,

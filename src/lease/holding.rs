@@ -15,11 +15,12 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
+use proto::record::{Kind, Mode};
+use proto::types::error::{Error, ErrorKind};
+use proto::types::token::FencingToken;
+
 use crate::lease::state::{LeaseState, LeaseWatch};
-use crate::record::{Kind, Mode};
 use crate::storage::RecordStore;
-use crate::types::error::{Error, ErrorKind};
-use crate::types::token::FencingToken;
 
 thread_local! {
     /// The scopes that are being polled on this thread, outermost first.

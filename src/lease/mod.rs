@@ -15,11 +15,9 @@
 //! which leases the running code holds.
 
 mod backend;
-mod bounds;
 pub(crate) mod guard;
 pub(crate) mod holding;
 pub(crate) mod options;
-mod poll_policy;
 pub(crate) mod primitive;
 pub(crate) mod setters;
 pub(crate) mod state;

@@ -4,9 +4,11 @@
 //! differences. An option is refused if its promise would not be kept. One whose promise is kept
 //! anyway is accepted, such as `fair` for a semaphore, so that users can share their options.
 
-use crate::lease::bounds::invalid_options;
-use crate::lease::options::{LockOptions, PollPolicy};
-use crate::types::error::Result;
+use proto::lease::PollPolicy;
+use proto::lease::bounds::invalid_options;
+use proto::types::error::Result;
+
+use crate::lease::options::LockOptions;
 
 /// What a lease is acquired for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -114,7 +114,7 @@ macro_rules! further_setters {
 
 
             /// A payload to set with the acquisition. Without one, the payload in the record stays.
-            payload(payload: $crate::record::Payload) = Some(payload),
+            payload(payload: $crate::Payload) = Some(payload),
                 as in r#"Payload::from_json_str("[10, 20]")?"#;
 
             /// Whether a release hands the lock to the next waiter in this process without a
@@ -129,8 +129,9 @@ macro_rules! further_setters {
             /// [`auto_renew`](Self::auto_renew), or has a payload or a maximum hold.
             local_handoff(on: bool) = on, as in "false";
 
-            /// How often a waiter polls.
-            polling(polling: $crate::lease::options::PollPolicy) = polling,
+            /// How often a waiter polls. `PollPolicy::fast()` suits a lock that is held for
+            /// milliseconds, and `PollPolicy::new().longest(…)` one that is held for hours.
+            polling(polling: $crate::PollPolicy) = polling,
                 as in "PollPolicy::fast()";
         }
 

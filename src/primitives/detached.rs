@@ -11,20 +11,22 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use proto::lease::{LeaseConfig, LeaseOp, LossReason, lost};
+use proto::machine::{Snapshot, Update, wrong_kind};
+use proto::protocol::expiry::remaining;
+use proto::protocol::lock;
+use proto::protocol::lock::{EntryLost, OwnEntry, Renewal, why_entry_is_lost};
+use proto::record::{Explanation, HolderEntry, Record, ms, rfc3339_or_null};
+use proto::types::error::{Error, ErrorKind, Result, shut_down};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use serde::Serialize;
 
 use crate::driver::LockTarget;
-use crate::lease::guard::{LeaseOp, LockGuard, lost};
-use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
-use crate::lease::state::{BeginRelease, LossReason};
-use crate::machine::{Snapshot, Update, wrong_kind};
-use crate::protocol::expiry::remaining;
-use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
-use crate::record::{Explanation, HolderEntry, Record, ms, rfc3339_or_null};
-use crate::types::error::{Error, ErrorKind, Result, shut_down};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
+use crate::lease::state::BeginRelease;
 
 /// A lease without a process: any process can [resume](crate::Lock::resume) or
 /// [release](crate::Lock::release_detached) it.

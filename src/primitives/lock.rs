@@ -6,20 +6,21 @@
 use std::fmt;
 use std::time::Duration;
 
+use proto::machine::Wait;
+use proto::record::Explanation;
+#[cfg(doc)]
+use proto::types::error::ErrorKind;
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
+
 use crate::admin::break_lease::{self, Break, BreakOutcome};
 use crate::admin::expire;
 use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::{further_setters, option_methods};
-use crate::machine::Wait;
 use crate::primitives::detached;
 use crate::primitives::methods::record_methods;
-use crate::record::Explanation;
-#[cfg(doc)]
-use crate::types::error::ErrorKind;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
 
 /// A lock on a store, by name. Cheap to clone. Nothing is sent before the first acquisition.
 ///
@@ -148,7 +149,9 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::from_timeout(limit.into(), &**self.clock())).await
+        self.target
+            .guard(&self.options, Wait::from_timeout(limit.into(), self.clock().now().boot))
+            .await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at
@@ -306,8 +309,7 @@ impl Lock {
     /// [`Break`].
     ///
     /// It works on every lock, read-write lock and semaphore with this name. The token counter
-    /// stays, and the history shows the operator, the time and the reason. Other locks of its
-    /// [ticket](crate::Ticket) stay held.
+    /// stays, and the history shows the operator, the time and the reason.
     ///
     /// A new record in place of a corrupt one continues from the largest known token: the one that
     /// is parseable there, the one that this process knows, or the store's time.
@@ -349,8 +351,8 @@ impl Lock {
     ///
     /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
     /// process. Its entry in the lock, key, read-write lock or semaphore of this name goes to the
-    /// history as `expired`. If the entry was under a ticket, the ticket is deleted, which also
-    /// ends every other lock under it. One call removes one entry, with those that share its ticket,
+    /// history as `expired`. If the entry was under a ticket, that is deleted too. One
+    /// call removes one entry, with those that share its ticket,
     /// and it is no error if there is none.
     ///
     /// For a process that was still waiting, pass what [`Store::tickets`](crate::Store::tickets)

@@ -23,20 +23,22 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use proto::lease::{LeaseConfig, LossReason, ReleaseKind, ReleaseOutcome};
+use proto::machine::Wait;
+use proto::record::{Kind, PastHolder};
+use proto::storage::is_transient;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome, observe};
-use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::guard::{LockGuard, observe};
+use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
-use crate::lease::state::{LeaseWatch, LossReason};
-use crate::machine::Wait;
-use crate::record::{Kind, PastHolder, key};
+use crate::lease::state::LeaseWatch;
 use crate::runtime::clock::{Clock, timeout};
-use crate::storage::is_transient;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
+use crate::storage::key;
 
 /// How many names are tried at once after a wait, and the factor by which that number grows.
 const FIRST_WINDOW: usize = 4;

@@ -73,7 +73,7 @@ macro_rules! record_methods {
         ///
         /// # Cancel safety
         /// Cancel safe.
-        pub async fn inspect(&self) -> $crate::types::error::Result<$crate::inspect::LockInfo> {
+        pub async fn inspect(&self) -> $crate::Result<$crate::inspect::LockInfo> {
             self.target.client.inspect(self.target.kind, self.name()).await
         }
 

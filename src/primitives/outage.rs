@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use crate::machine::Wait;
+use proto::machine::Wait;
+use proto::storage::is_transient;
+use proto::types::error::Error;
+
 use crate::runtime::clock::BootTime;
-use crate::storage::is_transient;
-use crate::types::error::Error;
 
 /// The length of an outage after which a wait without a deadline reports it.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -56,7 +57,7 @@ impl StoreOutage {
 mod tests {
     use super::AfterFailure::{GiveUp, Retry};
     use super::*;
-    use crate::types::error::ErrorKind;
+    use proto::types::error::ErrorKind;
 
     fn at(seconds: u64) -> BootTime {
         BootTime::new(Duration::from_secs(seconds))

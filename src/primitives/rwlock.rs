@@ -5,13 +5,14 @@
 
 use std::fmt;
 
+use proto::protocol::admission::Access;
+use proto::record::Mode;
+
 use crate::driver::LockTarget;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
-use crate::protocol::admission::Access;
-use crate::record::Mode;
 
 /// A lock that one writer holds alone, or up to 1,024 readers together. Cheap to clone. Nothing is
 /// sent before the first acquisition.

@@ -5,16 +5,17 @@
 
 use std::fmt;
 
+use proto::machine::{Update, limit_mismatch, wrong_kind};
+use proto::protocol::admission::Access;
+use proto::protocol::lock::resize;
+use proto::record::{Kind, Mode};
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::driver::LockTarget;
 use crate::driver::client::check_permits;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::option_methods;
-use crate::machine::{Update, limit_mismatch, wrong_kind};
 use crate::primitives::lock::Lock;
-use crate::protocol::admission::Access;
-use crate::protocol::lock::resize;
-use crate::record::{Kind, Mode};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// A number of permits on a store. Up to 1,024 holders have one or several each. Cheap to clone.
 /// Nothing is sent before the first acquisition.

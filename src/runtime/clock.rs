@@ -12,10 +12,10 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
+pub use proto::types::time::{BootTime, ClockReading, WallTime};
 
 use crate::platform;
 use crate::runtime::tasks::with_timers;
-pub use crate::types::time::{BootTime, ClockReading, WallTime};
 
 /// The clocks of one process, injected so that tests and simulations can move them.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {

@@ -1,34 +1,6 @@
-//! The only source of random numbers.
-//!
-//! The library needs them for ids and nonces, which must never repeat, and for the jitter of
-//! delays. A store draws them all from one [`Randomness`]. That is [`SystemRandomness`] in
-//! production, and [`SeededRandomness`] in a simulation that has to be repeatable.
+//! The only place that asks the system for random numbers.
 
-use std::fmt;
-use std::time::Duration;
-
-use crate::runtime::mutex::Mutex;
-
-/// A source of random numbers. It is injected, so that a simulation can be repeated.
-#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
-pub trait Randomness: Send + Sync + fmt::Debug + 'static {
-    /// Draws 128 fresh random bits.
-    fn bits(&self) -> u128;
-
-    /// Draws a uniform duration from zero to `max`, both included, with one call of
-    /// [`bits`](Self::bits).
-    fn up_to(&self, max: Duration) -> Duration {
-        let max_nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
-
-        // We read 64 random bits as a fraction in [0, 1), and multiply it by the number of possible
-        // results. The product fits into 128 bits, and its upper half is the whole part. The bias
-        // is at most 2^-64 for each result.
-        let fraction = u128::from(self.bits() as u64);
-        let possible_results = u128::from(max_nanos) + 1;
-        let nanos = (fraction * possible_results) >> 64;
-        Duration::from_nanos(nanos as u64)
-    }
-}
+use proto::types::rng::Randomness;
 
 /// The operating system's randomness.
 ///
@@ -48,79 +20,12 @@ impl Randomness for SystemRandomness {
     }
 }
 
-/// A repeatable sequence: SplitMix64 (Steele, Lea and Flood 2014). For simulations only.
-#[derive(Debug)]
-pub(crate) struct SeededRandomness {
-    state: Mutex<u64>,
-}
-
-impl SeededRandomness {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { state: Mutex::new(seed) }
-    }
-}
-
-impl Randomness for SeededRandomness {
-    fn bits(&self) -> u128 {
-        let mut state = self.state.lock();
-        let high = u128::from(split_mix_64(&mut state));
-        let low = u128::from(split_mix_64(&mut state));
-        (high << 64) | low
-    }
-}
-
-/// Advances `state` by one step of SplitMix64, and returns the next 64 bits. The constants are
-/// those of the published algorithm.
-fn split_mix_64(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
-}
-
-/// Always the same bits: 0 gives the shortest delay, and `u128::MAX` the longest.
-#[cfg(test)]
-#[derive(Debug)]
-pub(crate) struct Always(pub(crate) u128);
-
-#[cfg(test)]
-impl Randomness for Always {
-    fn bits(&self) -> u128 {
-        let Self(bits) = self;
-        *bits
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_equal_seeds_repeat() {
-        let draw = |seed| {
-            let rng = SeededRandomness::new(seed);
-            (rng.bits(), rng.bits())
-        };
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
-        assert_ne!(draw(1).0, draw(1).1);
-    }
-
-    #[test]
     fn system_randomness_does_not_repeat() {
         assert_ne!(SystemRandomness.bits(), SystemRandomness.bits());
-    }
-
-    #[test]
-    fn durations_fill_the_range_up_to_the_limit() {
-        let rng = SeededRandomness::new(3);
-        let limit = Duration::from_millis(100);
-        let draws: Vec<_> = (0..1000).map(|_| rng.up_to(limit)).collect();
-        assert!(draws.iter().all(|draw| *draw <= limit));
-        assert!(draws.iter().any(|draw| *draw > limit / 10 * 9));
-        assert!(draws.iter().any(|draw| *draw < limit / 10));
-        assert_eq!(rng.up_to(Duration::ZERO), Duration::ZERO);
     }
 }

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use proto::types::error::{Error, ErrorKind, Result};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::runtime::activity::{Active, Activity};
 use crate::runtime::process_local::ProcessLocal;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Where a store's tasks run: renewals, waiters, and every request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -48,10 +48,10 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
+use proto::types::error::{Error, ErrorKind, Result};
 
 use self::pattern::Pattern;
 use self::zone::{Stretch, Zone};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The years 1970 to 3999. croner does not search beyond the year 5000.
 const SUPPORTED_TIMES: Range<i64> = 0..64_060_588_800;

@@ -9,8 +9,7 @@ use croner::parser::CronParser;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
-
-use crate::types::error::{Error, ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 
 const MINUTE: i64 = 60;
 const HOUR: i64 = 3600;

@@ -2,8 +2,7 @@
 
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
-
-use crate::types::error::{Error, ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 
 /// A time zone of the IANA database.
 #[derive(Clone)]

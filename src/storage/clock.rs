@@ -17,15 +17,16 @@
 use std::time::Duration;
 
 use object_store::PutMode;
+use proto::storage::StoreTimeBounds;
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::platform::DirectoryStore;
 use crate::runtime::clock::{self, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::Backend;
-use crate::storage::time_bounds::{DATE_MARGIN, DateMonitor, RESOLUTION, StoreTimeBounds};
+use crate::storage::time_bounds::{DATE_MARGIN, DateMonitor, RESOLUTION};
 use crate::storage::transport::{Transport, uncached};
 use crate::storage::version::last_modified;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The resolution of our own wall clock.
 const WALL_TICK: Duration = Duration::from_micros(1);

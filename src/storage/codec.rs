@@ -16,14 +16,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
+use proto::record::{Record, RecordError};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 
-use crate::record::{Record, RecordError, key};
 use crate::runtime::clock;
 use crate::storage::backend::Backend;
+use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
 
 /// Decodes the record at `key`. The inner error says that the body is corrupt, or names tickets
 /// that we would not find.

@@ -5,12 +5,12 @@
 use bytes::Bytes;
 use object_store::Attributes;
 use object_store::path::Path;
+use proto::storage::{RetryPolicy, Version};
 
 use crate::storage::check::capabilities::Capabilities;
-use crate::storage::outcome::RetryPolicy;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
-use crate::storage::version::Version;
+use crate::storage::version::to_condition;
 
 /// A write that may safely be sent any number of times.
 ///
@@ -54,7 +54,7 @@ impl ConditionalWrite<'_> {
         }
 
         // `If-Match` with the ETag in the form that this store wants, or else `If-None-Match: *`.
-        let mode = capabilities.dialect().condition(self.expected.cloned().map(Into::into));
+        let mode = capabilities.dialect().condition(self.expected.map(to_condition));
         let attributes = self.attributes.clone();
         let result =
             transport.put(self.key, self.body.clone(), mode, attributes, policy.request).await;

@@ -9,19 +9,18 @@ use std::time::Duration;
 
 use object_store::PutMode;
 use object_store::path::Path;
+use proto::storage::{Read, RetryPolicy, is_transient};
+use proto::types::backoff::THROTTLING_PATIENCE;
+use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::record::key;
-use crate::runtime::backoff::THROTTLING_PATIENCE;
 use crate::runtime::clock;
 use crate::storage::RecordStore;
 use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::DeleteTarget;
-use crate::storage::outcome::{Read, RetryPolicy};
+use crate::storage::key;
 use crate::storage::retry::Retries;
 use crate::storage::transport::error::RequestError;
-use crate::storage::transport::hints::is_transient;
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::version::{to_condition, version_of};
 
 /// The timeout of each request. No lease depends on these requests, so they can be patient.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,7 +71,7 @@ impl RecordStore {
         };
         let read = self.interpret_object(key, None, &object, self.transport.now(), timeout).await?;
 
-        let version = Version::from_meta(&object.meta).into();
+        let version = to_condition(&version_of(&object.meta));
         let PutMode::Update(version) = self.capabilities.dialect().condition(Some(version)) else {
             unreachable!("the condition for a version is that of an update");
         };

@@ -14,13 +14,15 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::record::{Kind, key};
+use proto::record::Kind;
+use proto::storage::{RetryPolicy, WriteOutcome};
+use proto::types::holder::Nonce;
+
 use crate::storage::RecordStore;
 use crate::storage::conditional_write::ConditionalWrite;
-use crate::storage::outcome::{RetryPolicy, WriteOutcome};
+use crate::storage::key;
 use crate::storage::retry::Found;
 use crate::storage::transport::hedge::{Certainty, Class};
-use crate::types::holder::Nonce;
 
 /// The request that is sent beside a slow write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

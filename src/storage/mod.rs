@@ -39,12 +39,13 @@ mod conditional_write;
 #[cfg(feature = "__http")]
 pub mod credentials;
 pub(crate) mod deletion;
+pub(crate) mod escape;
 mod hedged_write;
 mod identity;
+pub(crate) mod key;
 pub(crate) mod objects;
 pub(crate) mod open;
 mod options;
-mod outcome;
 mod records;
 mod replica;
 #[cfg(all(feature = "__http", feature = "__internals"))]
@@ -58,6 +59,8 @@ mod tickets;
 mod time_bounds;
 mod transport;
 mod urls;
+#[cfg(test)]
+mod vectors;
 mod version;
 
 use std::sync::Arc;
@@ -68,12 +71,16 @@ use futures::stream::BoxStream;
 use leaselock_check::Depth;
 use object_store::ObjectMeta;
 use object_store::path::Path;
+use proto::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket};
+use proto::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome, is_transient};
+use proto::types::backoff::Backoff;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::{HolderId, Nonce};
+use proto::types::rng::Randomness;
+use proto::types::token::FencingToken;
 use tokio::sync::OnceCell;
 
-use crate::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket, key};
-use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
-use crate::runtime::rng::Randomness;
 use crate::storage::check::capabilities::Capabilities;
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::clock::StoreClock;
@@ -81,22 +88,15 @@ pub(crate) use crate::storage::codec::check_counter;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
-pub use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
 pub(crate) use crate::storage::records::ListedRecord;
 use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
-pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::hedge::Class;
-pub(crate) use crate::storage::transport::hints::{is_throttled, is_transient};
 pub(crate) use crate::storage::transport::queue::Priority;
-pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
-pub use crate::storage::version::Version;
-pub(crate) use crate::storage::version::last_modified;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::{HolderId, Nonce};
-use crate::types::token::FencingToken;
+use crate::storage::version::version_of;
+pub(crate) use crate::storage::version::{last_modified, to_condition};
 
 /// The records below one prefix of an object store.
 #[derive(Debug)]
@@ -210,7 +210,7 @@ impl RecordStore {
         received: BootTime,
         timeout: Duration,
     ) -> Result<Read> {
-        let version = Version::from_meta(&object.meta);
+        let version = version_of(&object.meta);
         let last_modified = last_modified(&object.meta);
 
         self.replica.on_read(key, object);

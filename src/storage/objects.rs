@@ -15,18 +15,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attribute, Attributes};
+use proto::record::{FenceMetadata, WriteId, content_length, padding};
+use proto::storage::{RetryPolicy, Version, WriteOutcome, is_transient};
+use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::record::{FenceMetadata, WriteId, content_length, padding};
 use crate::storage::backend::{Backend, Delivery};
 use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
-use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::retry::{Found, Retries};
 use crate::storage::transport::error::RequestError;
-use crate::storage::transport::hints::is_transient;
 use crate::storage::transport::{FetchedObject, Transport};
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::version::version_of;
 
 /// An object as it was read.
 #[derive(Clone, Debug)]
@@ -74,7 +73,7 @@ impl FencedObject {
             content: body.slice(..length),
             attributes,
             fence_metadata: fence,
-            version: Version::from_meta(&fetched.meta),
+            version: version_of(&fetched.meta),
         })
     }
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::platform;
-use crate::record::key;
 use crate::runtime::variables::Variables;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
@@ -20,6 +20,7 @@ use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_delete::{Deleter, MemoryStore};
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;
+use crate::storage::key;
 pub(crate) use crate::storage::options::OpenOptions;
 use crate::storage::transport::Transport;
 pub(crate) use crate::storage::urls::redacted;
@@ -28,7 +29,6 @@ use crate::storage::urls::{
 };
 #[cfg(feature = "__http")]
 use crate::storage::{cloud, shared_clients};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// `leaselock run` keeps secret options out of the URL that it gives to its child. For each one it
 /// writes `withheld.NAME=ORIGIN` instead, which says where it has got that option from.

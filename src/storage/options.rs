@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::rng::Randomness;
+
 use crate::runtime::clock::{Clock, SystemClock};
-use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::runtime::rng::SystemRandomness;
 use crate::runtime::variables::Variables;
 use crate::storage::backend::Backend;
 use crate::storage::conditional_delete::ConditionalDelete;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::Callback;
 use crate::storage::transport::queue::{MIN_SLOTS, RequestQueue, max_in_flight};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The store option that bounds the requests in flight.
 const MAX_REQUESTS: &str = "max_requests";

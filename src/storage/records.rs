@@ -6,12 +6,12 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
+use proto::types::error::Result;
+use proto::types::time::WallTime;
 
-use crate::record::key;
+use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::version::last_modified;
-use crate::types::error::Result;
-use crate::types::time::WallTime;
 
 /// What a listing shows of a record. It may be out of date in any way (hazard H33).
 #[derive(Clone, Debug)]

@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::{StreamExt, future};
 use object_store::ObjectMeta;
 use object_store::path::Path;
+use proto::storage::USUAL_REQUEST;
 
-use crate::record::key;
 use crate::storage::backend::Backend;
 use crate::storage::check::cache::ALERT_TARGET;
 use crate::storage::check::diagnosis::Steps;
-use crate::storage::transport::rtt::MIN_TIMEOUT;
+use crate::storage::key;
 use crate::storage::transport::{FetchedObject, Transport};
 
 const CONSEQUENCE: &str = "two holders with the same token, if other hosts use the original. To \
@@ -58,7 +58,7 @@ impl ReplicaWatch {
         let records: Vec<ObjectMeta> = records.take(MAX_READ).collect().await;
 
         for ObjectMeta { location, .. } in records {
-            let read = transport.get(&location, None, 0, MIN_TIMEOUT).await;
+            let read = transport.get(&location, None, 0, USUAL_REQUEST).await;
             if read.is_ok_and(|record| is_replica(&record)) {
                 let seen = format!("{location} is a replica from another bucket");
                 let took = transport.now().since(began);

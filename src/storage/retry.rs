@@ -17,18 +17,16 @@
 
 use std::time::Duration;
 
-use crate::runtime::backoff::Backoff;
+use proto::storage::{Read, RetryPolicy, USUAL_REQUEST, Version, WriteOutcome, is_throttled};
+use proto::types::backoff::Backoff;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::Nonce;
+
 use crate::runtime::clock::BootTime;
 use crate::storage::check::capabilities::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
-use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
-use crate::storage::transport::hints::is_throttled;
-use crate::storage::transport::rtt::MIN_TIMEOUT;
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::Nonce;
 
 /// What a read-back has found in the store.
 pub(super) enum Found<'a> {
@@ -196,7 +194,7 @@ impl<'a> Retries<'a> {
 
             // A write that timed out may have used up all the time. Its read-back still gets a
             // useful timeout, or it would fail at once and leave the outcome unknown.
-            let time_left = self.policy.until.since(self.transport.now()).max(MIN_TIMEOUT);
+            let time_left = self.policy.until.since(self.transport.now()).max(USUAL_REQUEST);
             let error = match read(self.policy.request.min(time_left)).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,

@@ -16,6 +16,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use proto::types::error::Result;
 use url::Url;
 
 use crate::platform::{self, FileVersion};
@@ -24,7 +25,6 @@ use crate::runtime::process_local::ProcessLocal;
 use crate::storage::backend::OpenedStore;
 use crate::storage::credentials::Callback;
 use crate::storage::options::OpenOptions;
-use crate::types::error::Result;
 
 /// How many clients we keep. A process rarely uses more stores at a time. One that does loses only
 /// the sharing, because a store keeps its client alive when we forget it.

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use object_store::path::Path;
+use proto::record::{Record, Ticket};
+use proto::storage::USUAL_REQUEST;
+use proto::types::error::Result;
+use proto::types::time::WallTime;
 
-use crate::record::{Record, Ticket, key};
 use crate::runtime::clock;
+use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
-use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::last_modified;
-use crate::types::error::Result;
-use crate::types::time::WallTime;
 
 /// The size of a closed ticket in bytes. One with a holder is several times as large.
 static CLOSED_SIZE: LazyLock<Option<u64>> =
@@ -48,7 +49,7 @@ pub(super) async fn list(
 
     let clock = &**transport.clock();
     let mut tickets = pin!(tickets.try_collect());
-    let usual = MIN_TIMEOUT.min(timeout);
+    let usual = USUAL_REQUEST.min(timeout);
     if let Ok(tickets) = clock::timeout(clock, usual, &mut tickets).await {
         return tickets;
     }

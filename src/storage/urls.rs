@@ -4,9 +4,8 @@
 //! messages end up in logs, so they must quote neither.
 
 use object_store::path::Path;
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
-
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The prefix that `path`, a part of the path of `url`, stands for. Percent escapes are decoded,
 /// and a slash at either end is dropped, so that `/locks` and `/locks/` lead to the same records.

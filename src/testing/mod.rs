@@ -40,13 +40,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::lease::LeaseOp;
+use proto::types::error::{Error, ErrorKind, Result};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::admin::break_lease::Break;
 use crate::driver::client::Client;
-use crate::lease::guard::{GuardCommand, LeaseOp, LockGuard};
+use crate::lease::guard::{GuardCommand, LockGuard};
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;
 use crate::runtime::tasks::{Spawn, TaskRuntime};
@@ -56,7 +58,6 @@ use crate::storage::open::{self, OpenOptions};
 use crate::store::Store;
 use crate::testing::clock::FakeClock;
 use crate::testing::objects::Connection;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// A store in memory, with the controls that a test needs. See the [module](self) for an example.
 ///

@@ -17,21 +17,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
+use proto::protocol::expiry::{Expiry, TicketStatuses, check_expiry, ticket};
+use proto::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
+use proto::record::{HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, Ticket};
+use proto::storage::is_transient;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::time::WallTime;
+use proto::types::token::FencingToken;
 
 use crate::admin::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
 use crate::driver::ticket_probe::unreadable_ticket;
 use crate::driver::{RecordHandle, fetch_store_time, initial_token, list, tickets};
 use crate::inspect::HolderInfo;
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
-use crate::protocol::expiry::{Expiry, TicketStatuses, check_expiry, ticket};
-use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
-use crate::record::{HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, Ticket};
-use crate::storage::{RecordStore, check_counter, is_transient};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::time::WallTime;
-use crate::types::token::FencingToken;
+use crate::storage::{RecordStore, check_counter};
 
 /// How often a break decides. On a record that keeps changing, its first writes lose their races, and
 /// it takes some more until its priority ticket has made the others wait.
@@ -550,7 +551,7 @@ fn not_held(name: &str, why: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::holder::Owner;
+    use proto::types::holder::Owner;
 
     fn token(value: u64) -> FencingToken {
         FencingToken::new(value).unwrap()

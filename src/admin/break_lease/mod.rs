@@ -9,12 +9,13 @@
 mod breaker;
 mod request;
 
+use proto::types::error::Result;
+
 use crate::admin::break_lease::breaker::{Breaker, StoreClock};
 pub(crate) use crate::admin::break_lease::request::operator_name;
 pub use crate::admin::break_lease::request::{Break, BreakOutcome};
 use crate::driver::LockTarget;
 use crate::lease::options::LockOptions;
-use crate::types::error::Result;
 
 /// Breaks the lock `target` in a task of the library, so that a cancelled caller cannot leave the
 /// break half done.

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use proto::record::{MAX_TEXT, ms};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 use serde::Serialize;
 
 use crate::inspect::HolderInfo;
-use crate::record::MAX_TEXT;
-use crate::record::ms;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::Owner;
-use crate::types::token::FencingToken;
+use crate::inspect::this_process;
 
 /// A request that a holder stop: see [`Lock::break_lease`](crate::Lock::break_lease).
 ///
@@ -119,6 +118,6 @@ pub(crate) fn operator_name(by: Option<&str>, reason: Option<&str>) -> Result<St
 
     Ok(match by {
         Some(name) => name.to_owned(),
-        None => Owner::of_this_process(String::new(), None).to_string(),
+        None => this_process(String::new(), None).to_string(),
     })
 }

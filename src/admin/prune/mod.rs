@@ -16,16 +16,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
 use object_store::path::Path;
+pub use proto::protocol::prune::KeptReason;
+use proto::types::error::{Error, ErrorKind, Result};
 
 pub use crate::admin::prune::options::PruneOptions;
 use crate::admin::prune::pruner::Pruner;
 use crate::admin::prune::report::Fate;
 pub use crate::admin::prune::report::{PruneProgress, PruneReport, PrunedKind};
 use crate::driver::client::Client;
-pub use crate::protocol::prune::KeptReason;
-use crate::record::key::{self, OwnObject};
 use crate::storage::ListedRecord;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::key;
+use crate::storage::key::OwnObject;
 
 /// How many objects are dealt with at a time. More would be faster, but would take connections from
 /// the locks of this process.

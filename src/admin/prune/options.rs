@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use proto::protocol::prune::Rules;
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::admin::prune::report::PruneProgress;
-use crate::protocol::prune::Rules;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// What [`Store::prune`](crate::Store::prune) deletes. By default, that is whatever has been unused
 /// for 30 days and holds nothing that a program could still want.

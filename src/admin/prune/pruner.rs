@@ -6,22 +6,23 @@ use std::time::Duration;
 
 use object_store::ObjectMeta;
 use object_store::path::Path;
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::protocol::expiry::{StoreTime, TicketStatus, TicketStatuses, ticket};
+use proto::protocol::prune::{KeptReason, Rules, Verdict, decide};
+use proto::record::{Kind, Mode, Record, Ticket};
+use proto::storage::{Read, StoreTimeBounds};
+use proto::types::error::{ErrorKind, Result};
 
 use crate::admin::prune::options::PruneOptions;
 use crate::admin::prune::report::{Fate, PruneProgress, PrunedKind};
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::protocol::expiry::{StoreTime, TicketStatus, TicketStatuses, ticket};
-use crate::protocol::prune::{KeptReason, Rules, Verdict, decide};
-use crate::record::key;
-use crate::record::{Kind, Mode, Record, Ticket};
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::deletion_check::DeletionCheck;
 use crate::storage::deletion::Deletion;
-use crate::storage::{Read, RecordStore, StoreTimeBounds, last_modified};
-use crate::types::error::{ErrorKind, Result};
+use crate::storage::key;
+use crate::storage::{RecordStore, last_modified};
 
 /// What all objects of one run share.
 pub(super) struct Pruner {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::protocol::prune::KeptReason;
+use proto::types::error::Error;
 use serde::{Serialize, Serializer};
 
-use crate::protocol::prune::KeptReason;
 use crate::runtime::mutex::Mutex;
-use crate::types::error::Error;
 
 /// The counts of one run of [`Store::prune`](crate::Store::prune). Objects that are not the
 /// library's are in none of them.

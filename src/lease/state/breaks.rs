@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::lease::state::loss::LossReason;
+use proto::lease::LossReason;
+use proto::types::holder::HolderId;
+
 use crate::runtime::clock::ClockReading;
-use crate::types::holder::HolderId;
 
 /// What one lease knows about breaks: its own, and for a ticket those of the entries under it.
 #[derive(Debug, Default)]
@@ -92,16 +93,6 @@ mod tests {
 
         assert_eq!(breaks.broken_entry(id(1)).unwrap().valid_from, at(100));
         assert!(breaks.broken_entry(id(2)).is_none());
-    }
-
-    #[test]
-    fn only_the_chosen_entry_is_fatal() {
-        let mut breaks = Breaks::default();
-
-        breaks.set_fatal_entry(id(1));
-
-        assert!(breaks.is_fatal(id(1)));
-        assert!(!breaks.is_fatal(id(2)));
     }
 
     #[test]

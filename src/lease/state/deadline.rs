@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::expiry::holder_validity;
+use proto::protocol::expiry::holder_validity;
+
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 
 /// The end of a period that began at a known time.

@@ -2,15 +2,10 @@
 //!
 //! An error about a lost lease carries the [`LossReason`], which [`Error::loss_reason`] returns.
 
-use crate::lease::state::loss::LossReason;
-use crate::lease::state::phase::LeasePhase;
-use crate::types::error::{Error, ErrorKind};
+use proto::lease::{LossReason, lost};
+use proto::types::error::{Error, ErrorKind};
 
-/// The error for a lease that was lost for this reason. The reason is attached as a value too, so
-/// that [`Error::loss_reason`] can return it.
-pub(crate) fn lost(reason: &LossReason) -> Error {
-    Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
-}
+use crate::lease::state::phase::LeasePhase;
 
 /// The error for work whose lease is not held, and is in this phase.
 pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
@@ -37,23 +32,6 @@ pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
             ErrorKind::Lost,
             "the lease is not held: it was released, or its deadline has passed",
         ),
-    }
-}
-
-/// The error [`Lost`](ErrorKind::Lost) with this reason, for example for the output of
-/// [`LockGuard::lost`](crate::LockGuard::lost).
-impl From<LossReason> for Error {
-    fn from(reason: LossReason) -> Self {
-        lost(&reason)
-    }
-}
-
-// This is here because `Error` belongs to a lower layer, which does not know `LossReason`.
-impl Error {
-    /// Why the lease was lost, if this error is [`Lost`](ErrorKind::Lost). A lease that was
-    /// released has no such reason.
-    pub fn loss_reason(&self) -> Option<&LossReason> {
-        self.detail()
     }
 }
 

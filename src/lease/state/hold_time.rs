@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use crate::lease::options::LeaseConfig;
+use proto::lease::LeaseConfig;
+
 use crate::lease::state::deadline::Deadline;
 use crate::runtime::clock::ClockReading;
 

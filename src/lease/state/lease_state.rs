@@ -11,7 +11,7 @@
 //! a ticket would keep alive.
 //!
 //! A lease gets its validity in one of three ways, which we call its [`Basis`]: from renewals of
-//! its own entry in the lock's record, from the renewals of a ticket that keeps many entries
+//! its own entry in the lock's record, from the renewals of a ticket that keeps its entry
 //! alive, or from the members of a quorum. Tickets and members are leases themselves.
 //!
 //! A lease ends at the earlier of two deadlines:
@@ -35,11 +35,15 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use crate::lease::options::LeaseConfig;
+use proto::lease::{LeaseConfig, LossReason};
+use proto::record::{Explanation, Kind, Mode, PendingBreak, SharedHistoryEntry};
+use proto::types::error::Error;
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
+
 use crate::lease::state::breaks::{Breaks, BrokenEntry};
 use crate::lease::state::deadline::Deadline;
 use crate::lease::state::hold_time::HoldTime;
-use crate::lease::state::loss::LossReason;
 use crate::lease::state::members::{MemberState, Members, Tally};
 use crate::lease::state::occupancy::Occupancy;
 use crate::lease::state::overdue::Overdue;
@@ -48,13 +52,9 @@ use crate::lease::state::renewals::Renewals;
 use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_outcome::WorkOutcome;
-use crate::record::{Explanation, Kind, Mode, PendingBreak, SharedHistoryEntry};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::RecordStore;
-use crate::types::error::Error;
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// The state of one acquisition in this process.
 #[derive(Debug)]
@@ -983,8 +983,8 @@ impl LeaseState {
     /// Appends the ids under which records know this lease, its ticket, and the members that were
     /// live at the last refresh.
     pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
-        // Entries refer to a ticket by its name, and not by the id of the ticket's own entry.
-        // That name is an id, while the name of a lock normally is not. Without the name,
+        // Entries refer to a ticket by its id, and not by that of the ticket's own entry. The
+        // ticket's lease has that id as its name, while a lock's name is normally no id. Without it,
         // `Lock::expire` would not find the entry that a crashed process had under a ticket.
         if let Ok(ticket_id) = self.name.parse() {
             ids.push(ticket_id);
@@ -1144,17 +1144,6 @@ mod tests {
         assert!(!lease.is_held());
         assert_eq!(lease.loss(), Some(BROKEN));
         assert_eq!(lease.write_deadline(), at(127).boot);
-    }
-
-    #[test]
-    fn break_of_the_fatal_entry_ends_the_ticket() {
-        let clock = ManualClock::new(at(110));
-        let ticket = clock.lease(id(1), at(100));
-        ticket.end_with_entry(id(2));
-
-        ticket.on_breaks_seen(&break_of(id(2)));
-
-        assert!(ticket.is_broken());
     }
 
     #[test]

@@ -139,8 +139,8 @@ impl<M> Members<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lease::state::loss::LossReason;
     use crate::lease::state::testing::{at, clocks};
+    use proto::lease::LossReason;
 
     fn live(valid_from: ClockReading) -> MemberState {
         MemberState::Live { valid_from, is_overdue: false }

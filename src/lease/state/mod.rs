@@ -19,7 +19,6 @@ mod deadline;
 mod errors;
 mod hold_time;
 mod lease_state;
-mod loss;
 mod members;
 mod occupancy;
 mod overdue;
@@ -32,9 +31,8 @@ mod watch;
 mod watched;
 mod work_outcome;
 
-pub(crate) use errors::{lost, lost_or_ended, not_held_error};
+pub(crate) use errors::{lost_or_ended, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
-pub use loss::LossReason;
 pub(crate) use occupancy::Occupancy;
 pub use phase::LeasePhase;
 pub use status::LeaseStatus;

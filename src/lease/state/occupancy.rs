@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::record::{Kind, Mode};
+use proto::record::{Kind, Mode};
+
 use crate::storage::RecordStore;
 
 /// The store in which a lease has its entry, and how it holds the lock there.

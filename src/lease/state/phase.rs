@@ -23,7 +23,7 @@
 //! becomes [`Overdue`](super::overdue) instead of `Lost`. That phase is live but not held. Only an
 //! acknowledged renewal leads from there to `Held`, and a release leads to `Lost`.
 
-use crate::lease::state::loss::LossReason;
+use proto::lease::LossReason;
 
 /// The phase of a lease.
 ///

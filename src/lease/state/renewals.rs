@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
-use crate::lease::state::loss::LossReason;
+use proto::lease::LossReason;
+use proto::types::error::{Error, ErrorKind, with_causes};
+
 use crate::runtime::clock::ClockReading;
-use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// The outcome of a lease's renewals so far.
 #[derive(Debug)]

@@ -65,8 +65,8 @@ impl LeaseStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lease::state::loss::LossReason;
     use crate::lease::state::testing::seconds;
+    use proto::lease::LossReason;
 
     fn status(phase: LeasePhase, deadline: u64) -> LeaseStatus {
         LeaseStatus {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 
 use crate::lease::options::LockOptions;
 use crate::lease::state::lease_state::LeaseState;
 use crate::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 pub(crate) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

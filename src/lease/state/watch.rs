@@ -1,7 +1,7 @@
 //! [`LeaseWatch`]: follows the changes of a lease, or of several that are only useful together.
 //!
 //! Each lease counts its changes, and a watch remembers the counts that it has seen. A lease under
-//! a ticket needs more. Tickets do not know the leases under them, which may be thousands, so a
+//! a ticket needs more. Tickets do not know the leases under them, so a
 //! renewal or the loss of a ticket does not touch those leases. Their watchers therefore also wait
 //! for changes of the ticket, and then *refresh* the lease themselves, which brings its phase up
 //! to date with the ticket and the clocks.
@@ -14,14 +14,14 @@ use std::task::Poll;
 use std::time::SystemTime;
 
 use futures::future::select_all;
+use proto::lease::LossReason;
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
 
 use crate::lease::state::errors::not_held_error;
 use crate::lease::state::lease_state::LeaseState;
-use crate::lease::state::loss::LossReason;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::status::LeaseStatus;
-use crate::types::error::Result;
-use crate::types::holder::HolderId;
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch).
 ///

@@ -4,7 +4,7 @@
 //! given to `run`: we count such work when it begins, and again when it returns. If the lease is
 //! released in between, the work was dropped or is still running, so it was interrupted.
 
-use crate::record::Explanation;
+use proto::record::Explanation;
 
 #[derive(Debug, Default)]
 pub(super) struct WorkOutcome {

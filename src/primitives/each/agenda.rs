@@ -16,8 +16,8 @@
 
 use std::collections::VecDeque;
 
-use crate::runtime::rng::Randomness;
-use crate::types::time::WallTime;
+use proto::types::rng::Randomness;
+use proto::types::time::WallTime;
 
 /// Up to this many items, or a sixteenth of all, a worker reads them itself and needs no survey. A
 /// survey reads all items, so it is the cheaper way from about sixteen workers on.

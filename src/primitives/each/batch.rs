@@ -6,22 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use proto::machine::Wait;
+use proto::record::Kind;
+use proto::storage::is_transient;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 
 use crate::driver::client::Client;
 use crate::inspect::{EndReason, LockInfo};
 use crate::lease::options::LockOptions;
-use crate::machine::Wait;
 use crate::primitives::each::agenda::{Agenda, Finding, ListedWrite, Step};
 use crate::primitives::each::items::Items;
 use crate::primitives::each::report::{Failure, Progress, Report};
 use crate::primitives::each::survey::Survey;
 use crate::primitives::once::{Once, Run, Start, UnrecordedSuccesses};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
-use crate::record::Kind;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
-use crate::storage::is_transient;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
 
 /// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
 /// waited. That is slower than a waiter of a lock, because all workers of a batch wait at once.

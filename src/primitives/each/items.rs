@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 
 use object_store::path::Path;
+use proto::record::Kind;
+use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::record::escape::escape;
-use crate::record::{Kind, key};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::escape::escape;
+use crate::storage::key;
 
 /// The different items in the caller's order. Everything else refers to an item by its index here.
 #[derive(Debug)]

@@ -15,6 +15,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::types::error::{ErrorKind, Result};
+
 use crate::driver::client::Client;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
@@ -24,7 +26,6 @@ pub use crate::primitives::each::batch::{Batch, Claim};
 use crate::primitives::each::items::Items;
 pub use crate::primitives::each::report::{Failure, Progress, Report};
 use crate::primitives::once::{Outcome, Start, UnrecordedSuccesses, check_key};
-use crate::types::error::{ErrorKind, Result};
 
 /// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
 ///

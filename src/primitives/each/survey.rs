@@ -16,19 +16,20 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt, TryStreamExt, stream};
+use proto::lease::DEFAULT_TTL;
+use proto::machine::Wait;
+use proto::record::fingerprint::sha256_hex;
+use proto::record::{Kind, Payload};
+use proto::types::error::Result;
+use proto::types::token::FencingToken;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::client::Client;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::{LockInfo, LockState};
-use crate::lease::options::{DEFAULT_TTL, LockOptions};
-use crate::machine::Wait;
+use crate::lease::options::LockOptions;
 use crate::primitives::each::items::Items;
-use crate::record::escape::sha256_hex;
-use crate::record::{Kind, Payload};
 use crate::runtime::clock::WallTime;
-use crate::types::error::Result;
-use crate::types::token::FencingToken;
 
 /// How many records a surveyor reads at a time. The other workers are idle meanwhile.
 const CONCURRENT_READS: usize = 32;

@@ -8,10 +8,12 @@
 use std::fmt;
 use std::sync::{Arc, Weak};
 
+use proto::lease::LossReason;
+use proto::types::token::FencingToken;
+
 use crate::lease::guard::LockGuard;
-use crate::lease::state::{LeasePhase, LeaseWatch, LossReason};
+use crate::lease::state::{LeasePhase, LeaseWatch};
 use crate::runtime::mutex::Mutex;
-use crate::types::token::FencingToken;
 
 /// The health of a candidate: see [`Election::health`](crate::election::Election::health).
 #[derive(Clone, Debug, PartialEq, Eq)]

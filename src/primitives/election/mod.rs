@@ -19,19 +19,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use proto::lease::ReleaseOutcome;
+use proto::machine::Wait;
+use proto::record::Payload;
+use proto::types::error::{ErrorKind, Result};
+use proto::types::token::FencingToken;
 use tokio::sync::watch;
 
 use crate::driver::{LockTarget, waiting_methods};
-use crate::lease::guard::{LockGuard, ReleaseOutcome};
+use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::{option_methods, setters};
-use crate::machine::Wait;
 use crate::primitives::lock::Lock;
 use crate::primitives::methods::record_methods;
-use crate::record::Payload;
-use crate::types::error::{ErrorKind, Result};
-use crate::types::token::FencingToken;
 
 mod health;
 mod observe;

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::machine::{Snapshot, Wait};
+use proto::record::{Payload, rfc3339_or_null};
+use proto::types::backoff::{Backoff, POLLING};
+use proto::types::error::{Error, Result};
+use proto::types::holder::{HolderId, Owner};
+use proto::types::token::FencingToken;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::driver::LockTarget;
 use crate::inspect::{LockInfo, LockState};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::machine::{Snapshot, Wait};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
-use crate::record::{Payload, rfc3339_or_null};
-use crate::runtime::backoff::{Backoff, POLLING};
-use crate::types::error::{Error, Result};
-use crate::types::holder::{HolderId, Owner};
-use crate::types::token::FencingToken;
 
 /// The leader, as the record shows it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -50,7 +50,8 @@ pub(super) async fn current_leader(
         record,
         snapshot.last_modified(),
         store_time,
-        store,
+        store.clock.now(),
+        store.time_margin(),
     );
     if info.state != LockState::Held {
         return Ok(None);

@@ -9,15 +9,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::machine::{Snapshot, Update, Wait};
+use proto::storage::is_transient;
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::driver::LockTarget;
-use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LockOptions};
-use crate::machine::{Snapshot, Update, Wait};
+use crate::lease::options::LockOptions;
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::runtime::clock::ClockReading;
-use crate::storage::is_transient;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The longest sleep between two looks while it is too early for the next attempt. Meanwhile an
 /// operator may reset the key, or a caller without that limit may succeed.
@@ -89,7 +90,8 @@ impl AttemptLimits {
                 _ => return Ok(Some(snapshot)),
             };
             if wait.is_over(now.boot) {
-                let info = LockInfo { retry_in: Some(retry_in), ..*snapshot.info(&target.name) };
+                let mut info = *snapshot.info(&target.name);
+                info.retry_in = Some(retry_in);
                 return Err(Error::busy(info));
             }
             let next_look = now.boot.plus(retry_in.min(LOOK_INTERVAL));

@@ -5,7 +5,7 @@
 //! first and is never charged. The word often comes from another program, such as a browser or
 //! `jq`, so every language looks for the words of all.
 
-use crate::types::error::{Error, ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 
 /// What Python and Rust, JavaScript, JSON, Java and Go print. `[object` begins the text of any
 /// JavaScript object that has none of its own.

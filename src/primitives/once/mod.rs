@@ -20,6 +20,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::machine::{Snapshot, Wait};
+use proto::record::{Kind, OnceResult, fingerprint};
+use proto::types::error::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,7 +35,6 @@ use crate::lease::guard::LockGuard;
 use crate::lease::holding::{Holding, Nesting, waits_for_itself};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
-use crate::machine::{Snapshot, Wait};
 use crate::primitives::methods::flush_method;
 use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
@@ -44,11 +46,9 @@ use crate::primitives::once::run::RunSettings;
 use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
 pub use crate::primitives::once::success::Recording;
 pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
-use crate::record::{Kind, OnceResult, fingerprint};
 use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::Schedule;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
 ///
@@ -623,7 +623,8 @@ impl Once {
     /// # }
     /// ```
     pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
-        self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
+        self.contend(Wait::from_timeout(limit.into(), self.target.client.store.clock.now().boot))
+            .await
     }
 
     /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during any hold,

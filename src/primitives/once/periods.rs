@@ -4,7 +4,7 @@
 //! A call chooses its period when it begins, and keeps it. Before each acquisition it moves the
 //! record on to that period, if no run is in the way. The record may move further while the call
 //! waits, so what counts is the period beside the call's own entry.
-//! [`protocol::period`](crate::protocol::period) has the rules.
+//! [`protocol::period`](proto::protocol::period) has the rules.
 //!
 //! A call that is still held up when its period ends is *late*. It starts no work and gives up, or
 //! one hung run would collect a waiter in every period. But if all calls left within a TTL, nobody
@@ -16,17 +16,18 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use proto::machine::{Snapshot, Update, Wait, wrong_kind};
+use proto::protocol::period;
+use proto::protocol::period::Position;
+use proto::record::{HolderEntry, Kind, OnceResult, Record};
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::driver::{LockTarget, initial_token};
-use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::machine::{Snapshot, Update, Wait, wrong_kind};
 use crate::primitives::once::attempts::{look, retrying};
-use crate::protocol::period::{self, Position};
-use crate::record::{HolderEntry, Kind, OnceResult, Record};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::schedule::{Period, Schedule};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The target of warnings that nothing else would bring to the user's notice. The command prints
 /// them even with `-q`.
@@ -354,8 +355,9 @@ impl<'a> PeriodCall<'a> {
     }
 
     fn period_over_error(&self, snapshot: &Snapshot) -> Error {
-        let info = *snapshot.info(&self.target.name);
-        Error::busy(LockInfo { ended_period: Some(self.period.start_text()), ..info })
+        let mut info = *snapshot.info(&self.target.name);
+        info.ended_period = Some(self.period.start_text());
+        Error::busy(info)
     }
 
     fn unscheduled_error(&self) -> Error {

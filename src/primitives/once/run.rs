@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use proto::inspect::result_missing;
+use proto::lease::ReleaseOutcome;
+use proto::protocol::once::Completion;
+use proto::record::{Explanation, Payload, StoredResult, cut_to_fit};
+use proto::types::error::{Error, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::driver::LockTarget;
-use crate::inspect::Completed;
-use crate::lease::guard::{LockGuard, ReleaseOutcome};
+use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
-use crate::protocol::once::Completion;
-use crate::record::{Explanation, Payload, StoredResult, cut_to_fit};
 use crate::runtime::clock::WallTime;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// What a [`Once`](crate::once::Once) was configured with. A run keeps a copy, to record its result.
 #[derive(Clone)]
@@ -192,26 +193,7 @@ impl Run {
     }
 }
 
-impl Completed {
-    /// The result of the work with this key.
-    ///
-    /// # Errors
-    /// [`ResultMissing`](ErrorKind::ResultMissing): the work is done, but its result could not be
-    /// stored.
-    pub fn require_result(&self, key: &str) -> Result<&Payload> {
-        let why = self.result_missing.as_deref().unwrap_or_default();
-        self.result.as_ref().ok_or_else(|| result_missing(key, why))
-    }
-}
-
 /// What later callers are told about a result that was refused with `error`.
 fn reason_of(error: Error) -> String {
     format!("{error:#}")
-}
-
-fn result_missing(key: &str, why: &str) -> Error {
-    let message = format!(
-        "the work of {key:?} is done and will not run again, but its result was not stored: {why}"
-    );
-    Error::new(ErrorKind::ResultMissing, message)
 }

@@ -19,18 +19,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use proto::lease::{LossReason, lost};
+use proto::machine::{Snapshot, Update, Wait};
+use proto::protocol::lock::why_entry_is_lost;
+use proto::protocol::once;
+use proto::protocol::once::{Completion, Standing};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
+
 use crate::driver::{AcquireOutcome, LockTarget};
-use crate::lease::guard::{LockGuard, lost};
+use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::lease::state::LossReason;
-use crate::machine::{Snapshot, Update, Wait};
-use crate::protocol::lock::why_entry_is_lost;
-use crate::protocol::once::{self, Completion, Standing};
 use crate::runtime::clock::{ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// For how long a success is tried beyond one TTL, by default. It is a judgment call: long enough
 /// for a restart of the store or a renewal of credentials, and short enough that a caller whose

@@ -7,20 +7,20 @@
 use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select_all};
+use proto::machine::Wait;
+use proto::types::backoff::{Backoff, POLLING, RETRYING};
+use proto::types::error::{Error, ErrorKind, Result, ended_early};
+use proto::types::token::FencingToken;
 use tokio::sync::oneshot;
 
 use crate::lease::guard::LockGuard;
-use crate::machine::Wait;
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::primitives::quorum::context::QuorumContext;
 use crate::primitives::quorum::lease::into_composite_guard;
 use crate::primitives::quorum::round::{Round, RoundOutcome};
 use crate::primitives::quorum::tally::RoundFailure;
 use crate::primitives::quorum::view::no_majority;
-use crate::runtime::backoff::{Backoff, POLLING, RETRYING};
 use crate::runtime::clock::{BootTime, timeout};
-use crate::types::error::{Error, ErrorKind, Result, ended_early};
-use crate::types::token::FencingToken;
 
 /// How many races an acquisition that does not wait may lose while no winner is visible. The lock
 /// may well be free then, so a single split vote should not make it fail.

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use proto::lease::LeaseConfig;
+
 use crate::driver::client::Client;
-use crate::lease::options::LeaseConfig;
 use crate::runtime::clock::Clock;
 
 /// The lock, its stores and its options, shared by all rounds and by the resulting lease.

@@ -19,22 +19,21 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
+use proto::lease::until_renewal;
+use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
+use proto::protocol::expiry::holder_validity;
+use proto::record::Explanation;
+use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::{
-    GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseKind, ReleaseOutcome, lost,
-};
-use crate::lease::options::until_renewal;
-use crate::lease::state::{LeaseState, LossReason};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
+use crate::lease::state::LeaseState;
 use crate::primitives::lock_all::release_all;
 use crate::primitives::quorum::round::Round;
 use crate::primitives::quorum::vote::MemberReport;
-use crate::protocol::expiry::holder_validity;
-use crate::record::Explanation;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Turns a round that was won into the user's guard, and starts its task.
 ///

@@ -32,6 +32,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use proto::machine::Wait;
+use proto::record::Kind;
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::client::Client;
 use crate::driver::waiting_methods;
@@ -40,12 +43,10 @@ use crate::lease::holding::waits_for_itself;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
-use crate::machine::Wait;
 use crate::primitives::quorum::context::QuorumContext;
 pub use crate::primitives::quorum::view::{QuorumInfo, QuorumMember};
-use crate::record::{Kind, key};
 use crate::runtime::clock::Clock;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::key;
 
 /// Locks over an odd number of independent stores. A majority decides, so the outage of one store
 /// neither frees a lock nor blocks it. Cheap to clone.

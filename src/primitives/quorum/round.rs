@@ -12,16 +12,16 @@
 
 use std::sync::Arc;
 
+use proto::machine::Wait;
+use proto::record::Kind;
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use tokio::sync::{mpsc, watch};
 
 use crate::lease::guard::LockGuard;
-use crate::machine::Wait;
 use crate::primitives::quorum::context::QuorumContext;
 use crate::primitives::quorum::tally::{Phase, RoundFailure, Tally};
 use crate::primitives::quorum::vote::{MemberReport, MemberVote};
-use crate::record::Kind;
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// A report, with the index of its member.
 type IndexedReport = (usize, MemberReport);

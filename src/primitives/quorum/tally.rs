@@ -3,13 +3,14 @@
 //! A member is *pending* until its first report. It is then free, busy or failed. A free one goes
 //! on to be acquired, or to refuse or fail, once the round has proposed a token.
 
+use proto::types::error::{Error, ErrorKind};
+use proto::types::token::FencingToken;
+
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::primitives::quorum::view::most_common_holder;
 use crate::primitives::quorum::vote::MemberReport;
 use crate::runtime::clock::BootTime;
-use crate::types::error::{Error, ErrorKind};
-use crate::types::token::FencingToken;
 
 /// The reports of one round. It owns the guards of the acquired members.
 #[derive(Debug)]

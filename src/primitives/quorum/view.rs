@@ -3,11 +3,11 @@
 //! The records are read at different times, and a minority of them may show a contender that is
 //! about to lose its round. So we only report a state that a majority agrees on.
 
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::token::FencingToken;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::inspect::{HolderInfo, LockInfo, LockState};
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::token::FencingToken;
 
 /// The records of a quorum lock, each at the time of its read.
 #[derive(Debug, serde::Serialize)]

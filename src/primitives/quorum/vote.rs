@@ -11,17 +11,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::lease::LeaseConfig;
+use proto::machine::{Role, Wait};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 use tokio::sync::watch;
 
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use crate::lease::options::LeaseConfig;
-use crate::machine::{Role, Wait};
 use crate::runtime::clock::BootTime;
-use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
 /// By how much the clocks of two members, and the moments at which they answer, may differ without
 /// costing the first holder of a new lock a vote.

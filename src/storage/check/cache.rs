@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use leaselock_check::Dialect;
 use object_store::path::Path;
+use proto::storage::StoreTimeBounds;
 
 use crate::runtime::clock::WallTime;
 use crate::storage::backend::Backend;
-use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
-use crate::storage::version::Version;
+use crate::storage::version::{to_condition, version_of};
 
 /// The `tracing` target of the events which say that the store may not deserve our trust. No call
 /// returns these as errors, so the command prints them even without `-v`, and relies on this name.
@@ -202,7 +202,7 @@ pub(in crate::storage) async fn update(
     let text = replace_line(old.as_ref().map_or("", text_of), origin, check);
 
     // Without the condition, we could bring back a line that another process has just removed.
-    let mode = dialect.condition(old.map(|old| Version::from_meta(&old.meta).into()));
+    let mode = dialect.condition(old.map(|old| to_condition(&version_of(&old.meta))));
     transport.put(&key, text.into(), mode, uncached("text/plain"), CHECK_REQUEST_TIMEOUT).await?;
     Ok(())
 }
@@ -230,7 +230,7 @@ pub(in crate::storage) fn origin(transport: &Transport, object: &FetchedObject) 
     let (folder, _) = uri.path().rsplit_once("leaselock").unwrap_or_default();
     // A proxy that weakens ETags breaks conditional writes, even in front of a good server. So the
     // way through it is another origin, which has to pass its own check.
-    let weak = if Version::from_meta(&object.meta).is_weak() { " weak" } else { "" };
+    let weak = if version_of(&object.meta).is_weak() { " weak" } else { "" };
 
     format!("{scheme}://{host}{folder} {:?}{weak}", response.server)
 }

@@ -35,6 +35,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock_check::Depth;
+use proto::storage::{USUAL_REQUEST, Version};
+use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
 use crate::runtime::mutex::Mutex;
@@ -43,9 +45,6 @@ use crate::storage::check::claim::{self, Claim, Claimant, Turn};
 use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
 use crate::storage::transport::Transport;
-use crate::storage::transport::rtt::MIN_TIMEOUT;
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// How long after the read of a stale result its refresh begins. The lock that caused the read is
 /// usually acquired by then, and does not compete with the races. A process that ends sooner could
@@ -153,7 +152,7 @@ impl Capabilities {
         let mut claimant = Claimant::new(transport, claim::WAITER_PATIENCE);
         loop {
             // Even if a prefetch found nothing, another process may have filled the cache since.
-            self.consult_cache(transport, MIN_TIMEOUT).await;
+            self.consult_cache(transport, USUAL_REQUEST).await;
             if self.is_verified() {
                 return Ok(());
             }
@@ -216,7 +215,7 @@ impl Capabilities {
 
     /// Repeats the full check, unless another process does so or has done so.
     async fn try_refresh(&self, transport: &Transport) -> Refresh {
-        if cache::has_fresh_pass(transport, MIN_TIMEOUT).await {
+        if cache::has_fresh_pass(transport, USUAL_REQUEST).await {
             return Refresh::Done;
         }
         let mut claimant = Claimant::new(transport, claim::REFRESH_INTERVAL);
@@ -259,7 +258,7 @@ impl Capabilities {
         }
 
         let _turn = self.check_turn.lock().await;
-        Box::pin(self.consult_cache(transport, MIN_TIMEOUT)).await;
+        Box::pin(self.consult_cache(transport, USUAL_REQUEST)).await;
         if self.knowledge.lock().has_passed_basic_check() {
             return Ok(());
         }

@@ -15,14 +15,15 @@ use std::time::Duration;
 
 use leaselock_check::Dialect;
 use object_store::path::Path;
+use proto::storage::{USUAL_REQUEST, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::BootTime;
 use crate::storage::check::cache;
 use crate::storage::transport::error::{MissingETag, RequestError};
-use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::transport::{Transport, uncached};
-use crate::storage::version::{Version, last_modified};
+use crate::storage::version::last_modified;
+use crate::storage::version::{to_condition, version_of};
 
 /// After this time without a sign of life, a process that needs the result takes the claim over. It
 /// allows for two signs of life and for dates that are rounded to seconds.
@@ -180,7 +181,7 @@ impl Claim<'_> {
 
     /// Deletes the claim. A user who may not delete leaves it to age.
     pub(in crate::storage) async fn release(self) {
-        self.transport.delete_best_effort(&key(self.transport), MIN_TIMEOUT).await;
+        self.transport.delete_best_effort(&key(self.transport), USUAL_REQUEST).await;
     }
 
     /// Frees the claim, and tells those who wait that the server of `origin` has failed the check.
@@ -240,7 +241,7 @@ struct Found {
 }
 
 async fn read(transport: &Transport) -> Result<Found, RequestError> {
-    let object = match transport.get(&key(transport), None, MAX_BYTES, MIN_TIMEOUT).await {
+    let object = match transport.get(&key(transport), None, MAX_BYTES, USUAL_REQUEST).await {
         Ok(object) => object,
         Err(RequestError::NotFound { .. }) => return Ok(Found::default()),
         Err(error) => return Err(error),
@@ -248,7 +249,7 @@ async fn read(transport: &Transport) -> Result<Found, RequestError> {
     let now = cache::current_time(transport, object.now);
     let bytes = object.body.as_deref().unwrap_or_default();
     Ok(Found {
-        version: Some(Version::from_meta(&object.meta)),
+        version: Some(version_of(&object.meta)),
         // A damaged claim is a free one, so the next checker replaces it.
         body: serde_json::from_slice(bytes).unwrap_or_default(),
         age: last_modified(&object.meta).map_or(Duration::ZERO, |written| now.since(written)),
@@ -266,8 +267,8 @@ async fn write(
     let text = serde_json::to_string(&body).expect("strings and numbers are valid JSON");
     let key = key(transport);
     let put = |dialect: Dialect| {
-        let mode = dialect.condition(expected.clone().map(Into::into));
-        transport.put(&key, text.clone().into(), mode, uncached("text/plain"), MIN_TIMEOUT)
+        let mode = dialect.condition(expected.as_ref().map(to_condition));
+        transport.put(&key, text.clone().into(), mode, uncached("text/plain"), USUAL_REQUEST)
     };
 
     let mut written = put(Dialect::default()).await;

@@ -10,16 +10,15 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use leaselock_check::SCRATCH_PREFIX;
 use object_store::path::Path;
+use proto::storage::{RetryPolicy, Version, WriteOutcome};
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::storage::RecordStore;
 use crate::storage::check::diagnosis::Steps;
 use crate::storage::check::features::INSTEAD_OF_PRUNING;
 use crate::storage::conditional_delete::DeleteTarget;
 use crate::storage::deletion::{Candidate, Deletion};
-use crate::storage::outcome::{RetryPolicy, WriteOutcome};
 use crate::storage::transport::error::RequestError;
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// SeaweedFS 4.48 with versions loses about a third of the races. Much rarer faults stay undetected.
 const RACES: usize = 50;

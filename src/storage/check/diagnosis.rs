@@ -15,6 +15,7 @@ use leaselock_check::{self as check, Answer, Check, Depth, Object, Subject};
 pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
+use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::storage::backend::Backend;
@@ -26,7 +27,7 @@ use crate::storage::check::providers;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::queue::{Priority, max_in_flight};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::version::to_condition;
 
 /// The result of one step.
 pub type Finding = check::Finding<Error>;
@@ -164,7 +165,7 @@ impl Subject<Error> for CheckedStore<'_> {
 
         let write = self.transport.put(key, body, mode, attributes, CHECK_REQUEST_TIMEOUT);
         match Priority::Check.scope(write).await {
-            Ok(version) => Ok(version.into()),
+            Ok(version) => Ok(to_condition(&version)),
             Err(error) => Err(to_check_failure(error, key)),
         }
     }

@@ -11,11 +11,11 @@
 use std::fmt;
 
 use leaselock_check::{Verdict, step};
+use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
 use crate::storage::transport::error::is_refusal;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// What an operator can do on a store without a safe conditional delete.
 pub(super) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures::{StreamExt, future, stream};
 use leaselock_check::SCRATCH_PREFIX;
 use object_store::ObjectMeta;
+use proto::storage::USUAL_REQUEST;
 
-use crate::record::key::SCRATCH;
 use crate::storage::clock;
+use crate::storage::key::SCRATCH;
 use crate::storage::transport::Transport;
-use crate::storage::transport::rtt::MIN_TIMEOUT;
 use crate::storage::version::last_modified;
 
 /// A younger object may belong to a check that is still running, which would fail without it.
@@ -30,7 +30,7 @@ pub(in crate::storage) async fn remove(transport: &Transport) {
     }
 
     // By our own clock, which may be hours ahead, the objects of a running check could look old.
-    let Ok(now) = clock::probe(transport, MIN_TIMEOUT).await else { return };
+    let Ok(now) = clock::probe(transport, USUAL_REQUEST).await else { return };
     let mut leftovers = Vec::new();
     for object in scratch_objects {
         if last_modified(&object).is_some_and(|written| now.at_least.since(written) >= MIN_AGE) {
@@ -39,7 +39,7 @@ pub(in crate::storage) async fn remove(transport: &Transport) {
     }
 
     let mut deletions = stream::iter(leftovers)
-        .map(|key| async move { transport.delete(&key, MIN_TIMEOUT).await })
+        .map(|key| async move { transport.delete(&key, USUAL_REQUEST).await })
         .buffer_unordered(CONCURRENT_DELETIONS);
     // After one failure, the other deletions would most likely be denied or throttled too.
     while let Some(Ok(())) = deletions.next().await {}

@@ -11,17 +11,19 @@ use futures::TryStreamExt;
 use leaselock_check::{Depth, Verdict, step};
 use object_store::path::{Path, PathPart};
 use object_store::{PutMode, UpdateVersion};
+use proto::record::Kind;
+use proto::storage::Version;
+use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::record::{Kind, key};
 use crate::runtime::clock::BootTime;
 use crate::storage::RecordStore;
 use crate::storage::backend::Backend;
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::features::{self, Support, Trials};
+use crate::storage::key;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
-use crate::storage::version::{Version, last_modified};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::version::last_modified;
 
 /// How many successes and how many errors the trial of the clock asks for. The monitor of dates has
 /// also seen the answers of the whole check before.
@@ -101,7 +103,7 @@ impl RecordStore {
     /// Warns if the `version` of a new object shows that the bucket keeps the old ones.
     fn diagnose_versioning(&self, version: &Version, steps: &mut Steps) {
         // Google numbers every write, with versioning or without.
-        let name = UpdateVersion::from(version.clone()).version;
+        let name = version.number();
         let is_generation = name.is_some_and(|name| name.parse::<u64>().is_ok());
         if version.shows_versioning() && !is_generation {
             let consequence = "higher bills and slower queues. Each write leaves a copy, 8,640 a day for \

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use proto::types::error::Result;
 use url::Url;
 
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
@@ -16,7 +17,6 @@ use crate::storage::cloud::location::azure::EMULATOR_ACCOUNT;
 use crate::storage::cloud::settings::{ProviderVariables, Settings, take_option};
 use crate::storage::cloud::{connection_string, location};
 use crate::storage::options::OpenOptions;
-use crate::types::error::Result;
 
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "AZURE_",

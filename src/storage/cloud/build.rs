@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use object_store::client::HttpClient;
 use object_store::{ClientOptions, RetryConfig};
+use proto::types::error::{Error, ErrorKind, Result, with_causes};
 
 use crate::storage::cloud::credentials::refusal::Reauthenticating;
 use crate::storage::cloud::credentials::without_quoted_input;
 use crate::storage::cloud::http_clients::NO_ROOTS;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
-use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
 /// This is long, because a connection over a slow link takes several round trips. The timeout of
 /// the request usually ends an attempt to connect much sooner.

@@ -7,13 +7,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use proto::types::error::{Error, ErrorKind, Result};
 use reqwest::Certificate;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::runtime::variables::Variables;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Whether the system's roots are files, which we have to read.
 pub(super) const ROOTS_ARE_FILES: bool =

@@ -12,11 +12,11 @@
 use std::collections::BTreeMap;
 
 use object_store::azure::AzureConfigKey;
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::storage::cloud::location::azure::{EMULATOR_ACCOUNT, account_in};
 use crate::storage::cloud::settings::{Rank, Settings};
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// The names of the store option. The short one is that of adlfs and PyIceberg.
 pub(super) const OPTION_NAMES: &[&str] = &["azure_storage_connection_string", "connection_string"];

@@ -20,13 +20,13 @@ use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
 };
+use proto::types::error::with_causes;
 
 use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::certificates::SystemRoots;
 use crate::storage::cloud::http_clients::{HttpClients, Route};
 use crate::storage::transport::hedge::Leg;
-use crate::types::error::with_causes;
 
 /// After this long without a response, we suspect the connection. It is just below the shortest
 /// timeout, which is a sixth of the shortest TTL of one second, so a request that is dropped sooner

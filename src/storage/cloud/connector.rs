@@ -28,6 +28,7 @@ use object_store::client::{
     ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
     HttpResponse, HttpService,
 };
+use proto::types::error::{Error, ErrorKind, with_causes};
 
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
@@ -40,7 +41,6 @@ use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
 use crate::storage::transport::response::{
     Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
 };
-use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// A request is only repeated this soon after it began. A connection that breaks later was not
 /// merely closed while idle, and the layers above decide what to do, with a backoff. The exact

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
+use proto::types::error::Result;
 use url::Url;
 
 use crate::platform::{GCLOUD_FOLDER, GCLOUD_PARENT_VARIABLE};
@@ -17,7 +18,6 @@ use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::cloud::location;
 use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings};
 use crate::storage::options::OpenOptions;
-use crate::types::error::Result;
 
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "GOOGLE_",

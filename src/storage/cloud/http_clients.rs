@@ -11,13 +11,13 @@ use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use object_store::ClientOptions;
 use object_store::client::{ClientConfigKey, HttpClient};
+use proto::types::error::Result;
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
 use crate::storage::cloud::http_options::{self, is_on};
 use crate::storage::options::OpenOptions;
-use crate::types::error::Result;
 
 /// Why no client can be made for HTTPS.
 pub(super) const NO_ROOTS: &str = "this host has no root certificates, which HTTPS needs";

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use object_store::client::ClientConfigKey as Key;
 use object_store::{ClientOptions, Error, Result};
+use proto::types::rng::Randomness;
 use reqwest::ClientBuilder;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
-use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::runtime::rng::SystemRandomness;
 use crate::storage::cloud::settings::means_on;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));

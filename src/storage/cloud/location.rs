@@ -12,12 +12,12 @@
 
 use object_store::path::Path;
 use percent_encoding::percent_decode_str;
+use proto::types::error::{Error, Result};
 use url::Url;
 
 use crate::storage::cloud::settings::Settings;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::urls::{invalid_url, prefix_in};
-use crate::types::error::{Error, Result};
 
 #[cfg(feature = "aws-base")]
 pub(super) mod amazon;

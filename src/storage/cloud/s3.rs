@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
@@ -23,7 +24,6 @@ use crate::storage::cloud::location::amazon::HostPreferences;
 use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
 use crate::storage::cloud::write_headers;
 use crate::storage::options::OpenOptions;
-use crate::types::error::{Error, ErrorKind, Result};
 
 const VARIABLES: ProviderVariables = ProviderVariables { prefix: "AWS_", synonyms: &[] };
 

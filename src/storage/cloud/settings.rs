@@ -12,9 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::runtime::variables::Variables;
 use crate::storage::urls::option_name;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Describes the environment variables of one provider.
 pub(super) struct ProviderVariables {

@@ -11,10 +11,10 @@ use http::{HeaderMap, HeaderValue};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{ClientConfigKey, ClientOptions};
+use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::storage::cloud::build::BuiltStore;
 use crate::storage::cloud::settings::take_option;
-use crate::types::error::{Error, ErrorKind, Result};
 
 /// Each option without its `aws_`, and its header. We read no variables of these names, because one
 /// such as `AWS_STORAGE_CLASS` may be meant for a backup tool, and would send records to an archive.

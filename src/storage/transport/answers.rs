@@ -12,11 +12,12 @@
 
 use std::error::Error as StdError;
 
-use crate::storage::transport::error_text::ErrorText;
-use crate::types::error::ErrorKind::{
+use proto::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, UnfitStore,
 };
-use crate::types::error::{Error, ErrorKind, chain};
+use proto::types::error::{Error, ErrorKind, chain};
+
+use crate::storage::transport::error_text::ErrorText;
 
 use Sign::{Codes, Phrase};
 use Source::{Alibaba, Azure, Ceph, Google, Http, Kms, Minio, R2, S3};

@@ -20,20 +20,19 @@ use std::error::Error as StdError;
 #[cfg(unix)]
 use leaselock_directory::DirectoryError;
 use object_store::path::Path;
+use proto::storage::{StoreFull, StoreTimeBounds, Throttled};
+use proto::types::error::ErrorKind::{
+    InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
+};
+use proto::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
 use crate::runtime::clock::TimedOut;
 use crate::storage::backend::Delivery;
-use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::answers::{self, Outlook};
 use crate::storage::transport::error_text::ErrorText;
-use crate::storage::transport::hints::{
-    self, NoConnection, StoreFull, Throttled, UnusableResponse,
-};
+use crate::storage::transport::hints;
+use crate::storage::transport::hints::{NoConnection, UnusableResponse};
 use crate::storage::transport::response::Exchange;
-use crate::types::error::ErrorKind::{
-    InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
-};
-use crate::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -396,7 +395,7 @@ impl RequestError {
             .with_hint(explanation.hint().unwrap_or_default())
             .caused_by(cause);
 
-        // `hints::is_full` looks for this marker in the error itself. Without it, a full store
+        // `proto::storage::is_full` looks for this marker in the error itself. Without it, a full store
         // would look like an outage, and callers would keep retrying.
         match explanation.detail::<StoreFull>() {
             Some(StoreFull) => error.with_detail(StoreFull),
@@ -501,7 +500,7 @@ mod tests {
     fn full_store_can_be_told_from_an_outage() {
         let is_full = |text| {
             let error = RequestError::classify(generic(text), None, Delivery::MayDuplicate);
-            hints::is_full(&error.into_error(&Path::from("x.lock")))
+            proto::storage::is_full(&error.into_error(&Path::from("x.lock")))
         };
         assert!(is_full("507: <Code>XMinioStorageFull</Code>"));
         assert!(!is_full("503 Service Unavailable"));

@@ -12,9 +12,8 @@
 use std::error::Error as StdError;
 
 use percent_encoding::percent_decode_str;
+use proto::types::error::{chain, with_causes};
 use url::Url;
-
-use crate::types::error::{chain, with_causes};
 
 /// What comes before the method and the address of the request.
 const BEFORE_REQUEST: &str = "Error performing ";

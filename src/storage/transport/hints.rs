@@ -14,11 +14,12 @@ use std::io;
 
 #[cfg(unix)]
 use leaselock_directory::DirectoryError;
+use proto::storage::StoreFull;
+use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
 use crate::platform;
 use crate::storage::transport::answers::{self, Outlook, WRONG_REGION};
 use crate::storage::transport::error_text::ErrorText;
-use crate::types::error::{Error, ErrorKind, chain, with_causes};
 
 /// No connection to the store was made, so the request was certainly not applied. Our connector
 /// makes this error, because it knows more about the circumstances than `object_store` does.
@@ -41,45 +42,12 @@ pub(in crate::storage) struct NoConnection {
 #[cfg_attr(not(feature = "__http"), allow(dead_code))]
 pub(in crate::storage) struct UnusableResponse(pub(in crate::storage) Error);
 
-/// The detail of an [`Error`] for which a server has said that it has no space left.
-#[derive(Debug)]
-pub(super) struct StoreFull;
-
-/// The detail of an [`Error`] for which a server has asked for fewer requests.
-#[derive(Debug)]
-pub(super) struct Throttled;
-
-/// Whether the store has answered 429 or 503, which may pass within a second or so.
-pub(crate) fn is_throttled(error: &Error) -> bool {
-    error.detail::<Throttled>().is_some()
-}
-
 /// Explains a failed request, or returns `None` if we do not recognise the cause.
 ///
 /// If the explanation has a source, that can be shown in the place of `error`.
 pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Error> {
     // Types come first, because text can match by accident.
     chain(error).find_map(explain_by_type).or_else(|| explain_response(error))
-}
-
-/// Whether another attempt may succeed. A full store also counts as `Unavailable`, but it stays full
-/// until somebody acts, so retrying would only hide the cause from the caller.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    error.kind() == ErrorKind::Unavailable && !is_full(error)
-}
-
-/// Whether a request failed because the disk, the bucket or the quota is full.
-///
-/// Such errors have the kind of an outage, but seldom end by themselves, so that callers should not
-/// wait for it.
-pub(super) fn is_full(error: &Error) -> bool {
-    // A directory reports it as an I/O error among the causes. A server reports it in its response,
-    // which `explain_response` has turned into the marker `StoreFull`.
-    let is_full_disk =
-        chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|cause| {
-            matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        });
-    is_full_disk || error.detail::<StoreFull>().is_some()
 }
 
 /// Explains one link in a chain of causes, if it has a type that we know. With `None`, the search

@@ -41,23 +41,23 @@ use object_store::path::{Path, PathPart};
 use object_store::{
     Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
 };
+use proto::storage::{StoreTimeBounds, USUAL_REQUEST, Version};
+use proto::types::backoff::{Backoff, RETRYING, THROTTLING_PATIENCE};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::rng::Randomness;
 
-use crate::record::key::SCRATCH;
-use crate::runtime::backoff::{Backoff, RETRYING, THROTTLING_PATIENCE};
 use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
-use crate::runtime::rng::Randomness;
 use crate::storage::backend::{Backend, BucketListing, Delivery, OpenedStore};
 use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
-use crate::storage::time_bounds::StoreTimeBounds;
+use crate::storage::key::SCRATCH;
 use crate::storage::transport::error::{BoxError, MissingETag, MissingLastModified, RequestError};
 use crate::storage::transport::hedge::{Budget, Certainty, Class, Leg};
 use crate::storage::transport::pacer::Pacer;
 use crate::storage::transport::queue::{Access, RequestQueue, Slot};
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
-use crate::storage::transport::rtt::{MIN_TIMEOUT, RttEstimator};
-use crate::storage::version::Version;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::transport::rtt::RttEstimator;
+use crate::storage::version::{created_version, version_of};
 
 /// The timeout of each request with which we check a store, or cache the result. It is generous,
 /// because a check sends many requests at once, and one that ends unclear lets nobody acquire.
@@ -284,7 +284,7 @@ impl Transport {
         // Without a version, the caller could never replace what it has written. A web page has
         // none either, but the check of a store would blame the store for `MissingETag`. So we let
         // it through: it never looks authentic, and the read below finds the version or fails.
-        let mut version = Version::from_put_result(result);
+        let mut version = created_version(result);
         let is_html_page = response.as_ref().is_some_and(|response| response.is_html_page);
         if version.is_empty() && !is_html_page {
             return Err(RequestError::Indeterminate(MissingETag.into()));
@@ -355,7 +355,7 @@ impl Transport {
             .filter(|(attribute, _)| matches!(attribute, Attribute::Metadata(_)))
             .all(|(attribute, value)| object.attributes.get(attribute) == Some(value));
         if has_our_metadata && object.body == Some(body) {
-            Some(Version::from_meta(&object.meta))
+            Some(version_of(&object.meta))
         } else {
             None
         }
@@ -782,9 +782,10 @@ impl Transport {
     /// The timeout of one attempt, for a caller that can wait for `available` in all.
     fn attempt_timeout(&self, kind: RequestKind, available: Duration) -> Duration {
         // A link that is slow for reads is also slow for writes, but not the other way round. So a
-        // write gets the larger of the two estimates. `MIN_TIMEOUT` changes nothing for a read,
+        // write gets the larger of the two estimates. `USUAL_REQUEST` changes nothing for a read,
         // since no estimate is below it.
-        let for_writes = if kind.is_read() { MIN_TIMEOUT } else { self.write_rtt.lock().timeout() };
+        let for_writes =
+            if kind.is_read() { USUAL_REQUEST } else { self.write_rtt.lock().timeout() };
         let estimate = self.read_rtt.lock().timeout().max(for_writes);
 
         // To give up early only helps if there is time for a longer attempt afterwards. Otherwise a
@@ -881,8 +882,11 @@ mod tests {
     #[test]
     fn attempt_is_cut_short_only_if_a_longer_one_can_follow() {
         let transport = Transport::in_memory(Backend::Memory);
-        assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 2), MIN_TIMEOUT * 2);
-        assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 3), MIN_TIMEOUT);
+        assert_eq!(
+            transport.attempt_timeout(RequestKind::Get, USUAL_REQUEST * 2),
+            USUAL_REQUEST * 2
+        );
+        assert_eq!(transport.attempt_timeout(RequestKind::Get, USUAL_REQUEST * 3), USUAL_REQUEST);
     }
 
     #[test]
@@ -945,7 +949,7 @@ mod tests {
                 ..Transport::in_memory(Backend::Cloud { has_digest_etags: true })
             };
 
-            let error = transport.delete(&Path::from("x"), MIN_TIMEOUT).await.unwrap_err();
+            let error = transport.delete(&Path::from("x"), USUAL_REQUEST).await.unwrap_err();
 
             assert_eq!(error.kind(), kind, "{error:?}");
             assert!(error.to_string().contains(message), "{error:?}");
@@ -957,9 +961,12 @@ mod tests {
         let transport = Transport::in_memory(Backend::Memory);
         let key = Path::from("x");
         let attributes = Attributes::new();
-        transport.put(&key, "four".into(), PutMode::Create, attributes, MIN_TIMEOUT).await.unwrap();
+        transport
+            .put(&key, "four".into(), PutMode::Create, attributes, USUAL_REQUEST)
+            .await
+            .unwrap();
 
-        assert!(transport.get(&key, None, 4, MIN_TIMEOUT).await.unwrap().body.is_some());
-        assert!(transport.get(&key, None, 3, MIN_TIMEOUT).await.unwrap().body.is_none());
+        assert!(transport.get(&key, None, 4, USUAL_REQUEST).await.unwrap().body.is_some());
+        assert!(transport.get(&key, None, 3, USUAL_REQUEST).await.unwrap().body.is_none());
     }
 }

@@ -13,9 +13,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use http::HeaderName;
+use proto::storage::StoreTimeBounds;
 
 use crate::runtime::mutex::Mutex;
-use crate::storage::time_bounds::StoreTimeBounds;
 
 /// Travels to the connector in the extensions of a request. The transport keeps a reference, so it
 /// can read it even after the request has failed or timed out.

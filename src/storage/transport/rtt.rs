@@ -9,11 +9,8 @@
 
 use std::time::Duration;
 
-/// The first and the shortest timeout. It applies while responses take less than a third of it.
-///
-/// The value is a judgment call. A shorter one gives up on requests that were only delayed, which
-/// for a write costs a read-back. A longer one notices a lost request later.
-pub(crate) const MIN_TIMEOUT: Duration = Duration::from_secs(5);
+use proto::storage::USUAL_REQUEST;
+
 /// How many times longer than the last response the next one may take. Latencies vary, so with
 /// less, ordinary responses of a slow store would time out.
 const MARGIN: u32 = 3;
@@ -23,7 +20,7 @@ const WINDOW: usize = 9;
 /// The latency of one kind of request, such as reads.
 #[derive(Debug, Default)]
 pub(super) struct RttEstimator {
-    /// The timeout, before it is raised to [`MIN_TIMEOUT`].
+    /// The timeout, before it is raised to [`USUAL_REQUEST`].
     timeout: Duration,
     has_answered: bool,
     /// The latencies of the latest responses, as a ring.
@@ -37,7 +34,7 @@ impl RttEstimator {
     /// How long to wait for the next response. Without the minimum it would be zero at first, and
     /// on a quick store so short that any hiccup would fail a request.
     pub(super) fn timeout(&self) -> Duration {
-        self.timeout.max(MIN_TIMEOUT)
+        self.timeout.max(USUAL_REQUEST)
     }
 
     /// How long a response usually takes. `None` before the first.
@@ -120,9 +117,9 @@ mod tests {
     fn simultaneous_timeouts_count_once() {
         let mut rtt = RttEstimator::default();
         for _ in 0..8 {
-            rtt.on_timeout(MIN_TIMEOUT);
+            rtt.on_timeout(USUAL_REQUEST);
         }
-        assert_eq!(rtt.timeout(), MIN_TIMEOUT * 2);
+        assert_eq!(rtt.timeout(), USUAL_REQUEST * 2);
     }
 
     #[test]
@@ -134,6 +131,6 @@ mod tests {
         for _ in 0..32 {
             rtt.on_response(Duration::from_millis(1));
         }
-        assert_eq!(rtt.timeout(), MIN_TIMEOUT);
+        assert_eq!(rtt.timeout(), USUAL_REQUEST);
     }
 }

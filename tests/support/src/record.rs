@@ -1,9 +1,9 @@
 //! Reads records and tickets of a store in memory, without the library's client.
 
 use futures::{FutureExt, TryStreamExt};
-use leaselock::internals::record::{Record, Ticket};
 use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use proto::record::{Record, Ticket};
 
 /// The record at `key`. `None` when there is no object.
 ///
@@ -24,7 +24,7 @@ pub fn tickets_in(raw: &InMemory) -> Vec<Ticket> {
     let listing = raw.list(Some(&".leaselock/queue".into())).try_collect::<Vec<_>>();
     let objects = listing.now_or_never().expect("at once").expect("lists");
     let parse = |object: &ObjectMeta| {
-        let name = object.location.filename().and_then(|name| name.strip_suffix(".session"));
+        let name = object.location.filename().and_then(|name| name.strip_suffix(".ticket"));
         name.and_then(Ticket::from_name).expect("is a ticket")
     };
     let mut tickets: Vec<_> = objects.iter().map(parse).collect();

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3ConfigKey, AwsCredential};
+use proto::types::error::chain;
 use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result, StaticEnv};
 use serde::Deserialize;
@@ -30,7 +31,6 @@ use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
 use crate::storage::cloud::credentials::{Fetched, Source};
 use crate::storage::cloud::settings::Settings;
 use crate::storage::credentials::Occasion;
-use crate::types::error::chain;
 
 mod token_service;
 

@@ -16,13 +16,13 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use object_store::CredentialProvider;
+use proto::types::error::{Error, ErrorKind};
 
 use crate::runtime::clock::{BootTime, Clock, ClockReading, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::credentials::client::{CredentialConnector, Outcome};
 use crate::storage::cloud::credentials::{Expiry, Fetched, Source, without_quoted_input};
 use crate::storage::credentials::Occasion;
-use crate::types::error::{Error, ErrorKind};
 
 /// How long a source may take. It is long, because some sources are programs that ask a person for
 /// a code.
@@ -331,7 +331,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::clock::WallTime;
-    use crate::types::error::with_causes;
+    use proto::types::error::with_causes;
 
     /// A clock, in seconds, and a source, both of which the test controls.
     #[derive(Debug)]

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use proto::types::error::with_causes;
 
 use crate::storage::cloud::credentials::{Expiry, Fetched, Source};
 use crate::storage::credentials::{Callback, Occasion, Secret};
-use crate::types::error::with_causes;
 
 #[async_trait]
 impl<C: FromSecret + Send + Sync + 'static> Source<C> for Callback {

@@ -20,6 +20,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use proto::types::error::with_causes;
 
 use crate::platform::CONNECTION_REFUSED;
 use crate::runtime::clock::{Clock, timeout};
@@ -27,7 +28,6 @@ use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::certificates::SystemRoots;
 use crate::storage::cloud::http_clients::{HttpClients, Route};
-use crate::types::error::with_causes;
 
 /// How long a service that exists may take. It leaves time for another attempt within the 30
 /// seconds for which an acquisition waits out an outage.

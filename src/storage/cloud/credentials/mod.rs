@@ -29,11 +29,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
+use proto::types::error::with_causes;
 
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::credentials::Occasion;
-use crate::types::error::with_causes;
 
 /// Where credentials of the type `C` come from. The cache never makes two calls at once.
 #[async_trait]

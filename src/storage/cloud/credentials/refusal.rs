@@ -20,10 +20,10 @@ use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, Result,
 };
+use proto::types::error::{Error, chain, with_causes};
 
 use crate::storage::backend::Bucket;
 use crate::storage::cloud::credentials::cache::CachedCredentials;
-use crate::types::error::{Error, chain, with_causes};
 
 /// How stores say that the credentials themselves are no good. A missing permission is not among
 /// them: it is common, as for deletions, and new credentials would lack it too.

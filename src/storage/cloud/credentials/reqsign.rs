@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use object_store::ClientOptions;
 use object_store::client::HttpClient;
+use proto::types::error::with_causes;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::time::Timestamp;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
@@ -16,7 +17,6 @@ use crate::runtime::variables::Variables;
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::{Expiry, program};
 use crate::storage::cloud::settings::Settings;
-use crate::types::error::with_causes;
 
 /// The surroundings in which `reqsign` works: this host, with the `variables` of the store. What it
 /// reads itself are the `shown` ones.

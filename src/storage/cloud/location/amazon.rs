@@ -4,7 +4,7 @@
 //! separate clouds with their own domains and buckets, such as that in China. And a region has
 //! further hosts for special needs. The names here are those that boto3 uses.
 
-use crate::types::error::{Error, ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 
 /// The domain of the ordinary regions.
 pub(super) const USUAL_DOMAIN: &str = "amazonaws.com";

@@ -14,6 +14,7 @@
 //! identity, so that a quorum can refuse a store that is listed twice under two spellings.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use proto::types::error::Result;
 use url::Url;
 
 use crate::runtime::variables::Variables;
@@ -23,7 +24,6 @@ use crate::storage::cloud::location::{
 };
 use crate::storage::cloud::settings::Settings;
 use crate::storage::urls::azure_domain;
-use crate::types::error::Result;
 
 /// The account that the emulator Azurite has by default.
 pub(in crate::storage::cloud) const EMULATOR_ACCOUNT: &str = "devstoreaccount1";

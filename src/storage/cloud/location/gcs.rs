@@ -4,13 +4,13 @@
 //! the service account names another one, such as an emulator.
 
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use proto::types::error::Result;
 use url::Url;
 
 use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, server_of, without_last_slash,
 };
 use crate::storage::cloud::settings::Settings;
-use crate::types::error::Result;
 
 const GOOGLE: &str = "storage.googleapis.com";
 

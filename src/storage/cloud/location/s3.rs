@@ -11,6 +11,7 @@
 //! store is listed twice, and would give it two votes.
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::storage::cloud::location::amazon::{self, HostPreferences};
@@ -19,7 +20,6 @@ use crate::storage::cloud::location::{
     split_path, without_last_slash,
 };
 use crate::storage::cloud::settings::Settings;
-use crate::types::error::{Error, ErrorKind, Result};
 
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 

@@ -1,0 +1,14 @@
+//! What the machine and the guards of the library say to each other, as plain data.
+
+pub mod bounds;
+mod config;
+mod loss;
+mod ops;
+mod poll_policy;
+
+pub use config::{
+    DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL, LeaseConfig, request_allowance, until_renewal,
+};
+pub use loss::{LossReason, lost};
+pub use ops::{LeaseOp, ReleaseKind, ReleaseOutcome};
+pub use poll_policy::PollPolicy;

@@ -1,0 +1,434 @@
+//! When a waiter polls a busy lock.
+//!
+//! A bucket cannot notify us of a release, so waiters have to read the record again and again. Each
+//! read costs money, but only the delay of the next holder leaves the lock idle. So waiters poll
+//! often at the front of the queue, and rarely behind:
+//!
+//! - A waiter without a ticket knows nothing of its place. It pauses for a small part of the time
+//!   that it has waited. Its pauses therefore only ever grow, however often the holder changes.
+//! - A waiter with a ticket halves the time until it expects its turn, judging by the record's
+//!   history. Its longest pause is short at the front, and grows with each turn ahead of it.
+//!
+//! All of this only affects how soon a waiter notices a release. It can never make it acquire
+//! wrongly.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::lease::PollPolicy;
+use crate::protocol::admission::queue::{ListedTicket, MAX_OWN_LEASES};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, hold_times};
+use crate::types::rng::Randomness;
+use crate::types::time::BootTime;
+
+/// The next holder pauses for this fraction of the time that it has waited for a release, so the
+/// lock is idle for about 3 % of a hold. It takes a dozen reads for the pause to double.
+const PARTS_OF_A_WAIT: u32 = 16;
+
+/// Each turn ahead of a waiter adds one such part to its pause, up to this many parts. With more, it
+/// would oversleep when a queue that has stood still moves quickly again.
+const MAX_PARTS: u32 = 4;
+
+/// A waiter pauses at least this long for each ticket ahead of it. All waiters of a queue of 2,000
+/// then send fewer than 8,000 reads a second, even if they are readers who share the next turn.
+const PAUSE_PER_TICKET_AHEAD: Duration = Duration::from_millis(1);
+
+/// The longest pause of a first waiter whose polls list the queue. On S3 a listing costs as much as
+/// 12.5 reads. With this pause, a wait of 1,000 hours costs less than $10, and a release is noticed
+/// after about 1.5 s on average.
+const LONGEST_WITH_LISTINGS: Duration = Duration::from_secs(3);
+
+/// How far away the turn of a waiter with a ticket is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::machine) struct Outlook {
+    /// The number of tickets ahead of it.
+    pub(in crate::machine) ahead: u32,
+    /// How many turns those take. Readers and permits share their turns.
+    turns_ahead: u32,
+    /// When we saw the queue move last.
+    pub(in crate::machine) unmoved_since: BootTime,
+    /// The least time from then until its turn, judging by the shortest of the recent holds. A
+    /// waiter that oversleeps leaves the lock idle, so it is better to expect the turn too soon.
+    pub(in crate::machine) least_wait: Duration,
+    /// The same time, judging by the median of those holds.
+    likely_wait: Duration,
+    /// Whether each of its polls lists the queue. Holders in a crowd release by deleting their
+    /// tickets, so that is how the first waiter finds out that one has left.
+    needs_listings: bool,
+}
+
+impl Outlook {
+    /// The outlook for `ticket`, which waits behind the tickets `ahead`. Each change of holders
+    /// takes at least `write_time`.
+    pub(in crate::machine) fn new(
+        record: Option<&Record>,
+        ticket: &Ticket,
+        ahead: &[ListedTicket],
+        unmoved_since: BootTime,
+        write_time: Duration,
+    ) -> Self {
+        let tickets = || ahead.iter().map(|listed| &listed.ticket);
+        let writers = tickets().filter(|it| it.mode == Mode::Exclusive).count() as u32;
+        let permits = tickets().map(|it| it.permits).fold(0, u32::saturating_add);
+        let semaphore = record.filter(|record| record.kind == Kind::Semaphore);
+
+        let wait_if_each_holds_for = |hold: Option<&Duration>| {
+            let turn = hold.copied().unwrap_or_default().saturating_add(write_time);
+            match semaphore {
+                // Permits come back one by one, and all of them once in each turn.
+                Some(record) => {
+                    let wanted = u64::from(permits) + u64::from(ticket.permits);
+                    let missing =
+                        (record.permits_held() + wanted).saturating_sub(record.limit.into());
+                    turn.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)) / record.limit
+                }
+                // Readers share their turn, so only writers count, and the holders in our way.
+                None => {
+                    let is_blocked =
+                        record.is_some_and(|it| !it.has_room(ticket.mode, ticket.permits));
+                    turn.saturating_mul(writers + u32::from(is_blocked))
+                }
+            }
+        };
+
+        let holds = record.map(|record| hold_times(record.recent_history())).unwrap_or_default();
+        Self {
+            ahead: ahead.len() as u32,
+            turns_ahead: semaphore.map_or(writers, |record| permits / record.limit),
+            unmoved_since,
+            least_wait: wait_if_each_holds_for(holds.first()),
+            likely_wait: wait_if_each_holds_for(holds.get(holds.len().saturating_sub(1) / 2)),
+            needs_listings: ahead.is_empty() && record.is_some_and(has_many_tickets),
+        }
+    }
+}
+
+/// Whether the holders in `record` have too many tickets for a contender to read each of them.
+fn has_many_tickets(record: &Record) -> bool {
+    let tickets: BTreeSet<_> = record.holders.iter().filter_map(HolderEntry::ticket_id).collect();
+    tickets.len() > MAX_OWN_LEASES
+}
+
+/// The longest pause between two polls of a waiter that has `ticket`, whatever its policy says.
+///
+/// Others may give it the lock at any time, and all then wait until it notices. So it polls at least
+/// as often as it renews that ticket, which costs it far more anyway.
+pub(in crate::machine) fn longest_pause_with(ticket: &Ticket) -> Duration {
+    ticket.waiting_ttl() / 3
+}
+
+/// The polls of the waiters in one process.
+#[derive(Clone, Debug)]
+pub(in crate::machine) struct PollSchedule {
+    policy: PollPolicy,
+    /// Since when we have polled for the first of them.
+    since: BootTime,
+    /// Set while we poll for a ticket.
+    outlook: Option<Outlook>,
+    /// The time of the next poll. It is kept so that its jitter is drawn once, however often the
+    /// machine asks.
+    next_poll: Option<BootTime>,
+    /// The end of the longest pause since the last poll. A plan that keeps being replaced would
+    /// otherwise never come due, and an admitted waiter would never learn that it holds the lock.
+    due_by: Option<BootTime>,
+}
+
+impl PollSchedule {
+    pub(in crate::machine) fn new(policy: PollPolicy, now: BootTime) -> Self {
+        Self { policy, since: now, outlook: None, next_poll: None, due_by: None }
+    }
+
+    pub(in crate::machine) fn policy(&self) -> PollPolicy {
+        self.policy
+    }
+
+    /// Follows the first waiter, which has waited `since` then, and has an `outlook` if it is in the
+    /// queue. Plans anew if its place has changed.
+    pub(in crate::machine) fn on_waiter(&mut self, since: BootTime, outlook: Option<Outlook>) {
+        self.since = self.since.max(since);
+
+        // The estimate of the wait changes with each renewal of our ticket, which measures the store's
+        // speed. If that put off the poll, a waiter with a short TTL would never read the record again.
+        let place = |outlook: Outlook| (outlook.ahead, outlook.unmoved_since);
+        if self.outlook.map(place) != outlook.map(place) {
+            self.next_poll = None;
+        }
+        self.outlook = outlook;
+    }
+
+    /// Makes the next poll come by `time`, even if the policy asks for a longer pause.
+    pub(in crate::machine) fn poll_by(&mut self, time: BootTime) {
+        self.due_by = Some(self.due_by.map_or(time, |due_by| due_by.min(time)));
+    }
+
+    /// When to poll next. The answer stays the same until that poll has been made. A read takes
+    /// `round_trip`.
+    pub(in crate::machine) fn next_poll(
+        &mut self,
+        now: BootTime,
+        round_trip: Duration,
+        rng: &dyn Randomness,
+    ) -> BootTime {
+        self.poll_by(now.plus(self.policy.longest));
+
+        let planned = self.next_poll.unwrap_or_else(|| {
+            let pause = match self.outlook {
+                Some(outlook) => self.pause_in_queue(outlook, now, round_trip),
+                // A thousand others may be polling too, so we do not send one read after the other.
+                None => (now.since(self.since) / PARTS_OF_A_WAIT).max(round_trip),
+            };
+            let pause = pause.clamp(self.policy.shortest, self.policy.longest);
+            // Without jitter, waiters who saw the same record would all poll at the same instant.
+            now.plus(pause / 4 * 3 + rng.up_to(pause / 4))
+        });
+        self.next_poll = Some(planned);
+        self.due_by.map_or(planned, |due_by| due_by.min(planned))
+    }
+
+    /// Half of the time until we expect our turn, or a part of the time for which the queue has
+    /// stood still, whichever is longer. So a waiter that is late is late by a small part of a
+    /// hold.
+    fn pause_in_queue(&self, outlook: Outlook, now: BootTime, round_trip: Duration) -> Duration {
+        let place = outlook.turns_ahead.saturating_add(1);
+        let unmoved_for = now.since(outlook.unmoved_since);
+        // We saw the last move about one round trip late, and the next poll takes that long too.
+        let until_turn = outlook.least_wait.saturating_sub(unmoved_for + round_trip * 2);
+        // If the holds differ, no poll can be aimed at our turn. A single brief hold in the history
+        // would otherwise make the whole queue poll at full speed during all the longer ones.
+        let uncertainty = outlook.likely_wait - outlook.least_wait;
+        let part = unmoved_for.max(uncertainty) / PARTS_OF_A_WAIT;
+
+        let mut longest = self.policy.longest_at_front().saturating_mul(place);
+        if outlook.needs_listings {
+            longest = longest.max(LONGEST_WITH_LISTINGS);
+        }
+
+        (until_turn / 2)
+            .max(part * place.min(MAX_PARTS))
+            .min(longest)
+            .max(PAUSE_PER_TICKET_AHEAD * outlook.ahead)
+    }
+
+    /// Notes that the planned poll is being made.
+    pub(in crate::machine) fn on_polled(&mut self) {
+        self.next_poll = None;
+        self.due_by = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::testing::{admitted, listed, reader, token, writer};
+    use crate::types::rng::Always;
+
+    const START: BootTime = BootTime::new(Duration::from_secs(1000));
+    const MINUTE: Duration = Duration::from_secs(60);
+    const LONGEST: &Always = &Always(u128::MAX);
+
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn without_ticket() -> PollSchedule {
+        PollSchedule::new(PollPolicy::new(), START)
+    }
+
+    fn in_queue(outlook: Outlook) -> PollSchedule {
+        let mut schedule = without_ticket();
+        schedule.on_waiter(START, Some(outlook));
+        schedule
+    }
+
+    /// The outlook of a waiter behind `ahead` writers that has seen the queue move at `START`.
+    fn outlook(ahead: u32, least_wait: u64) -> Outlook {
+        let wait = ms(least_wait);
+        Outlook {
+            ahead,
+            turns_ahead: ahead,
+            unmoved_since: START,
+            least_wait: wait,
+            likely_wait: wait,
+            needs_listings: false,
+        }
+    }
+
+    /// The longest pause before the next poll, on a store that answers at once.
+    fn pause(schedule: &mut PollSchedule, now: BootTime) -> Duration {
+        schedule.next_poll(now, Duration::ZERO, LONGEST).since(now)
+    }
+
+    /// When the lock is polled in this time.
+    fn polls(schedule: &mut PollSchedule, within: Duration, rng: &Always) -> Vec<Duration> {
+        let mut now = START;
+        let mut polls = Vec::new();
+        loop {
+            let next = schedule.next_poll(now, Duration::ZERO, rng);
+            assert!(next > now, "polls without a pause are a storm");
+            now = next;
+            schedule.on_polled();
+            if now.since(START) > within {
+                return polls;
+            }
+            polls.push(now.since(START));
+        }
+    }
+
+    #[test]
+    fn pause_without_a_ticket_is_a_part_of_the_wait_within_the_bounds_of_the_policy() {
+        for (waited, expected) in [(0, 5), (1600, 100), (16_000, 1000), (3_600_000, 5000)] {
+            assert_eq!(pause(&mut without_ticket(), START.plus(ms(waited))), ms(expected));
+        }
+    }
+
+    #[test]
+    fn only_the_first_waiter_behind_a_crowd_pauses_longer_for_the_price_of_its_listings() {
+        let longest_pause = |holders: u32, ahead: &[Ticket]| {
+            let readers: Vec<_> = (1..=holders).map(reader).collect();
+            let record = admitted(&Record::free(Kind::RwLock, 1, token(7)), &readers);
+            let outlook = Outlook::new(Some(&record), &writer(99), &listed(ahead), START, ms(60));
+            pause(&mut in_queue(outlook), START.plus(MINUTE))
+        };
+        assert_eq!(longest_pause(16, &[]), ms(3000));
+        assert_eq!(longest_pause(4, &[]), ms(500));
+        assert_eq!(longest_pause(16, &[writer(98)]), ms(1000));
+    }
+
+    #[test]
+    fn pause_without_a_ticket_is_at_least_a_round_trip() {
+        assert_eq!(without_ticket().next_poll(START, ms(100), LONGEST), START.plus(ms(100)));
+    }
+
+    #[test]
+    fn jitter_shortens_a_pause_by_up_to_a_quarter_and_is_drawn_once() {
+        let (mut schedule, now) = (without_ticket(), START.plus(ms(1600)));
+        assert_eq!(schedule.next_poll(now, Duration::ZERO, &Always(0)), now.plus(ms(75)));
+        assert_eq!(pause(&mut schedule, now), ms(75));
+    }
+
+    #[test]
+    fn number_of_polls_without_a_ticket_is_bounded_on_a_store_that_answers_at_once() {
+        let count = |within| polls(&mut without_ticket(), within, &Always(0)).len();
+        assert!(count(MINUTE) <= 170, "{}", count(MINUTE));
+        assert_eq!(count(MINUTE * 3) - count(MINUTE * 2), 16);
+    }
+
+    #[test]
+    fn waiter_does_not_inherit_the_long_pauses_of_one_that_has_left() {
+        let (mut schedule, later) = (without_ticket(), START.plus(MINUTE));
+        schedule.on_waiter(later, None);
+        assert_eq!(pause(&mut schedule, later), ms(5));
+    }
+
+    #[test]
+    fn waiter_with_a_ticket_halves_the_time_until_its_turn() {
+        let polls = polls(&mut in_queue(outlook(1, 1600)), ms(1600), LONGEST);
+        // Once the queue seems to stand still, the pauses grow again.
+        assert_eq!(polls, [800, 1200, 1400, 1575].map(ms));
+    }
+
+    #[test]
+    fn longest_pause_grows_with_the_turns_ahead() {
+        for (ahead, expected) in [(0, 500), (1, 1000), (5, 3000), (20, 5000)] {
+            assert_eq!(pause(&mut in_queue(outlook(ahead, 60_000)), START), ms(expected));
+            assert_eq!(pause(&mut in_queue(outlook(ahead, 0)), START.plus(MINUTE)), ms(expected));
+        }
+    }
+
+    #[test]
+    fn readers_who_share_the_next_turn_pause_by_their_number() {
+        for (ahead, expected) in [(0, 5), (200, 200), (2000, 2000)] {
+            let mut schedule = in_queue(Outlook { turns_ahead: 0, ..outlook(ahead, 0) });
+            assert_eq!(pause(&mut schedule, START), ms(expected));
+        }
+    }
+
+    #[test]
+    fn policy_that_asks_for_rare_polls_holds_at_the_front_too() {
+        let default = PollPolicy::new();
+        for (policy, expected) in [
+            (default.longest(ms(15_000)), 15_000),
+            (default.shortest(ms(2000)), 2000),
+            (default.longest(ms(1000)), 500),
+            (PollPolicy::fast(), 6),
+        ] {
+            let mut schedule = PollSchedule::new(policy, START);
+            schedule.on_waiter(START, Some(outlook(0, 0)));
+            assert_eq!(pause(&mut schedule, START.plus(MINUTE * 10)), ms(expected));
+        }
+    }
+
+    #[test]
+    fn one_brief_hold_among_longer_ones_does_not_make_the_queue_poll_at_full_speed() {
+        let mut schedule = in_queue(Outlook { likely_wait: ms(400), ..outlook(3, 0) });
+        assert_eq!(polls(&mut schedule, ms(400), LONGEST), [100, 200, 300, 400].map(ms));
+    }
+
+    #[test]
+    fn waiter_with_a_slow_store_polls_earlier() {
+        let mut schedule = in_queue(outlook(1, 400));
+        assert_eq!(schedule.next_poll(START, ms(100), LONGEST), START.plus(ms(100)));
+    }
+
+    #[test]
+    fn new_estimate_of_the_wait_does_not_put_off_a_planned_poll() {
+        let mut schedule = in_queue(outlook(9, 4000));
+        let planned = pause(&mut schedule, START);
+
+        schedule.on_waiter(START, Some(outlook(9, 4001)));
+        assert_eq!(pause(&mut schedule, START.plus(ms(500))), planned - ms(500));
+    }
+
+    #[test]
+    fn plan_that_keeps_changing_comes_due_after_the_longest_pause() {
+        let mut schedule = without_ticket();
+        for second in 0..5 {
+            let now = START.plus(ms(1000) * second);
+            schedule.on_waiter(START, Some(outlook(20 + second % 2, 60_000)));
+            assert_eq!(schedule.next_poll(now, Duration::ZERO, LONGEST), START.plus(ms(5000)));
+        }
+    }
+
+    #[test]
+    fn new_ticket_replaces_the_plan() {
+        let mut schedule = without_ticket();
+        assert_eq!(pause(&mut schedule, START), ms(5));
+        schedule.on_waiter(START, Some(outlook(6, 80)));
+        assert_eq!(pause(&mut schedule, START), ms(40));
+    }
+
+    #[test]
+    fn ticket_bounds_the_pause_by_its_renewals() {
+        let with_ttl = |ttl, mut ticket: Ticket| {
+            ticket.ttl = ttl;
+            longest_pause_with(&ticket)
+        };
+        assert_eq!(with_ttl(ms(6000), writer(1)), ms(2000));
+        assert_eq!(with_ttl(MINUTE * 60, reader(1)), ms(20_000));
+    }
+
+    #[test]
+    fn readers_share_a_turn_and_permits_share_the_limit() {
+        let turns_and_wait = |record: &Record, ahead: &[Ticket]| {
+            let outlook = Outlook::new(Some(record), &reader(9), &listed(ahead), START, ms(100));
+            (outlook.turns_ahead, outlook.least_wait)
+        };
+
+        let writing = admitted(&Record::free(Kind::RwLock, 1, token(0)), &[writer(1)]);
+        assert_eq!(turns_and_wait(&writing, &[reader(2), reader(3)]), (0, ms(100)));
+        assert_eq!(turns_and_wait(&writing, &[reader(2), writer(3)]), (1, ms(200)));
+
+        let full = admitted(&Record::free(Kind::Semaphore, 2, token(0)), &[1, 2].map(reader));
+        assert_eq!(turns_and_wait(&full, &[reader(3)]), (0, ms(100)));
+        assert_eq!(turns_and_wait(&full, &[reader(3), reader(4)]), (1, ms(150)));
+    }
+
+    #[test]
+    fn error_for_an_invalid_policy_names_the_bound() {
+        let refused = |policy: PollPolicy| policy.check().unwrap_err().to_string();
+        assert!(refused(PollPolicy::new().shortest(ms(0))).contains("1ms"));
+        assert!(refused(PollPolicy::new().longest(ms(4))).contains("5ms"));
+        assert!(refused(PollPolicy::new().longest(61 * MINUTE)).contains("3600s"));
+        assert_eq!(PollPolicy::fast().check().unwrap(), PollPolicy::fast());
+    }
+}

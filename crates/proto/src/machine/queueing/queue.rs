@@ -1,0 +1,660 @@
+//! What this process knows of the queue of one lock, and when it has to list it again.
+//!
+//! A listing costs as much as a write, so we make few. A waiter lists once to learn its place, and
+//! then follows the queue's progress in the record. It lists again shortly before its turn, so that
+//! its release can admit the next waiter without a delay. A lock for which nobody waits is not
+//! listed at all, unless it is so busy that a waiter might be unable to say so.
+//!
+//! A listing only decides the order, so nobody depends on getting one. If it is slow or keeps failing,
+//! it becomes *overdue*, and decisions are made without it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::machine::context::Context;
+use crate::machine::io::Action;
+use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::queue::{ListedTicket, Listing, admit_waiters, move_start};
+use crate::record::{Mode, Record, Ticket};
+use crate::storage::{USUAL_REQUEST, is_transient};
+use crate::types::backoff::RETRYING;
+use crate::types::error::Error;
+use crate::types::holder::{HolderId, Nonce};
+use crate::types::time::{BootTime, WallTime};
+use crate::types::token::FencingToken;
+
+/// For how long we admit waiters from a listing. With a longer time, more of them would have given
+/// up meanwhile, and each of those holds up the queue for a moment. With a shorter one, a listing
+/// that was made shortly before our turn would not last until our release.
+const LISTING_LIFETIME: Duration = Duration::from_secs(2);
+
+/// On a slow store a listing lasts this many round trips, if that is longer. Two turns could
+/// otherwise never pass within its lifetime, and each release would have to wait for a listing.
+const LISTING_LIFETIME_ROUND_TRIPS: u32 = 10;
+
+/// The longest time for which a release waits for a listing. Without one it admits nobody, which
+/// only means that the first waiter has to write the record itself.
+const MAX_RELEASE_DELAY: Duration = Duration::from_secs(1);
+
+/// After this many failures in a row, or one that no retry will cure, waiters that are not fair do
+/// without the queue for [`UNUSABLE_FOR`]. So a plain lock works without the right to list.
+const MAX_FAILURES: u32 = 4;
+const UNUSABLE_FOR: Duration = Duration::from_secs(60);
+
+/// The most dead tickets that one write leads us to remove. A shutdown waits for that, and later
+/// writers remove the rest.
+const MAX_REMOVALS: usize = 32;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::machine) struct Queue {
+    listed: Option<Box<Listed>>,
+    in_flight: Option<Request>,
+    /// From when on nobody waits for the listing that we have asked for. Its retries keep this time.
+    overdue_at: Option<BootTime>,
+    /// When the listing may be tried again, if the last one has failed.
+    retry_at: Option<BootTime>,
+    retries: u32,
+    /// How long a request to the store took when the last listing arrived.
+    round_trip: Duration,
+    /// The version of the record that we knew when we last asked for a listing.
+    requested_at_version: Option<Nonce>,
+    /// Whether the last listing has shown a waiter. This outlasts the listing itself.
+    has_seen_waiters: bool,
+    /// The counter of the record, and since when we have seen it at that value.
+    progress: Option<(FencingToken, BootTime)>,
+    /// Tickets that we know to have ended, but that a listing may still show.
+    ended: BTreeSet<HolderId>,
+    /// Tickets that look expired, and that we have already tried to remove. Their waiters may be
+    /// alive all the same, if a renewal was slow or the store's clock was set forward.
+    suspected: BTreeSet<HolderId>,
+    /// Tickets whose waiters are dead or seem to be. We try to remove each once the record has no
+    /// entry under it.
+    dead: Vec<Ticket>,
+    /// Set while a release waits for a listing.
+    release_wait: Option<ReleaseWait>,
+    failures: u32,
+    unusable_until: BootTime,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    /// Where it stands among the operations.
+    op: OpId,
+    /// The record's counter when it was sent.
+    seen_token: FencingToken,
+    sent: BootTime,
+}
+
+#[derive(Clone, Debug)]
+struct Listed {
+    listing: Listing,
+    request: Request,
+    received: BootTime,
+    /// Whether it has arrived since the last poll.
+    is_current: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReleaseWait {
+    /// The point among the operations at which the release became due.
+    began: OpId,
+    deadline: BootTime,
+}
+
+// What we know.
+impl Queue {
+    /// The latest listing, however old it is.
+    pub(in crate::machine) fn listing(&self) -> Option<&Listing> {
+        self.listed.as_ref().map(|listed| &listed.listing)
+    }
+
+    /// The listing, if it was requested after `op` and is young enough to admit waiters from it.
+    pub(in crate::machine) fn recent_listing(&self, op: OpId, now: BootTime) -> Option<&Listing> {
+        let listed = self.listed.as_ref()?;
+        let is_recent =
+            listed.request.op > op && self.would_listing_last(now.since(listed.received));
+        if is_recent { Some(&listed.listing) } else { None }
+    }
+
+    /// The listing and the time of its arrival, if that was since the last poll.
+    pub(in crate::machine) fn current_listing(&self) -> Option<(&Listing, BootTime)> {
+        let listed = self.listed.as_ref()?;
+        if listed.is_current { Some((&listed.listing, listed.received)) } else { None }
+    }
+
+    /// Whether the listing would still be recent after `delay`, and shows somebody behind `ticket`.
+    pub(in crate::machine) fn will_know_successor(
+        &self,
+        ticket: &Ticket,
+        delay: Duration,
+        now: BootTime,
+    ) -> bool {
+        let listing = self.recent_listing(OpId::default(), now.plus(delay));
+        let last = listing.and_then(|listing| listing.waiting().last());
+        last.is_some_and(|last| last.ticket.place() > ticket.place())
+    }
+
+    /// Whether a listing that is made now would still be recent after `delay`.
+    pub(in crate::machine) fn would_listing_last(&self, delay: Duration) -> bool {
+        delay < LISTING_LIFETIME.max(self.round_trip.saturating_mul(LISTING_LIFETIME_ROUND_TRIPS))
+    }
+
+    /// When the latest listing arrived.
+    pub(in crate::machine) fn listed_at(&self) -> Option<BootTime> {
+        Some(self.listed.as_ref()?.received)
+    }
+
+    /// When the latest listing arrived, if it does not tell the ages of its tickets.
+    pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
+        let listed = self.listed.as_ref()?;
+        let lacks_ages = listed.listing.all().any(|ticket| ticket.age.is_none());
+        lacks_ages.then_some(listed.received)
+    }
+
+    /// Whether the record has changed since we last asked for a listing.
+    pub(in crate::machine) fn has_record_changed(&self, snapshot: &Snapshot) -> bool {
+        self.requested_at_version != snapshot.record().map(|record| record.nonce)
+    }
+
+    /// Whether the lock has got a new holder since we asked for the latest listing.
+    pub(in crate::machine) fn has_moved(&self, snapshot: &Snapshot) -> bool {
+        let Some(listed) = &self.listed else { return false };
+        snapshot.record().is_some_and(|record| record.token != listed.request.seen_token)
+    }
+
+    /// Since when we have seen no new holder.
+    pub(in crate::machine) fn unmoved_since(&self, now: BootTime) -> BootTime {
+        self.progress.map_or(now, |(_, since)| since)
+    }
+
+    /// Whether the last listing has shown a waiter, even if the record gives no sign of one.
+    pub(in crate::machine) fn has_seen_waiters(&self) -> bool {
+        self.has_seen_waiters
+    }
+
+    /// Whether the listing that we have asked for has failed at least once.
+    pub(in crate::machine) fn has_listing_failed(&self) -> bool {
+        self.retries > 0
+    }
+
+    /// Whether tickets and listings have not been failing. See [`MAX_FAILURES`].
+    pub(in crate::machine) fn is_usable(&self, now: BootTime) -> bool {
+        now >= self.unusable_until
+    }
+}
+
+// Listings.
+impl Queue {
+    /// Has the driver list the queue, unless it is doing so already or backs off after a failure. The
+    /// listing is overdue once it has not succeeded for `patience`.
+    pub(in crate::machine) fn list(
+        &mut self,
+        snapshot: &Snapshot,
+        patience: Duration,
+        outbox: &mut Outbox,
+        cx: &mut Context<'_>,
+    ) {
+        if self.in_flight.is_some() || self.retry_at.is_some_and(|at| !cx.poll_deadline(at)) {
+            return;
+        }
+        // A failure that nobody has followed up says nothing about the store as it is now.
+        let is_retry = self.retry_at.take().is_some_and(|at| cx.now.boot.since(at) < patience);
+        if !is_retry {
+            self.overdue_at = Some(cx.after(patience));
+            self.retries = 0;
+        }
+
+        let record = snapshot.record();
+        let seen_token = record.map_or(FencingToken::ZERO, |record| record.token);
+        self.in_flight = Some(Request { op: outbox.next_op(), seen_token, sent: cx.now.boot });
+        self.requested_at_version = record.map(|record| record.nonce);
+        let from = record.and_then(|record| record.queue_from);
+        outbox.push_background_action(Action::ListTickets(snapshot.store_time(), from));
+    }
+
+    /// Returns whether to go on without the listing that we have asked for, and otherwise sets the
+    /// timer.
+    pub(in crate::machine) fn poll_is_overdue(&self, cx: &mut Context<'_>) -> bool {
+        self.overdue_at.is_some_and(|at| cx.poll_deadline(at))
+    }
+
+    /// Notes how long a request to the store takes, which decides how long a listing lasts.
+    pub(in crate::machine) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Takes the response to a listing.
+    pub(in crate::machine) fn on_listed(
+        &mut self,
+        mut tickets: Vec<ListedTicket>,
+        snapshot: &Snapshot,
+        now: BootTime,
+    ) {
+        // Merely defensive: the driver answers each listing once.
+        let Some(request) = self.in_flight.take() else { return };
+        self.failures = 0;
+        self.overdue_at = None;
+        self.retries = 0;
+
+        // We need to remember an ended ticket only for as long as listings still show it.
+        let ended = std::mem::take(&mut self.ended);
+        let shown = tickets.extract_if(.., |listed| ended.contains(&listed.ticket.id));
+        self.ended = shown.map(|listed| listed.ticket.id).collect();
+
+        // A suspected ticket is left out so that not every write tries to remove it again. But once
+        // it has been renewed it has to wait like any other, or we would never admit it (hazard H33).
+        let suspected = std::mem::take(&mut self.suspected);
+        let is_still_suspected = |listed: &mut ListedTicket| {
+            suspected.contains(&listed.ticket.id) && listed.looks_expired()
+        };
+        let shown = tickets.extract_if(.., is_still_suspected);
+        self.suspected = shown.map(|listed| listed.ticket.id).collect();
+
+        // A holder may have died with a priority ticket. If we cannot tell its age, timing it only from
+        // now on would delay the takeover.
+        if self.has_silent_holder(snapshot, now) {
+            tickets.retain(|listed| !listed.ticket.has_priority() || listed.age.is_some());
+        }
+
+        let mut listing = Listing::new(tickets, request.seen_token);
+        if let Some(record) = snapshot.record() {
+            listing.compare_with(record);
+        }
+        self.has_seen_waiters = !listing.waiting().is_empty();
+        self.listed = Some(Box::new(Listed { listing, request, received: now, is_current: true }));
+    }
+
+    /// Whether a holder that has to renew its entry has not been seen to do so for a whole TTL.
+    fn has_silent_holder(&self, snapshot: &Snapshot, now: BootTime) -> bool {
+        snapshot.record().into_iter().flat_map(|record| &record.holders).any(|entry| {
+            // An exclusive holder leaves its ticket with its first renewal.
+            let since = if entry.mode == Mode::Exclusive && entry.ticket.is_some() {
+                Some(self.unmoved_since(now))
+            } else {
+                snapshot.unchanged_since(entry)
+            };
+            since.is_some_and(|since| now.since(since) >= entry.ttl)
+        })
+    }
+
+    /// Takes the failure of a listing. A release that has waited for it goes on without. Returns where
+    /// the listing stood among the operations.
+    pub(in crate::machine) fn on_listing_failed(
+        &mut self,
+        error: &Error,
+        cx: &Context<'_>,
+    ) -> Option<OpId> {
+        let request = self.in_flight.take();
+        if let Some(wait) = &mut self.release_wait {
+            wait.deadline = cx.now.boot;
+        }
+
+        let range = RETRYING.at_least(cx.env.store().round_trip);
+        self.retry_at = Some(cx.after(range.pause(self.retries, cx.env.rng())));
+        self.retries = self.retries.saturating_add(1);
+        self.on_failure(error, cx.now.boot);
+        request.map(|request| request.op)
+    }
+
+    /// Counts a listing, or the creation of a ticket, that has failed.
+    pub(in crate::machine) fn on_failure(&mut self, error: &Error, now: BootTime) {
+        self.failures += 1;
+        if self.failures >= MAX_FAILURES || !is_transient(error) {
+            self.failures = 0;
+            self.unusable_until = now.plus(UNUSABLE_FOR);
+        }
+    }
+
+    /// Drops the listing, so that the next decision that needs one asks for a new one.
+    pub(in crate::machine) fn discard_listing(&mut self) {
+        self.listed = None;
+    }
+
+    /// Notes that the acquisitions read the record again. Holders may have deleted their tickets
+    /// since the listing, which only another one can show.
+    pub(in crate::machine) fn on_poll(&mut self) {
+        if let Some(listed) = &mut self.listed {
+            listed.is_current = false;
+        }
+    }
+
+    /// Follows the progress of the queue in a new snapshot.
+    pub(in crate::machine) fn on_snapshot(&mut self, snapshot: &Snapshot, now: BootTime) {
+        // Each admission takes a token, so the queue has not moved unless the counter has.
+        let token = snapshot.record().map_or(FencingToken::ZERO, |record| record.token);
+        if self.progress.is_some_and(|(seen, _)| seen == token) {
+            return;
+        }
+        self.progress = Some((token, now));
+        if let (Some(listed), Some(record)) = (&mut self.listed, snapshot.record()) {
+            listed.listing.compare_with(record);
+        }
+    }
+
+    /// Notes that the ticket `id` has ended, so that nobody waits behind it or admits it.
+    pub(in crate::machine) fn on_ticket_ended(&mut self, id: HolderId) {
+        self.ended.insert(id);
+        self.forget_listed(id);
+    }
+
+    /// Takes the ticket `id` out of the latest listing.
+    fn forget_listed(&mut self, id: HolderId) {
+        if let Some(listed) = &mut self.listed {
+            listed.listing.forget(id);
+        }
+    }
+
+    /// Frees the memory of a wait, once this process neither waits for the lock nor holds it.
+    pub(in crate::machine) fn on_idle(&mut self) {
+        self.listed = None;
+        self.ended.clear();
+        self.suspected.clear();
+        self.dead = Vec::new();
+        self.release_wait = None;
+    }
+}
+
+// Admitting waiters, and removing dead ones.
+impl Queue {
+    /// Returns whether a release has to wait for a listing, and then asks for that and sets the
+    /// timer.
+    pub(in crate::machine) fn poll_release_waits(
+        &mut self,
+        snapshot: &Snapshot,
+        timeout: Duration,
+        outbox: &mut Outbox,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let wait = *self.release_wait.get_or_insert_with(|| ReleaseWait {
+            began: outbox.next_op(),
+            deadline: cx.after(timeout.min(MAX_RELEASE_DELAY)),
+        });
+
+        // A listing that shows a waiter is good enough, since others can only be behind that one.
+        // To conclude that nobody waits, we need one that is newer than the release.
+        let now = cx.now.boot;
+        let knows_next = self
+            .recent_listing(OpId::default(), now)
+            .is_some_and(|listing| !listing.waiting().is_empty());
+        let is_up_to_date = self.recent_listing(wait.began, now).is_some();
+        if knows_next || is_up_to_date || cx.poll_deadline(wait.deadline) {
+            return false;
+        }
+        self.list(snapshot, timeout.min(USUAL_REQUEST), outbox, cx);
+        true
+    }
+
+    /// Notes that no release waits for a listing any more.
+    pub(in crate::machine) fn end_release_wait(&mut self) {
+        self.release_wait = None;
+    }
+
+    /// Lets later listings of the queue of `record`, which is about to be written, skip the past.
+    pub(in crate::machine) fn move_start(
+        &self,
+        record: &mut Record,
+        snapshot: &Snapshot,
+        cx: &Context<'_>,
+    ) {
+        // If the store answers reads but not the listing, it may never get through the markers. We
+        // then skip all but the waiter that the record knows of. Others take new tickets.
+        // That costs them their order, so the brief patience of a short TTL is not reason enough.
+        let is_stuck =
+            self.in_flight.is_some_and(|it| snapshot.last_seen().since(it.sent) >= USUAL_REQUEST);
+        let first = match self.recent_listing(OpId::default(), cx.now.boot) {
+            Some(listing) => listing.all().map(|listed| listed.ticket.since).min(),
+            None if is_stuck => {
+                let sign = snapshot.record().and_then(|record| record.wanted_since);
+                sign.or(Some(WallTime::from_micros(i64::MAX)))
+            }
+            None => None,
+        };
+
+        // Our own clock may be a year ahead, so we only go by the store's.
+        let now = snapshot.store_time().map(|time| time.at_least).or(snapshot.last_modified());
+        if let (Some(first), Some(now)) = (first, now) {
+            move_start(record, first, now);
+        }
+    }
+
+    /// Adds the waiters whose turn has come to `record`, which is about to be written. Does nothing
+    /// without a recent listing. `unlisted` is as for [`admit_waiters`].
+    pub(in crate::machine) fn admit(
+        &mut self,
+        record: &mut Record,
+        unlisted: Option<WallTime>,
+        cx: &Context<'_>,
+    ) {
+        // What a listing has shown is used up by this write. If listings keep failing, we would
+        // otherwise wait for one before every later write.
+        self.has_seen_waiters = false;
+        let Some(listing) = self.recent_listing(OpId::default(), cx.now.boot) else { return };
+        admit_waiters(record, listing, unlisted, cx.now.wall);
+        // A priority ticket leaves no sign in the record, so our next acquisition would not look for it.
+        let is_paused = listing.waiting().first().is_some_and(|first| first.ticket.has_priority());
+
+        // Only writers remove what has expired, or all waiters would try to remove the same
+        // tickets. The newest go first, because some stores make us leave old ones where they are.
+        let mut expired: Vec<_> = listing.all().filter(|it| it.looks_dead(record)).collect();
+        expired.sort_by_key(|listed| listed.age);
+        let expired: Vec<_> =
+            expired.into_iter().take(MAX_REMOVALS).map(|listed| listed.ticket.clone()).collect();
+        for ticket in expired {
+            self.suspected.insert(ticket.id);
+            self.forget_listed(ticket.id);
+            self.plan_removal(ticket);
+        }
+        self.has_seen_waiters = is_paused;
+    }
+
+    /// Notes that the waiter or holder with this ticket has died, so that its object can go.
+    pub(in crate::machine) fn on_dead_ticket(&mut self, ticket: Ticket) {
+        self.on_ticket_ended(ticket.id);
+        self.plan_removal(ticket);
+    }
+
+    /// Notes `ticket` for [`Self::remove_dead`]. A mere suspicion is enough, because the driver
+    /// reads the ticket first, and leaves it alone if it turns out to be alive.
+    fn plan_removal(&mut self, ticket: Ticket) {
+        if !self.dead.contains(&ticket) {
+            self.dead.push(ticket);
+        }
+    }
+
+    /// Has the driver remove the dead tickets under which the snapshot has no entry.
+    ///
+    /// The others have to stay for now. Whoever removes their entries could otherwise not tell that
+    /// their holders have crashed, and would record an orderly end.
+    pub(in crate::machine) fn remove_dead(
+        &mut self,
+        snapshot: &Snapshot,
+        timeout: Duration,
+        outbox: &mut Outbox,
+    ) {
+        if self.dead.is_empty() || snapshot.is_unknown() {
+            return;
+        }
+        let holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
+        let in_use: BTreeSet<_> = holders.filter_map(|entry| entry.ticket_id()).collect();
+        let unused: Vec<_> =
+            self.dead.extract_if(.., |ticket| !in_use.contains(&ticket.id)).collect();
+        if !unused.is_empty() {
+            outbox.push_background_action(Action::RemoveTickets(unused, timeout));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::testing::{START, TTL, TestEnv, found, later, token, unavailable};
+    use crate::protocol::testing::{admitted, listed, without_first_holder, writer};
+    use crate::record::Kind;
+    use crate::types::error::ErrorKind;
+
+    fn free() -> Record {
+        Record::free(Kind::Lock, 1, token(0))
+    }
+
+    fn snapshot_of(record: Record) -> Snapshot {
+        let mut snapshot = Snapshot::default().after_read(found(record, 1));
+        snapshot.set_position(OpId::FIRST, OpId::FIRST);
+        snapshot
+    }
+
+    /// Makes a listing at `START`, which shows `tickets`.
+    fn list(queue: &mut Queue, tickets: &[Ticket], outbox: &mut Outbox) {
+        let snapshot = snapshot_of(free());
+        queue.list(&snapshot, TTL, outbox, &mut Context::new(START, &mut TestEnv::new()));
+        assert!(matches!(outbox.pop_background_action(), Some(Action::ListTickets(..))));
+        queue.on_listed(listed(tickets), &snapshot, START.boot);
+    }
+
+    fn release_waits(queue: &mut Queue, outbox: &mut Outbox, after: Duration) -> bool {
+        let mut env = TestEnv::new();
+        let mut cx = Context::new(later(after), &mut env);
+        queue.poll_release_waits(&snapshot_of(free()), TTL, outbox, &mut cx)
+    }
+
+    #[test]
+    fn old_listing_admits_nobody() {
+        let mut queue = Queue::default();
+        list(&mut queue, &[writer(1)], &mut Outbox::default());
+
+        for (age, holders) in [(LISTING_LIFETIME / 2, 1), (LISTING_LIFETIME, 0)] {
+            let mut record = free();
+            queue.admit(&mut record, None, &Context::new(later(age), &mut TestEnv::new()));
+            assert_eq!(record.holders.len(), holders);
+        }
+    }
+
+    #[test]
+    fn priority_ticket_without_an_age_does_not_delay_a_takeover() {
+        let snapshot = snapshot_of(admitted(&free(), &[writer(2)]));
+        for (silence, waiting) in [(writer(2).ttl / 2, 1), (writer(2).ttl, 0)] {
+            let (mut queue, mut env, now) = (Queue::default(), TestEnv::new(), later(silence));
+            queue.on_snapshot(&snapshot, START.boot);
+            queue.list(&snapshot, TTL, &mut Outbox::default(), &mut Context::new(now, &mut env));
+
+            let ticket = Ticket::with_priority(START.wall, writer(1).id, TTL);
+            queue.on_listed(vec![ListedTicket { ticket, age: None }], &snapshot, now.boot);
+
+            assert_eq!(queue.listing().unwrap().waiting().len(), waiting);
+        }
+    }
+
+    #[test]
+    fn ended_ticket_is_left_out_for_as_long_as_listings_show_it() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        queue.on_ticket_ended(writer(1).id);
+
+        list(&mut queue, &[writer(1), writer(2)], &mut outbox);
+        assert_eq!(queue.listing().unwrap().waiting(), listed(&[writer(2)]));
+
+        list(&mut queue, &[writer(2)], &mut outbox);
+        assert!(queue.ended.is_empty());
+    }
+
+    #[test]
+    fn ticket_that_only_looked_expired_waits_again_once_it_is_renewed() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        let snapshot = snapshot_of(free());
+        // Returns how many tickets a write admits, and whether it has dead ones removed.
+        let mut write_after_listing = |age| {
+            queue.list(&snapshot, TTL, &mut outbox, &mut Context::new(START, &mut TestEnv::new()));
+            outbox.pop_background_action().expect("lists");
+            let ticket = ListedTicket { ticket: writer(1), age: Some(age) };
+            queue.on_listed(vec![ticket], &snapshot, START.boot);
+
+            let mut record = free();
+            queue.admit(&mut record, None, &Context::new(START, &mut TestEnv::new()));
+            queue.remove_dead(&snapshot, TTL, &mut outbox);
+            (record.holders.len(), outbox.pop_background_action().is_some())
+        };
+
+        let expired = writer(1).ttl * 2;
+        assert_eq!(write_after_listing(expired), (0, true));
+        assert_eq!(write_after_listing(expired), (0, false), "one attempt to remove it is enough");
+        assert_eq!(write_after_listing(Duration::ZERO), (1, false));
+    }
+
+    #[test]
+    fn release_trusts_an_earlier_listing_only_if_that_shows_a_waiter() {
+        for (tickets, waits) in [(vec![writer(1)], false), (vec![], true)] {
+            let mut queue = Queue::default();
+            let mut outbox = Outbox::default();
+            list(&mut queue, &tickets, &mut outbox);
+            assert_eq!(release_waits(&mut queue, &mut outbox, Duration::ZERO), waits);
+        }
+    }
+
+    #[test]
+    fn release_does_not_wait_for_a_listing_that_hangs_or_fails() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        assert!(release_waits(&mut queue, &mut outbox, Duration::ZERO));
+        assert!(!release_waits(&mut queue, &mut outbox, MAX_RELEASE_DELAY));
+
+        queue.on_listing_failed(&unavailable(), &Context::new(START, &mut TestEnv::new()));
+        assert!(!release_waits(&mut queue, &mut outbox, Duration::ZERO));
+    }
+
+    #[test]
+    fn queue_is_unusable_for_a_while_after_several_failures_or_one_refusal() {
+        let mut queue = Queue::default();
+        for _ in 0..MAX_FAILURES {
+            assert!(queue.is_usable(START.boot));
+            queue.on_failure(&unavailable(), START.boot);
+        }
+        assert!(!queue.is_usable(START.boot));
+
+        let now = START.boot.plus(UNUSABLE_FOR);
+        assert!(queue.is_usable(now));
+        queue.on_failure(&Error::new(ErrorKind::PermissionDenied, "denied"), now);
+        assert!(!queue.is_usable(now));
+    }
+
+    #[test]
+    fn retries_of_a_listing_pause_and_share_one_patience() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        let mut env = TestEnv::with_longest_delays();
+        let patience = Duration::from_secs(5);
+        // Returns whether a listing is sent, which then fails, and whether it is overdue.
+        let mut ask_at = |millis| {
+            let mut cx = Context::new(later(Duration::from_millis(millis)), &mut env);
+            queue.list(&snapshot_of(free()), patience, &mut outbox, &mut cx);
+            let is_sent = outbox.pop_background_action().is_some();
+            if is_sent {
+                queue.on_listing_failed(&unavailable(), &cx);
+            }
+            (is_sent, queue.poll_is_overdue(&mut cx))
+        };
+
+        assert_eq!(ask_at(0), (true, false));
+        assert_eq!(ask_at(10), (false, false));
+        assert_eq!(ask_at(3000), (true, false));
+        assert_eq!(ask_at(5000), (true, true));
+        assert_eq!(ask_at(5100), (false, true));
+        assert_eq!(ask_at(60_000), (true, false), "old failures do not count");
+    }
+
+    #[test]
+    fn dead_ticket_stays_until_its_entry_has_left_the_record() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        let held = admitted(&free(), &[writer(1)]);
+        queue.on_dead_ticket(writer(1));
+
+        queue.remove_dead(&snapshot_of(held.clone()), TTL, &mut outbox);
+        assert!(outbox.pop_background_action().is_none());
+
+        queue.remove_dead(&snapshot_of(without_first_holder(&held)), TTL, &mut outbox);
+        let action = outbox.pop_background_action();
+        assert!(matches!(action, Some(Action::RemoveTickets(dead, _)) if dead == [writer(1)]));
+    }
+}

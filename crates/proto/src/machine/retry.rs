@@ -1,0 +1,145 @@
+//! Backoff after requests that have failed or lost a race.
+
+use std::time::Duration;
+
+use crate::machine::context::Context;
+use crate::machine::in_flight::PendingWrite;
+use crate::types::backoff::RETRYING;
+use crate::types::error::{Error, ErrorKind};
+use crate::types::time::BootTime;
+
+/// After this many conflicts in a row, a lease or a cleanup backs off and an update fails, instead
+/// of racing other processes for ever. The number is a judgment: a few conflicts are normal on a
+/// busy record, and must not fail a caller.
+pub const MAX_CONFLICTS: u32 = 8;
+
+/// The failures and conflicts of one group of writers since its last success.
+///
+/// Held leases and acquisitions each have their own, so that the backoff of a waiter never delays a
+/// renewal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RetryState {
+    failures: u32,
+    conflicts: u32,
+    /// The end of the current backoff.
+    retry_at: Option<BootTime>,
+    /// Whether each mutation is sent in a write of its own. See [`Self::disable_batching_after`].
+    unbatched: bool,
+    /// Whether the log has been told of these failures.
+    is_reported: bool,
+}
+
+impl RetryState {
+    /// Starts afresh, after a success or when there is nothing left to retry.
+    pub(super) fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    /// The failed requests since the last reset. A conflict is not counted here, unless the caller
+    /// reports a run of them as a failure.
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Returns true the first time that it is asked after `failures` failures or more.
+    pub(super) fn take_report_after(&mut self, failures: u32) -> bool {
+        let is_due = !self.is_reported && self.failures >= failures;
+        self.is_reported |= is_due;
+        is_due
+    }
+
+    /// The conflicts since the last reset.
+    pub(super) fn conflicts(&self) -> u32 {
+        self.conflicts
+    }
+
+    pub(super) fn is_unbatched(&self) -> bool {
+        self.unbatched
+    }
+
+    /// Returns whether a request may be sent now, and otherwise sets the timer.
+    pub(super) fn poll_ready(&self, cx: &mut Context<'_>) -> bool {
+        self.retry_at.is_none_or(|retry_at| cx.poll_deadline(retry_at))
+    }
+
+    /// Counts a failure and begins an exponential backoff with full jitter. Returns its end.
+    ///
+    /// Even the first delay may be as long as a round trip. High-latency stores limit how often one
+    /// object may be written, so a faster retry would only be refused again.
+    pub(super) fn on_failure(&mut self, cx: &Context<'_>) -> BootTime {
+        let range = RETRYING.at_least(cx.env.store().round_trip);
+        let delay = range.pause(self.failures, cx.env.rng());
+        self.failures = self.failures.saturating_add(1);
+        self.back_off(delay, cx)
+    }
+
+    /// Counts a conflict, and returns how many there have been in a row. It begins no backoff. The
+    /// caller decides by the count whether to pause.
+    pub(super) fn on_conflict(&mut self) -> u32 {
+        self.conflicts += 1;
+        self.conflicts
+    }
+
+    /// Sends nothing for `delay`. Returns when that is over.
+    pub(super) fn back_off(&mut self, delay: Duration, cx: &Context<'_>) -> BootTime {
+        *self.retry_at.insert(cx.after(delay))
+    }
+
+    /// Allows the next request at once. The counts stay, so another failure backs off for longer.
+    pub(super) fn cancel_backoff(&mut self) {
+        self.retry_at = None;
+    }
+
+    /// Turns batching off if `error` may be the fault of a single mutation in `write`, and returns
+    /// whether it did.
+    ///
+    /// One task's payload can make the record too large, for example. Failing the whole batch would
+    /// punish the other tasks for that, so each tries alone and only the culprit gets the error.
+    pub(super) fn disable_batching_after(&mut self, write: &PendingWrite, error: &Error) -> bool {
+        // These are the errors of a new record that cannot be encoded: `InvalidOptions` if it is
+        // too large, and `UnreadableRecord` if its counter has passed the last token.
+        let is_invalid_record =
+            matches!(error.kind(), ErrorKind::InvalidOptions | ErrorKind::UnreadableRecord);
+        // Other errors, such as a timeout, would hit separate writes just the same. And a single
+        // mutation is the culprit already: retrying it would loop, and its caller would never be
+        // told.
+        if is_invalid_record && write.mutations.len() > 1 {
+            self.unbatched = true;
+            return true;
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::testing::{START, TestEnv};
+
+    #[test]
+    fn longest_delay_doubles_up_to_its_cap() {
+        let mut env = TestEnv::with_longest_delays();
+        let cx = Context::new(START, &mut env);
+        let mut retry = RetryState::default();
+
+        let delays: Vec<_> =
+            (0..8).map(|_| retry.on_failure(&cx).since(START.boot).as_millis()).collect();
+
+        assert_eq!(delays, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
+    }
+
+    #[test]
+    fn backoff_sets_the_timer_until_it_is_cancelled() {
+        let mut env = TestEnv::with_longest_delays();
+        let mut cx = Context::new(START, &mut env);
+        let mut retry = RetryState::default();
+        let retry_at = retry.on_failure(&cx);
+
+        assert!(!retry.poll_ready(&mut cx));
+        assert_eq!(cx.poll_timeout(), Some(retry_at));
+
+        retry.cancel_backoff();
+        assert!(retry.poll_ready(&mut cx));
+        assert_eq!(retry.failures(), 1);
+    }
+}

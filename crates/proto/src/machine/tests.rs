@@ -1,0 +1,924 @@
+//! Conversations with a whole machine. The test plays the callers and the store: it gives an input,
+//! and then says which request or event it expects.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome};
+use crate::machine::retry::MAX_CONFLICTS;
+use crate::machine::testing::{
+    START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token, unavailable, version,
+};
+use crate::machine::{
+    AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
+    Response, Update, Wait, Write,
+};
+use crate::protocol::expiry::{takeover_delay, ticket};
+use crate::protocol::testing::{admitted, listed, without_first_holder};
+use crate::record::{EndReason, HolderEntry, Kind, Mode, PendingBreak, Record, Ticket};
+use crate::storage::{Read, WriteOutcome};
+use crate::types::error::{Error, ErrorKind};
+use crate::types::holder::Owner;
+use crate::types::time::{BootTime, ClockReading};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Conversation {
+    machine: RecordMachine,
+    env: TestEnv,
+    now: ClockReading,
+    /// When the machine last asked to be called again.
+    timeout: Option<BootTime>,
+    last_version: u64,
+}
+
+impl Conversation {
+    fn new() -> Self {
+        let machine = RecordMachine::new("lock".into());
+        Self { machine, env: TestEnv::new(), now: START, timeout: None, last_version: 0 }
+    }
+
+    /// A machine that has just acquired a free lock under the id 1. Returns it with the guard and
+    /// the record.
+    fn holding() -> (Self, OpId, Record) {
+        let mut talk = Self::new();
+        let guard = talk.acquire(1, Wait::Forever);
+        talk.expect_read_and_return(&free());
+        let record = talk.expect_write_and_apply();
+        talk.expect_grant(guard);
+        (talk, guard, record)
+    }
+
+    fn acquire(&mut self, number: u128, wait: Wait) -> OpId {
+        self.begin(request(number, wait))
+    }
+
+    fn begin(&mut self, request: AcquireRequest) -> OpId {
+        self.machine.acquire(request, &Context::new(self.now, &mut self.env))
+    }
+
+    fn respond(&mut self, response: Response) {
+        self.machine.handle_response(response, &mut Context::new(self.now, &mut self.env));
+    }
+
+    fn next_action(&mut self) -> Option<Action> {
+        let mut cx = Context::new(self.now, &mut self.env);
+        let action = self.machine.poll_action(&mut cx);
+        self.timeout = cx.poll_timeout();
+        action
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now = later(self.now.boot.since(START.boot) + time);
+    }
+
+    /// Expects the machine to have nothing to do, and lets the time pass until its timer.
+    #[track_caller]
+    fn sleep_until_timeout(&mut self) {
+        self.expect_no_action();
+        self.pass(self.timeout.expect("a timer is set").since(self.now.boot));
+    }
+
+    /// A read that finds `record` in a new version.
+    fn read_of(&mut self, record: &Record) -> Box<Read> {
+        self.last_version += 1;
+        Box::new(Read { received: self.now.boot, ..found(record.clone(), self.last_version) })
+    }
+
+    /// A read that finds the version which the machine already has.
+    fn not_modified(&self) -> Response {
+        let read = Read { is_unchanged: true, received: self.now.boot, ..Read::default() };
+        Response::Read(Ok(read.into()))
+    }
+
+    #[track_caller]
+    fn expect_no_action(&mut self) {
+        let action = self.next_action();
+        assert!(action.is_none(), "{action:?}");
+    }
+
+    #[track_caller]
+    fn expect_read(&mut self) {
+        let action = self.next_action();
+        assert!(matches!(action, Some(Action::Read { .. })), "{action:?}");
+    }
+
+    #[track_caller]
+    fn expect_read_and_return(&mut self, record: &Record) {
+        self.expect_read();
+        let read = self.read_of(record);
+        self.respond(Response::Read(Ok(read)));
+    }
+
+    #[track_caller]
+    fn expect_write(&mut self) -> Write {
+        match self.next_action() {
+            Some(Action::Write(write)) => write,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn acknowledge_write(&mut self) {
+        self.last_version += 1;
+        self.respond(Response::Write(WriteOutcome::Applied(version(self.last_version))));
+    }
+
+    #[track_caller]
+    fn expect_write_and_apply(&mut self) -> Record {
+        let write = self.expect_write();
+        self.acknowledge_write();
+        Record::clone(&write.record)
+    }
+
+    /// Lets the machine do all that needs no request, and returns its events.
+    fn events(&mut self) -> Vec<Event> {
+        self.machine.advance(&mut Context::new(self.now, &mut self.env));
+        self.machine.take_events()
+    }
+
+    /// The reply to `op` among the new events.
+    fn reply_to(&mut self, op: OpId) -> Option<Reply> {
+        self.events().into_iter().find_map(|event| match event {
+            Event::Reply(to, reply) if to == op => Some(reply.unwrap()),
+            _ => None,
+        })
+    }
+
+    #[track_caller]
+    fn expect_grant(&mut self, op: OpId) -> Grant {
+        match self.reply_to(op) {
+            Some(Reply::Granted(grant)) => grant,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A free lock whose last token was 7.
+fn free() -> Record {
+    Record::free(Kind::Lock, 1, token(7))
+}
+
+/// That lock after another process has acquired it.
+fn held_by_another() -> Record {
+    let mut record = Record::free(Kind::Lock, 1, token(8));
+    record.add_holder(HolderEntry::acquired(id(99), token(8), TTL, START.wall, Owner::default()));
+    record
+}
+
+#[test]
+fn uncontended_lock_takes_a_read_a_write_and_a_write_to_release() {
+    let mut talk = Conversation::new();
+    let guard = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+
+    let write = talk.expect_write();
+    assert_eq!(write.expected, Some(version(1)));
+    assert!(talk.reply_to(guard).is_none(), "the store has not acknowledged it yet");
+
+    talk.pass(SECOND);
+    talk.acknowledge_write();
+    let grant = talk.expect_grant(guard);
+    assert_eq!(grant.token, token(8));
+    assert_eq!(grant.valid_from, START, "a lease is measured from before its write");
+
+    let release = talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    assert!(talk.expect_write_and_apply().holders.is_empty());
+    assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
+    talk.expect_no_action();
+}
+
+#[test]
+fn new_record_starts_its_tokens_from_the_stores_time() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Try);
+    talk.expect_read();
+    talk.respond(Response::Read(Ok(absent().into())));
+
+    assert!(matches!(talk.next_action(), Some(Action::Query(Query::InitialToken(_), _))));
+    talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(5000)))));
+
+    let write = talk.expect_write();
+    assert_eq!(write.expected, None);
+    assert_eq!(write.record.token, token(5001));
+}
+
+#[test]
+fn lost_race_ends_a_single_attempt_as_busy() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&free());
+    talk.expect_write();
+
+    let winner = talk.read_of(&held_by_another());
+    talk.respond(Response::Write(WriteOutcome::Conflict(winner)));
+
+    talk.expect_no_action();
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
+}
+
+#[test]
+fn caller_is_not_told_busy_by_a_read_that_was_sent_before_it_asked() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Try);
+    talk.expect_read();
+    let latecomer = talk.acquire(2, Wait::Try);
+
+    let read = talk.read_of(&held_by_another());
+    talk.respond(Response::Read(Ok(read)));
+
+    talk.expect_read();
+    assert!(talk.reply_to(latecomer).is_none());
+}
+
+#[test]
+fn waiter_takes_over_only_after_it_has_watched_the_holder_for_longer_than_its_ttl() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&held_by_another());
+
+    // The holder never renews. On the way, the waiter polls, takes a ticket and marks the record.
+    let takeover = loop {
+        match talk.next_action() {
+            Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
+            Some(Action::OpenTicket(ticket)) => talk.acknowledge_ticket(&ticket),
+            Some(Action::ListTickets(..)) => talk.respond(Response::Tickets(Ok(Vec::new()))),
+            Some(Action::Write(write)) if write.record.entry(id(99)).is_none() => break write,
+            Some(Action::Write(_)) => talk.acknowledge_write(),
+            Some(other) => panic!("{other:?}"),
+            None => talk.sleep_until_timeout(),
+        }
+        assert!(talk.now.boot < START.boot.plus(TTL * 2), "no takeover");
+    };
+
+    assert_eq!(talk.now.boot, START.boot.plus(takeover_delay(TTL)));
+    assert_eq!(takeover.record.history_entry(id(99)).unwrap().ended, EndReason::Expired);
+}
+
+#[test]
+fn write_that_timed_out_but_was_applied_is_recognised_by_a_read() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let write = talk.expect_write();
+
+    talk.pass(SECOND * 5);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&write.record);
+
+    assert_eq!(talk.expect_grant(op).valid_from, START);
+}
+
+#[test]
+fn entry_that_is_found_late_is_renewed_before_it_is_trusted() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let write = talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.pass(TTL / 2);
+    talk.expect_read_and_return(&write.record);
+    assert!(talk.reply_to(op).is_none());
+
+    assert_eq!(talk.expect_write_and_apply().holders[0].renewals, 1);
+    assert_eq!(talk.expect_grant(op).valid_from, later(TTL / 2));
+}
+
+#[test]
+fn cancelling_during_the_write_removes_the_entry_again() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    talk.expect_write();
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.acknowledge_write();
+
+    let record = talk.expect_write_and_apply();
+    assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Abandoned);
+    talk.expect_no_action();
+    assert!(!talk.machine.has_unflushed_writes());
+}
+
+#[test]
+fn cancelling_after_a_timeout_rewrites_the_record_so_that_the_late_write_must_fail() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let late = talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+
+    let rewrite = talk.expect_write();
+    assert_eq!(rewrite.expected, late.expected);
+    assert!(rewrite.record.holders.is_empty());
+}
+
+#[test]
+fn only_an_acknowledged_renewal_extends_the_lease() {
+    let (mut talk, guard, _) = Conversation::holding();
+    let is_renewed = |event: &Event| matches!(event, Event::Renewed(..));
+
+    talk.sleep_until_timeout();
+    talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    assert!(!talk.events().iter().any(is_renewed));
+
+    talk.sleep_until_timeout();
+    let sent = talk.now;
+    talk.expect_write();
+    talk.pass(SECOND);
+    talk.acknowledge_write();
+    assert!(matches!(talk.events()[0], Event::Renewed(of, from) if of == guard && from == sent));
+}
+
+#[test]
+fn lost_lease_is_never_written_again() {
+    let (mut talk, guard, _) = Conversation::holding();
+
+    talk.pass(TTL);
+    talk.env.has_expired = true;
+
+    talk.expect_no_action();
+    assert_eq!(talk.machine.release(guard, ReleaseKind::Release), None);
+}
+
+#[test]
+fn slow_read_does_not_undo_a_renewal_that_overtook_it() {
+    let (mut talk, guard, _) = Conversation::holding();
+    talk.machine.submit(guard, LeaseOp::Confirm).unwrap();
+    talk.expect_read();
+
+    talk.pass(TTL / 2);
+    talk.expect_write_and_apply();
+    let stale = talk.read_of(&free());
+    talk.respond(Response::Read(Ok(stale)));
+
+    assert!(!talk.events().iter().any(|event| matches!(event, Event::Lost(..))));
+}
+
+#[test]
+fn hand_off_reserves_tokens_once_and_then_needs_no_request() {
+    let (mut talk, first, _) = Conversation::holding();
+    let second = talk.acquire(2, Wait::Forever);
+    let third = talk.acquire(3, Wait::Forever);
+    talk.expect_no_action();
+
+    talk.machine.release(first, ReleaseKind::Release).unwrap();
+    let reservation = talk.expect_write();
+    assert!(reservation.record.token > token(10));
+    assert!(talk.reply_to(second).is_none(), "its token is not reserved yet");
+    talk.acknowledge_write();
+    assert_eq!(talk.expect_grant(second).token, token(9));
+
+    talk.pass(Duration::from_millis(100));
+    talk.machine.release(second, ReleaseKind::Release).unwrap();
+    talk.expect_no_action();
+    let grant = talk.expect_grant(third);
+    assert_eq!((grant.entry, grant.token), (id(1), token(10)));
+    assert_eq!(grant.valid_from, START, "a hand-off does not extend the lease");
+}
+
+#[test]
+fn broken_lease_stays_in_the_record_until_its_guard_ends() {
+    let (mut talk, guard, mut record) = Conversation::holding();
+    record.add_break(&PendingBreak { id: id(1), by: None, reason: None });
+
+    talk.sleep_until_timeout();
+    talk.expect_write();
+    let broken = talk.read_of(&record);
+    talk.respond(Response::Write(WriteOutcome::Conflict(broken)));
+    let is_broken = |event: &Event| matches!(event, Event::Lost(_, LossReason::Broken { .. }));
+    assert!(talk.events().iter().any(is_broken));
+
+    talk.pass(SECOND * 15);
+    talk.expect_no_action();
+
+    talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    let record = talk.expect_write_and_apply();
+    assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Broken);
+}
+
+// Waiting in the queue.
+
+/// A waiter that is first in the queue, and has marked the record.
+struct FirstWaiter {
+    talk: Conversation,
+    op: OpId,
+    ticket: Ticket,
+    record: Record,
+}
+
+impl FirstWaiter {
+    /// Begins a fair acquisition of a read-write lock that another process holds for writing. Its
+    /// listing also shows the tickets `behind`.
+    fn new(mode: Mode, behind: &[Ticket]) -> Self {
+        let mut talk = Conversation::new();
+        let op = talk.begin(fair_request(mode));
+        talk.expect_read_and_return(&held_by_a_writer());
+
+        let ticket = talk.expect_ticket_and_create();
+        let mut queue = vec![ticket.clone()];
+        queue.extend_from_slice(behind);
+        talk.expect_listing_and_return(&queue);
+
+        let record = talk.expect_write_and_apply();
+        assert_eq!(record.wanted_since, Some(ticket.since));
+        talk.expect_no_action();
+        Self { talk, op, ticket, record }
+    }
+
+    /// The record after the holder has released it, and has admitted this waiter and `others`.
+    fn record_after_admission(&self, others: &[Ticket]) -> Record {
+        let mut queue = vec![self.ticket.clone()];
+        queue.extend_from_slice(others);
+        admitted(&without_first_holder(&self.record), &queue)
+    }
+
+    /// Lets the waiter find at its next poll that it was admitted together with `others`.
+    fn admit_with(&mut self, others: &[Ticket]) -> Grant {
+        self.record = self.record_after_admission(others);
+        self.talk.sleep_until_timeout();
+        self.talk.expect_read_and_return(&self.record);
+        self.talk.expect_grant(self.op)
+    }
+}
+
+impl Conversation {
+    fn acknowledge_ticket(&mut self, ticket: &Ticket) {
+        self.env.tickets.insert(ticket.id, self.now);
+        self.respond(Response::TicketOpened(ticket.id, Ok(())));
+    }
+
+    #[track_caller]
+    fn expect_ticket_and_create(&mut self) -> Ticket {
+        let action = self.next_action();
+        let Some(Action::OpenTicket(ticket)) = action else { panic!("{action:?}") };
+        self.acknowledge_ticket(&ticket);
+        ticket
+    }
+
+    #[track_caller]
+    fn expect_listing(&mut self) {
+        let action = self.next_action();
+        assert!(matches!(action, Some(Action::ListTickets(..))), "{action:?}");
+    }
+
+    #[track_caller]
+    fn expect_listing_and_return(&mut self, tickets: &[Ticket]) {
+        self.expect_listing();
+        self.respond(Response::Tickets(Ok(listed(tickets))));
+    }
+
+    #[track_caller]
+    fn expect_listing_and_deny(&mut self) {
+        self.expect_listing();
+        self.respond(Response::Tickets(Err(Error::new(ErrorKind::PermissionDenied, "denied"))));
+    }
+
+    #[track_caller]
+    fn expect_write_and_refuse(&mut self, winner: &Record) {
+        self.expect_write();
+        let read = self.read_of(winner);
+        self.respond(Response::Write(WriteOutcome::Conflict(read)));
+    }
+
+    /// Expects the machine to give up `expected`, and returns whether it also deletes it.
+    #[track_caller]
+    fn expect_closing(&mut self, expected: &Ticket) -> bool {
+        let action = self.next_action();
+        let Some(Action::CloseTicket { ticket, deletes }) = action else { panic!("{action:?}") };
+        assert_eq!(&ticket, expected);
+        self.env.tickets.remove(&ticket.id);
+        deletes
+    }
+}
+
+/// A read-write lock that another process holds alone.
+fn held_by_a_writer() -> Record {
+    let mut record = held_by_another();
+    record.kind = Kind::RwLock;
+    record
+}
+
+/// A request for a read-write lock.
+fn fair_request(mode: Mode) -> AcquireRequest {
+    let mut request = request(1, Wait::Forever);
+    request.kind = Kind::RwLock;
+    request.access.mode = mode;
+    request.access.queue = true;
+    // The name of this host might not fit into the name of a ticket.
+    Arc::get_mut(&mut request.config).unwrap().owner = Owner::default();
+    request
+}
+
+/// The ticket of another process, which has arrived `number` seconds after the start.
+fn later_ticket(number: u32, mode: Mode) -> Ticket {
+    let since = later(SECOND * number).wall;
+    Ticket::new(since, id(100 + u128::from(number)), TTL, mode, 1, &Owner::default())
+}
+
+/// Enough readers to make a crowd.
+fn crowd() -> Vec<Ticket> {
+    (1..=5).map(|number| later_ticket(number, Mode::Shared)).collect()
+}
+
+#[test]
+fn release_of_a_wanted_lock_admits_the_first_waiter_in_the_same_write() {
+    let (mut talk, guard, mut record) = Conversation::holding();
+    let queue = [1, 2].map(|number| later_ticket(number, Mode::Exclusive));
+    record.wanted_since = Some(queue[0].since);
+
+    talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    talk.expect_write_and_refuse(&record);
+    talk.expect_listing_and_return(&queue);
+
+    let record = talk.expect_write_and_apply();
+    assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Released);
+    assert_eq!(record.entry_from_ticket(queue[0].id).unwrap().token, token(9));
+    assert_eq!(record.wanted_since, Some(queue[1].since));
+    talk.expect_no_action();
+}
+
+#[test]
+fn admitted_waiter_gets_its_guard_without_a_write() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+
+    let grant = waiter.admit_with(&[]);
+
+    assert_eq!((grant.entry, grant.token), (waiter.record.holders[0].id, token(9)));
+    assert_eq!(grant.valid_from, START, "the lease is measured from the ticket's last write");
+    assert_eq!(grant.ticket, None);
+    waiter.talk.expect_no_action();
+}
+
+#[test]
+fn renewal_of_a_ticket_does_not_count_for_an_entry_that_was_read_before_it() {
+    let waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    let admission = waiter.record_after_admission(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+
+    talk.sleep_until_timeout();
+    talk.expect_read();
+    let requested = talk.now;
+    // While the response is on its way, an operator may break the entry.
+    talk.pass(SECOND * 5);
+    talk.env.tickets.insert(ticket.id, talk.now);
+    let read = talk.read_of(&admission);
+    talk.respond(Response::Read(Ok(read)));
+
+    assert_eq!(talk.expect_grant(op).valid_from, requested);
+}
+
+#[test]
+fn admitted_waiter_gets_no_guard_while_its_own_renewal_is_ambiguous() {
+    let waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    let admission = waiter.record_after_admission(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+
+    // The ticket's renewal is late, so the waiter renews the entry before it uses it.
+    talk.pass(TTL * 2 / 3);
+    talk.expect_read_and_return(&admission);
+    let renewal = talk.expect_write();
+    talk.env.tickets.insert(ticket.id, talk.now);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    assert!(talk.reply_to(op).is_none());
+
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&renewal.record);
+    assert_eq!(talk.expect_grant(op).renewals, 1);
+}
+
+#[test]
+fn release_is_answered_only_after_its_ticket_is_deleted() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+
+    let release = talk.machine.release(op, ReleaseKind::Release).unwrap();
+    talk.expect_listing_and_return(std::slice::from_ref(&ticket));
+    assert!(talk.expect_write_and_apply().holders.is_empty());
+    assert!(talk.expect_closing(&ticket));
+    assert!(talk.reply_to(release).is_none());
+
+    talk.respond(Response::TicketClosed(ticket.id, true));
+    assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
+}
+
+#[test]
+fn first_waiter_admits_a_crowd_with_its_own_acquisition() {
+    let writer = later_ticket(6, Mode::Exclusive);
+    let mut behind = crowd();
+    behind.extend([writer.clone(), later_ticket(7, Mode::Shared)]);
+    let FirstWaiter { mut talk, op, ticket, record } = FirstWaiter::new(Mode::Shared, &behind);
+
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&without_first_holder(&record));
+
+    let record = talk.expect_write_and_apply();
+    let mut expected = vec![ticket.id];
+    expected.extend(crowd().iter().map(|reader| reader.id));
+    let under: Vec<_> = record.holders.iter().filter_map(HolderEntry::ticket_id).collect();
+    assert_eq!(under, expected);
+    assert_eq!(record.wanted_since, Some(writer.since));
+    assert_eq!(talk.expect_grant(op).ticket, Some(ticket.id));
+}
+
+#[test]
+fn lost_leases_under_a_ticket_are_removed_even_if_the_users_clock_panics() {
+    let mut waiter = FirstWaiter::new(Mode::Shared, &crowd());
+    waiter.admit_with(&crowd());
+    let FirstWaiter { mut talk, op, ticket, record } = waiter;
+    talk.begin(AcquireRequest { id: id(99), ..fair_request(Mode::Shared) });
+    talk.expect_read_and_return(&record);
+    let mut queue = crowd();
+    queue.push(ticket.clone());
+    talk.expect_listing_and_return(&queue);
+    let both = talk.expect_write_and_apply();
+    assert_eq!(both.entry(id(99)).unwrap().ticket_id(), Some(ticket.id));
+    talk.events();
+
+    talk.env.has_expired = true;
+    talk.env.panicking_guard = Some(op);
+    assert!(catch_unwind(AssertUnwindSafe(|| talk.next_action())).is_err());
+    talk.env.panicking_guard = None;
+
+    assert!(!talk.expect_write().record.has_entry_under(ticket.id));
+}
+
+#[test]
+fn second_admission_of_a_ticket_does_not_continue_the_lease_from_its_first() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+
+    // The entry has gone, the history has forgotten it, and an old listing still shows the ticket.
+    let forgotten = Record::free(Kind::RwLock, 1, token(50));
+    let again = admitted(&forgotten, std::slice::from_ref(&waiter.ticket));
+    waiter.talk.sleep_until_timeout();
+    waiter.talk.expect_write_and_refuse(&again);
+
+    assert!(waiter.talk.events().iter().any(|event| matches!(event, Event::Lost(..))));
+    waiter.talk.expect_closing(&waiter.ticket);
+    waiter.talk.expect_no_action();
+}
+
+#[test]
+fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
+    let waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    let admission = waiter.record_after_admission(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
+    assert!(talk.expect_closing(&ticket));
+    talk.respond(Response::Tickets(Ok(listed(&[]))));
+    talk.expect_write_and_refuse(&admission);
+
+    let record = talk.expect_write_and_apply();
+    assert!(record.holders.is_empty());
+    assert_eq!(record.history.last().unwrap().ended, EndReason::Abandoned);
+    assert!(talk.machine.has_unflushed_writes());
+
+    talk.respond(Response::TicketClosed(ticket.id, true));
+    talk.expect_no_action();
+    assert!(!talk.machine.has_unflushed_writes());
+}
+
+#[test]
+fn waiter_that_gives_up_while_it_is_admitted_takes_priority_if_its_cleanup_keeps_losing() {
+    let waiter = FirstWaiter::new(Mode::Shared, &[]);
+    let admission = waiter.record_after_admission(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
+    talk.expect_closing(&ticket);
+    talk.respond(Response::Tickets(Ok(listed(&[]))));
+
+    let mut lost_races = 0;
+    let priority = loop {
+        assert!(lost_races <= 2 * MAX_CONFLICTS, "it would go on losing for ever");
+        match talk.next_action() {
+            Some(Action::OpenTicket(ticket)) => break ticket,
+            Some(Action::Write(_)) => {
+                let read = talk.read_of(&admission);
+                talk.respond(Response::Write(WriteOutcome::Conflict(read)));
+                lost_races += 1;
+            }
+            Some(other) => panic!("{other:?}"),
+            None => talk.sleep_until_timeout(),
+        }
+    };
+
+    assert!(priority.has_priority());
+}
+
+#[test]
+fn first_waiter_that_gives_up_passes_its_sign_to_one_that_has_come_since_its_listing() {
+    let FirstWaiter { mut talk, op, ticket, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+    let next = later_ticket(1, Mode::Exclusive);
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
+    talk.expect_closing(&ticket);
+    talk.respond(Response::Tickets(Ok(listed(&[ticket, next.clone()]))));
+
+    assert_eq!(talk.expect_write_and_apply().wanted_since, Some(next.since));
+}
+
+#[test]
+fn first_waiter_that_gives_up_writes_only_once_if_the_next_has_the_same_time() {
+    let FirstWaiter { mut talk, op, ticket, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+    let next = Ticket::new(ticket.since, id(100), TTL, Mode::Exclusive, 1, &Owner::default());
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_listing();
+    talk.expect_closing(&ticket);
+    talk.respond(Response::Tickets(Ok(listed(&[next]))));
+
+    assert_eq!(talk.expect_write_and_apply().wanted_since, Some(ticket.since));
+    talk.expect_no_action();
+}
+
+#[test]
+fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
+    for (is_deleted, expected) in
+        [(true, ReleaseOutcome::Released), (false, ReleaseOutcome::Unconfirmed)]
+    {
+        let mut waiter = FirstWaiter::new(Mode::Shared, &[]);
+        waiter.admit_with(&crowd());
+        let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+
+        let release = talk.machine.release(op, ReleaseKind::Release).unwrap();
+        assert!(talk.expect_closing(&ticket));
+        talk.expect_no_action();
+        assert!(talk.reply_to(release).is_none());
+
+        talk.respond(Response::TicketClosed(ticket.id, is_deleted));
+        assert!(matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected));
+    }
+}
+
+#[test]
+fn lost_lease_leaves_its_ticket_to_expire() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+
+    waiter.talk.env.has_expired = true;
+
+    assert!(!waiter.talk.expect_closing(&waiter.ticket));
+    waiter.talk.expect_no_action();
+}
+
+#[test]
+fn broken_lease_leaves_its_ticket_to_expire() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    let entry = waiter.admit_with(&[]).entry;
+    let FirstWaiter { mut talk, ticket, mut record, .. } = waiter;
+    record.add_break(&PendingBreak { id: entry, by: None, reason: None });
+
+    talk.sleep_until_timeout();
+    talk.expect_write_and_refuse(&record);
+
+    assert!(!talk.expect_closing(&ticket));
+    talk.expect_no_action();
+}
+
+/// This is the machine of the ticket's own record.
+#[test]
+fn break_that_reaches_a_ticket_before_its_creation_is_acknowledged_is_reported() {
+    let mut talk = Conversation::new();
+    talk.begin(AcquireRequest { kind: Kind::Ticket, ..request(1, Wait::Forever) });
+    let mut record = Record::clone(&talk.expect_write().record);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    record.breaks.push(PendingBreak { id: id(2), by: None, reason: None });
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&record);
+
+    let is_break =
+        |event: &Event| matches!(event, Event::BreaksSeen(seen) if *seen == record.breaks);
+    assert!(talk.events().iter().any(is_break));
+}
+
+#[test]
+fn ticket_that_others_end_before_its_creation_is_acknowledged_is_not_opened_again() {
+    let mut talk = Conversation::new();
+    let op = talk.begin(AcquireRequest { kind: Kind::Ticket, ..request(1, Wait::Forever) });
+    let created = Record::clone(&talk.expect_write().record);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&ticket::end(&created, talk.now.wall));
+
+    talk.expect_no_action();
+    assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == op));
+}
+
+#[test]
+fn ticket_stays_until_the_renewal_that_leaves_it_is_acknowledged() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+    let FirstWaiter { mut talk, ticket, .. } = waiter;
+
+    talk.sleep_until_timeout();
+    assert_eq!(talk.expect_write().record.holders[0].ticket, None);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    // The entry may still be under the ticket, and deleting that would let the next waiter in.
+    talk.sleep_until_timeout();
+    talk.expect_write_and_apply();
+    assert!(talk.expect_closing(&ticket));
+}
+
+#[test]
+fn waiter_takes_a_new_ticket_if_listings_have_come_to_start_behind_its_own() {
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    let mut record = held_by_a_writer();
+    record.wanted_since = Some(START.wall.minus(SECOND));
+    talk.expect_read_and_return(&record);
+    let old = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(std::slice::from_ref(&old));
+
+    let start = START.wall.plus(SECOND);
+    record.queue_from = Some(start);
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&record);
+    talk.expect_read_and_return(&record);
+
+    let actions: Vec<_> = std::iter::from_fn(|| talk.next_action()).collect();
+    assert!(actions.iter().any(|it| matches!(it, Action::OpenTicket(new) if new.since == start)));
+    assert!(
+        actions.iter().any(|it| matches!(it, Action::CloseTicket { ticket, .. } if *ticket == old))
+    );
+}
+
+#[test]
+fn update_uses_up_no_attempts_while_its_priority_ticket_is_being_created() {
+    let mut talk = Conversation::new();
+    let op = talk.machine.update(Update { may_take_priority: true, ..UPDATE });
+    talk.expect_read_and_return(&held_by_another());
+
+    for _ in 0..100 {
+        talk.expect_write_and_refuse(&held_by_another());
+    }
+
+    assert!(talk.reply_to(op).is_none());
+}
+
+#[test]
+fn fair_waiter_fails_if_it_may_not_list_the_queue() {
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    talk.expect_read_and_return(&held_by_a_writer());
+    let ticket = talk.expect_ticket_and_create();
+
+    talk.expect_listing_and_deny();
+
+    let events = talk.events();
+    let [Event::Reply(_, Err(error))] = &events[..] else { panic!("{events:?}") };
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+    assert!(error.hint().unwrap().contains(".leaselock/queue/"));
+    assert!(talk.expect_closing(&ticket));
+}
+
+#[test]
+fn caller_does_not_fail_by_a_listing_that_was_sent_before_it_asked() {
+    let mut talk = Conversation::new();
+    let earlier = talk.begin(fair_request(Mode::Exclusive));
+    talk.expect_read_and_return(&held_by_a_writer());
+    let ticket = talk.expect_ticket_and_create();
+    talk.expect_listing();
+    talk.machine.cancel(earlier, &Context::new(talk.now, &mut talk.env));
+    talk.expect_closing(&ticket);
+    let later = talk.begin(AcquireRequest { id: id(2), ..fair_request(Mode::Exclusive) });
+    talk.expect_read_and_return(&held_by_a_writer());
+    talk.expect_ticket_and_create();
+    talk.expect_no_action();
+
+    talk.respond(Response::Tickets(Err(Error::new(ErrorKind::PermissionDenied, "denied"))));
+
+    assert!(talk.reply_to(later).is_none());
+}
+
+#[test]
+fn plain_waiter_polls_if_it_may_not_list_the_queue() {
+    let mut wanted = held_by_another();
+    wanted.wanted_since = Some(START.wall.minus(SECOND));
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&wanted);
+    let ticket = talk.expect_ticket_and_create();
+
+    talk.expect_listing_and_deny();
+    talk.expect_read_and_return(&wanted);
+    assert!(talk.expect_closing(&ticket));
+
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&without_first_holder(&wanted));
+    talk.expect_write_and_apply();
+    assert_eq!(talk.expect_grant(op).token, token(9));
+}

@@ -1,0 +1,765 @@
+//! What to write in order to acquire, renew, release, downgrade or break a lease.
+//!
+//! Each function gets `current`, the record as it was last read, and returns a changed copy. The
+//! caller gives that copy a new nonce and writes it with a compare-and-swap on the version of
+//! `current`. So a decision only takes effect if the record that it was based on is still there.
+//! A write can also be *ambiguous*: it timed out, and may have been applied or may still arrive.
+//!
+//! Each attempt to get a lock is an *acquisition* with a random id, and while it holds the lock it
+//! has an *entry*. An entry has either a lease of its own, or is *under a ticket*: a lease in
+//! another record. [`admission`](super::admission) decides who has room. The functions here know
+//! nothing of the queue: a caller that has listed it adds the waiters whose turn has come to the
+//! record that it gets from here.
+//!
+//! The functions keep these invariants:
+//!
+//! - The record's counter never falls, and every new entry gets a larger token than all before it.
+//!   This is why a release keeps the record instead of deleting it.
+//! - A holder is recognised by the id of its acquisition, and never by its host or label.
+//! - An entry that has left the record never returns. A holder that still finds its entry therefore
+//!   knows that nobody has replaced it in between, however long it was paused (hazard H41).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::admission::{Access, Admission, admit};
+use crate::protocol::expiry::{Evidence, ExpiryRule, is_result_expired};
+use crate::record::{
+    EndReason, Explanation, HolderEntry, Kind, Mode, Payload, PendingBreak, Record, Ticket,
+};
+use crate::types::holder::{HolderId, Owner};
+use crate::types::time::{BootTime, WallTime};
+use crate::types::token::FencingToken;
+
+/// Every this many renewals, a holder removes the sign that somebody waits. That is an hour with
+/// the default TTL.
+const WANTED_LIFETIME_RENEWALS: u64 = 360;
+
+// What a contender does
+
+/// What a contender asks for.
+#[derive(Clone, Debug)]
+pub struct AcquireParams {
+    /// The primitive that the contender takes the name for.
+    pub kind: Kind,
+    /// How much of the lock it wants, and how it waits.
+    pub access: Access,
+    /// The id of the acquisition. A retry uses the same id, and so recognises its earlier write.
+    pub id: HolderId,
+    /// The duration of the lease.
+    pub ttl: Duration,
+    /// The contender's description.
+    pub owner: Owner,
+    /// A payload to set. `None` keeps the payload that the record has.
+    pub payload: Option<Payload>,
+    /// The new token must be larger than this one, whatever the record says.
+    ///
+    /// It is the largest token that this process has seen under the name. If there is no record, it
+    /// is also at least the store's time in microseconds. Otherwise tokens would start again from
+    /// zero after somebody has deleted the record (hazard H9).
+    pub token_floor: FencingToken,
+    /// How many more tokens to reserve, so that the lease can be handed off without a write.
+    pub reserve: u64,
+    /// The time until the first automatic renewal, if one is planned. It is a hint for others.
+    pub renews_in: Option<Duration>,
+}
+
+/// What a contender should do next.
+#[derive(Clone, Debug, PartialEq)]
+pub enum AcquireDecision {
+    /// Write this record to acquire the lock.
+    Write {
+        /// The record with the contender as a holder.
+        record: Box<Record>,
+        /// The rule by which the lease of a replaced holder has expired, if one has.
+        takeover: Option<ExpiryRule>,
+    },
+    /// The contender already has an entry. Either an ambiguous write of its own was applied
+    /// (hazards H1, H2, H6), or another process has admitted its ticket.
+    AlreadyHeld,
+    /// The work that runs once was done and its result is still valid, so it must not run again.
+    Done,
+    /// Wait for a holder. Unless that one renews, it expires at this time.
+    BusyUntil(BootTime),
+    /// The decision depends on these tickets. Read their records, end those that have expired, and
+    /// decide again.
+    CheckTickets(Vec<Ticket>),
+    /// The name belongs to this other primitive.
+    WrongKind(Kind),
+    /// The semaphore has this other limit.
+    LimitMismatch(u32),
+}
+
+/// Decides on the next step of an acquisition. `current` is `None` if there is no record.
+pub fn acquire(
+    current: Option<&Record>,
+    evidence: &Evidence<'_>,
+    params: &AcquireParams,
+) -> AcquireDecision {
+    let now = evidence.now.wall;
+    let Some(current) = current else {
+        let mut record = Record::free(params.kind, params.access.limit, params.token_floor);
+        add_contender_as_holder(&mut record, params, now);
+        return AcquireDecision::Write { record: Box::new(record), takeover: None };
+    };
+
+    // Processes that disagree about the kind or the limit expect different guarantees, such as one
+    // holder and five. Going on would silently break the promise made to one of them.
+    if !current.kind.accepts(params.kind) {
+        return AcquireDecision::WrongKind(current.kind);
+    }
+    if !current.accepts_limit(params.access.limit, params.access.permits) {
+        return AcquireDecision::LimitMismatch(current.limit);
+    }
+    // Without this check, the contender would wait for its own entry to expire.
+    if current.entry(params.id).is_some() {
+        return AcquireDecision::AlreadyHeld;
+    }
+    // A record with a result has no run, so the work would run again. This comes before the holders,
+    // because a plain holder must not delay a result.
+    let is_run = params.kind == Kind::Once;
+    if is_run
+        && let Some(done) = &current.done
+        && !is_result_expired(done, evidence.store)
+    {
+        return AcquireDecision::Done;
+    }
+
+    match admit(current, evidence, &params.access) {
+        Admission::Admit { mut record, takeover } => {
+            if is_run {
+                record.kind = Kind::Once;
+                // A result that is still here has expired, and readers refuse one beside a run.
+                record.done = None;
+            }
+            add_contender_as_holder(&mut record, params, now);
+            AcquireDecision::Write { record, takeover }
+        }
+        Admission::Blocked { until } => AcquireDecision::BusyUntil(until),
+        Admission::NeedsTickets(tickets) => AcquireDecision::CheckTickets(tickets),
+    }
+}
+
+/// Issues the next token, and adds the contender's entry with it. The record must have room.
+fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: WallTime) {
+    record.token = record.token.max(params.token_floor).next();
+
+    let owner = params.owner.clone();
+    let mut entry = HolderEntry::acquired(params.id, record.token, params.ttl, now, owner);
+    entry.mode = params.access.mode;
+    entry.permits = params.access.permits;
+    entry.is_run = params.kind == Kind::Once;
+    entry.renews_at = params.renews_in.map(|delay| now.plus(delay));
+    record.add_holder(entry);
+
+    record.reserve_tokens(params.reserve);
+    if params.payload.is_some() {
+        record.payload.clone_from(&params.payload);
+    }
+}
+
+/// Renews the entry of a contender that has found itself among the holders but cannot use it yet.
+///
+/// The entry may be too old to trust, because the contender does not know when it was written. Once
+/// this renewal is applied, the lease can be measured from it. The entry may also have been made
+/// from a ticket, whose name has no room for a payload or a long text. So the renewal
+/// writes everything as `params` asks. Unless the contender `keeps_ticket`, the entry gets a
+/// lease of its own.
+pub fn activate_grant(
+    current: &Record,
+    params: &AcquireParams,
+    keeps_ticket: bool,
+    now: WallTime,
+) -> Record {
+    let mut record = current.clone();
+    if let Some(entry) = record.entry_mut(params.id) {
+        if !keeps_ticket {
+            entry.ticket = None;
+            entry.ttl = params.ttl;
+        }
+        // An entry under a ticket is not renewed again.
+        let next_in = if entry.ticket.is_none() { params.renews_in } else { None };
+        entry.renew(now, next_in);
+        // This renewal must not make a break wait for a holder that will never look at the record.
+        if entry.ticket.is_none() && next_in.is_none() {
+            entry.first_renewals = Some(entry.renewals);
+        }
+        entry.owner.known = params.owner.clone();
+    }
+    if let Some(payload) = &params.payload {
+        record.payload = Some(payload.clone());
+    }
+    record
+}
+
+/// Notes in the record that the first waiter has been waiting `since` that time. Holders and
+/// newcomers do not list the queue without such a sign, so that a quiet lock costs no listings.
+///
+/// Returns `None` if there is no holder to tell, or if the record already shows a waiter. Such a
+/// write would tell nobody anything new, and could make a holder's renewal conflict.
+pub fn mark_wanted(current: &Record, since: WallTime) -> Option<Record> {
+    if current.holders.is_empty() || current.wanted_since.is_some() {
+        return None;
+    }
+    let mut record = current.clone();
+    record.wanted_since = Some(since);
+    Some(record)
+}
+
+// What a holder does
+
+/// What a holder knows about its own entry, and so expects to find in the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct OwnEntry {
+    /// The id of the acquisition.
+    pub id: HolderId,
+    /// The entry's count of renewals after the holder's last acknowledged write.
+    pub renewals: u64,
+    /// Whether the holder has since sent a renewal whose outcome it does not know.
+    pub has_ambiguous_renewal: bool,
+}
+
+impl OwnEntry {
+    /// Adopts the entry of `id` as the record shows it, for a process that resumes a detached
+    /// lease.
+    ///
+    /// That process has no count of its own, so it must trust that no other process still renews.
+    pub fn from_record(current: &Record, id: HolderId) -> Self {
+        let renewals = current.entry(id).map_or(0, |entry| entry.renewals);
+        Self { id, renewals, has_ambiguous_renewal: false }
+    }
+
+    /// What the holder knows once a write of its own, which left `written` as its entry, is
+    /// applied.
+    ///
+    /// No earlier renewal is ambiguous any more, since the version that it expects is gone.
+    pub fn after_write(self, written: Option<&HolderEntry>) -> Self {
+        let renewals = written.map_or(self.renewals, |entry| entry.renewals);
+        Self { id: self.id, renewals, has_ambiguous_renewal: false }
+    }
+
+    /// Whether `entry` is this holder's, and was renewed by nobody else.
+    fn matches(self, entry: &HolderEntry) -> bool {
+        entry.id == self.id && self.explains_renewals(entry)
+    }
+
+    /// Whether this holder's own writes account for the entry's count of renewals.
+    ///
+    /// The count may be one ahead of ours if our last renewal timed out but was applied. Any other
+    /// difference means that a second process renews under our id, as happens when a virtual
+    /// machine is cloned. Both have the same fencing token, so only the count reveals that (hazard
+    /// H22).
+    fn explains_renewals(self, entry: &HolderEntry) -> bool {
+        let next = HolderEntry::renewals_after(self.renewals);
+        entry.renewals == self.renewals || (self.has_ambiguous_renewal && entry.renewals == next)
+    }
+}
+
+/// The reason why a holder may no longer use its entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EntryLost {
+    /// The entry was released, for example by an earlier attempt that seemed to have failed.
+    Released,
+    /// The result of the holder's work was recorded.
+    Finished,
+    /// The entry has expired, or is gone without a trace. This is the token of the current holder,
+    /// if there is one.
+    TakenOver(Option<FencingToken>),
+    /// An operator broke the lease.
+    Broken {
+        /// The author of the break.
+        by: Option<String>,
+        /// The reason of the break.
+        reason: Option<String>,
+    },
+    /// Another process renews the lease under the same id, so one of the two is a clone.
+    Cloned,
+}
+
+/// Checks that a holder may still use its entry, and returns the entry's index in `holders`.
+///
+/// It does not look at the time. An expired entry that nobody has removed can still be renewed,
+/// because that write and a takeover expect the same version, and only one of them can be applied.
+pub fn confirm(current: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
+    // A broken entry stays in the record until its holder has stopped. If it could be renewed, the
+    // holder would never learn of the break, and the lease would never end.
+    let is_broken = current.break_of(own.id).is_some();
+    match current.holders.iter().position(|entry| own.matches(entry)) {
+        Some(index) if !is_broken => Ok(index),
+        _ => Err(why_entry_is_lost(current, own.id)),
+    }
+}
+
+/// A holder's own entry, if [`confirm`] allows its use.
+fn confirmed_entry(record: &mut Record, own: OwnEntry) -> Result<&mut HolderEntry, EntryLost> {
+    let index = confirm(record, own)?;
+    Ok(&mut record.holders[index])
+}
+
+/// Finds out from the record why the acquisition `id` may no longer use its entry.
+///
+/// It assumes that this is so. For an entry that is in order, it answers [`EntryLost::Cloned`],
+/// because a foreign renewal is the only reason that the record alone does not show.
+pub fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
+    if let Some(PendingBreak { by, reason, .. }) = current.break_of(id).cloned() {
+        return EntryLost::Broken { by, reason };
+    }
+    if current.entry(id).is_some() {
+        return EntryLost::Cloned;
+    }
+
+    let taken_over = EntryLost::TakenOver(current.holders.first().map(|entry| entry.token));
+    // The history is short. If it has forgotten the hold, we must not claim that it ended well.
+    let Some(hold) = current.history_entry(id) else { return taken_over };
+    match hold.ended {
+        EndReason::Released | EndReason::Failed | EndReason::Interrupted | EndReason::Abandoned => {
+            EntryLost::Released
+        }
+        EndReason::Finished => EntryLost::Finished,
+        EndReason::Broken => EntryLost::Broken { by: hold.by.clone(), reason: hold.reason.clone() },
+        EndReason::Expired | EndReason::Forgotten | EndReason::Reset | EndReason::Other(_) => {
+            taken_over
+        }
+    }
+}
+
+/// What a renewal changes besides extending the lease.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Renewal<'a> {
+    /// A payload to set. `None` keeps the payload that the record has.
+    pub payload: Option<&'a Payload>,
+    /// How many more tokens to reserve, so that the lease can be handed off without a write.
+    pub reserve: u64,
+    /// The time until the next automatic renewal, if one is planned. It is a hint for others.
+    pub next_in: Option<Duration>,
+    /// A longer TTL, which the entry has from now on. It never shrinks, because the holder could not
+    /// tell by which of the two contenders go if the write is ambiguous.
+    pub extends_to: Option<Duration>,
+    /// Whether the entry has a lease of its own from now on, even if it was under a ticket.
+    pub leaves_ticket: bool,
+}
+
+/// Renews a holder's own lease.
+///
+/// It takes an existing record on purpose. If the record was deleted, another holder may have come
+/// and gone since, so the caller must report the lease as lost and not create it again (hazard H9).
+pub fn renew(
+    current: &Record,
+    own: OwnEntry,
+    changes: Renewal<'_>,
+    now: WallTime,
+) -> Result<Record, EntryLost> {
+    let mut record = current.clone();
+    let entry = confirmed_entry(&mut record, own)?;
+    if let Some(ttl) = changes.extends_to {
+        entry.ttl = entry.ttl.max(ttl);
+    }
+    entry.renew(now, changes.next_in);
+    if changes.leaves_ticket {
+        entry.ticket = None;
+    }
+
+    // A waiter that has died cannot remove its sign, so the holder would feel wanted forever. A
+    // waiter that is alive sets it again.
+    if entry.renewals % WANTED_LIFETIME_RENEWALS == 0 {
+        record.wanted_since = None;
+    }
+    // The breaks in a ticket's record are messages to its owner about entries under it. The owner
+    // has read them, since it is renewing this very version (hazard H48).
+    if record.kind == Kind::Ticket {
+        record.breaks.clear();
+    }
+
+    record.reserve_tokens(changes.reserve);
+    if let Some(payload) = changes.payload {
+        record.payload = Some(payload.clone());
+    }
+    Ok(record)
+}
+
+/// Releases a holder's own lease. `explanation` is for the history, if the work went wrong.
+pub fn release(
+    current: &Record,
+    own: OwnEntry,
+    explanation: Option<&Explanation>,
+    now: WallTime,
+) -> Result<Record, EntryLost> {
+    // `confirm` refuses a broken entry, but its release is just what the break is waiting for. The
+    // history will say `broken`.
+    if current.break_of(own.id).is_none() {
+        confirm(current, own)?;
+    }
+
+    let mut record = current.clone();
+    record.move_released_holder_to_history(own.id, explanation, now);
+    Ok(record)
+}
+
+/// Turns a writer's own entry into a reader's.
+///
+/// It is one write, so no other writer can come in between.
+pub fn downgrade(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
+    let mut record = current.clone();
+    let entry = confirmed_entry(&mut record, own)?;
+    entry.mode = Mode::Shared;
+    Ok(record)
+}
+
+// What is done without holding the lease
+
+/// Removes the entry of `id`.
+///
+/// Nothing is checked, so the caller must know that no work runs under `id`. The record is worth
+/// writing even if it does not have `id`: that changes its version, so an ambiguous write of `id`
+/// which is still on its way will be refused (hazard H2).
+pub fn remove(current: &Record, id: HolderId, ended: EndReason, now: WallTime) -> Record {
+    let mut record = current.clone();
+    record.move_holder_to_history(id, ended, now);
+    record
+}
+
+/// Carries out an operator's `breaks`.
+///
+/// A broken entry normally stays until its holder releases it or it expires, because a waiter would
+/// otherwise start while the holder still works (hazard H47). Only the entries for which
+/// `ends_at_once` is true are removed by this write.
+///
+/// If an entry is under a ticket, the caller must already have
+/// [added the break to that ticket](super::expiry::ticket::add_breaks).
+pub fn break_lease(
+    current: &Record,
+    breaks: &[PendingBreak],
+    ends_at_once: impl Fn(&HolderEntry) -> bool,
+    now: WallTime,
+) -> Record {
+    let mut record = current.clone();
+    for pending in breaks {
+        // If the holder has left already, nothing would ever remove its break.
+        let Some(index) = record.holders.iter().position(|entry| entry.id == pending.id) else {
+            continue;
+        };
+
+        // An entry that ends at once needs the break too, for the author and reason in the history.
+        let is_new = record.add_break(pending);
+        let entry = &mut record.holders[index];
+        if ends_at_once(entry) {
+            record.move_holder_to_history(pending.id, EndReason::Broken, now);
+        } else if is_new && entry.ticket.is_some() {
+            // Only a new break starts the clock, or repeating one would put off its own effect.
+            start_final_lease(entry, now);
+        }
+    }
+    record
+}
+
+/// Makes a broken entry under a ticket expire one TTL from now, even if the ticket lives on.
+///
+/// This is safe because the ticket has the break already. Its owner reads that before it can renew
+/// again, and from then on no renewal of the ticket extends this lock for it (hazard H48).
+fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
+    // Contenders may have seen the entry unchanged for hours, and would take it over immediately. A
+    // new count makes them measure from this write.
+    entry.renewals = HolderEntry::renewals_after(entry.renewals);
+    entry.is_final = true;
+    entry.renewed_at = now;
+    entry.expires_at = now.plus(entry.ttl);
+}
+
+/// Whether a waiter may end `entry` because it has found the owner that the entry names to be dead.
+pub fn may_be_declared_dead(entry: &HolderEntry) -> bool {
+    // A text that was cut to fit into the name of a ticket may name another job (hazard H54).
+    let Owner { label, host, note, .. } = &entry.owner.known;
+    let is_cut = [label, host].into_iter().chain(note).any(|text| text.ends_with(Owner::CUT));
+    entry.ticket.is_none() || !is_cut
+}
+
+/// Changes the limit of a semaphore, and remembers the old one for those who still expect it.
+///
+/// All holders keep their permits. If they have more than the new limit, the next waiter is
+/// admitted after enough of them have released.
+pub fn resize(current: &Record, limit: u32) -> Record {
+    /// More than one, because an update may be corrected before it has reached every host.
+    const MAX_FORMER_LIMITS: usize = 8;
+
+    let mut former = current.former_limits.to_vec();
+    former.push(current.limit);
+    former.retain(|former| *former != limit);
+    let excess = former.len().saturating_sub(MAX_FORMER_LIMITS);
+
+    let mut record = current.clone();
+    record.limit = limit;
+    record.former_limits = former[excess..].into();
+    record
+}
+
+#[cfg(test)]
+mod tests {
+    //! These are examples. `tests/it/format/properties/decisions.rs` has the rules for every record.
+
+    use super::*;
+    use crate::protocol::expiry::takeover_delay;
+    use crate::protocol::testing::{
+        self, NOW, TTL, acquired, decide_after, id, own, released, renewal, token,
+    };
+
+    /// An acquisition by a process that has seen tokens up to 100.
+    fn params(number: u128) -> AcquireParams {
+        testing::intent(Kind::Lock, number, 100)
+    }
+
+    fn decide(current: Option<&Record>, params: &AcquireParams) -> AcquireDecision {
+        watch(current, params, Duration::ZERO)
+    }
+
+    /// Decides after the contender has seen the record unchanged for the time `watched`.
+    fn watch(
+        current: Option<&Record>,
+        params: &AcquireParams,
+        watched: Duration,
+    ) -> AcquireDecision {
+        decide_after(current, watched, |current, evidence| acquire(current, evidence, params))
+    }
+
+    fn free(counter: u64) -> Record {
+        Record::free(Kind::Lock, 1, token(counter))
+    }
+
+    fn held_by(number: u128) -> Record {
+        acquired(decide(None, &params(number)))
+    }
+
+    fn payload(json: &str) -> Option<Payload> {
+        Some(Payload::from_json_str(json).unwrap())
+    }
+
+    fn break_of(number: u128) -> PendingBreak {
+        PendingBreak { id: id(number), by: Some("ops".into()), reason: Some("stuck".into()) }
+    }
+
+    fn broken() -> EntryLost {
+        EntryLost::Broken { by: Some("ops".into()), reason: Some("stuck".into()) }
+    }
+
+    #[test]
+    fn new_record_starts_above_the_token_floor() {
+        let record = held_by(1);
+        assert_eq!(record.token, token(101));
+        assert_eq!(record.holders[0].token, token(101));
+        assert_eq!(record.holders[0].expires_at, NOW.wall.plus(TTL));
+    }
+
+    #[test]
+    fn free_lock_is_acquired_with_the_next_token_and_keeps_its_payload() {
+        let mut free = free(500);
+        free.payload = payload("[1]");
+
+        let AcquireDecision::Write { record, takeover } = decide(Some(&free), &params(1)) else {
+            panic!("the lock is free")
+        };
+
+        assert_eq!(record.token, token(501));
+        assert_eq!(takeover, None);
+        assert_eq!(record.payload, free.payload);
+    }
+
+    #[test]
+    fn new_token_exceeds_every_token_that_the_process_has_seen() {
+        let record = acquired(decide(Some(&free(7)), &params(1)));
+        assert_eq!(record.token, token(101));
+    }
+
+    #[test]
+    fn new_payload_replaces_the_old_one() {
+        let mut free = free(7);
+        free.payload = payload("1");
+        let params = AcquireParams { payload: payload("2"), ..params(1) };
+
+        assert_eq!(acquired(decide(Some(&free), &params)).payload, payload("2"));
+    }
+
+    #[test]
+    fn contender_waits_for_a_lease_and_then_takes_over() {
+        let held = held_by(1);
+        let end = NOW.boot.plus(takeover_delay(TTL));
+        assert_eq!(decide(Some(&held), &params(2)), AcquireDecision::BusyUntil(end));
+
+        let decision = watch(Some(&held), &params(2), takeover_delay(TTL));
+
+        let AcquireDecision::Write { record, takeover } = decision else {
+            panic!("it has expired")
+        };
+        assert_eq!(takeover, Some(ExpiryRule::Observation));
+        assert_eq!(record.token, held.token.next());
+        assert_eq!(record.holders.len(), 1);
+        assert_eq!(record.holders[0].id, id(2));
+        let hold = record.history_entry(id(1)).unwrap();
+        assert_eq!((&hold.ended, hold.token), (&EndReason::Expired, held.token));
+        assert_eq!(hold.owner.note, None, "notes would fill the history");
+    }
+
+    #[test]
+    fn applied_write_of_the_same_acquisition_is_recognised() {
+        assert_eq!(decide(Some(&held_by(1)), &params(1)), AcquireDecision::AlreadyHeld);
+    }
+
+    #[test]
+    fn activation_writes_what_the_ticket_could_not_carry() {
+        let admitted = testing::admitted(&free(7), &[testing::writer(1)]);
+        let params = AcquireParams {
+            id: admitted.holders[0].id,
+            ttl: TTL * 10,
+            payload: payload("1"),
+            renews_in: Some(TTL),
+            ..params(1)
+        };
+
+        let record = activate_grant(&admitted, &params, false, NOW.wall);
+        let entry = &record.holders[0];
+        assert_eq!((entry.ticket_id(), entry.renewals), (None, 1));
+        assert_eq!((entry.ttl, entry.renews_in()), (params.ttl, params.renews_in));
+        assert_eq!((&entry.owner.known, &record.payload), (&params.owner, &params.payload));
+
+        // Under its ticket, the entry keeps that ticket's TTL and is not renewed again.
+        let entry = &activate_grant(&admitted, &params, true, NOW.wall).holders[0];
+        assert_eq!(entry.ticket, Some(testing::writer(1)));
+        assert_eq!((entry.ttl, entry.renews_in()), (TTL, None));
+    }
+
+    #[test]
+    fn sign_of_a_waiter_is_set_once_and_does_not_stay_forever() {
+        assert_eq!(mark_wanted(&free(7), NOW.wall), None);
+        let mut marked = mark_wanted(&held_by(1), NOW.wall).unwrap();
+        assert_eq!(mark_wanted(&marked, NOW.wall), None);
+        assert_eq!(renewal(&marked, own(1)).unwrap().wanted_since, Some(NOW.wall));
+
+        marked.holders[0].renewals = WANTED_LIFETIME_RENEWALS - 1;
+        let own = OwnEntry::from_record(&marked, id(1));
+        assert_eq!(renewal(&marked, own).unwrap().wanted_since, None);
+    }
+
+    #[test]
+    fn renewal_changes_only_its_own_entry() {
+        let held = held_by(1);
+        let later = NOW.wall.plus(TTL);
+
+        let renewed = renew(&held, own(1), Renewal::default(), later).unwrap();
+
+        let mut expected = held.clone();
+        expected.holders[0].renewals = 1;
+        expected.holders[0].renewed_at = later;
+        expected.holders[0].expires_at = later.plus(TTL);
+        assert_eq!(renewed, expected);
+    }
+
+    #[test]
+    fn renewal_can_set_the_payload_and_announce_the_next_one() {
+        let payload = payload("{\"at\": 3}");
+        let changes =
+            Renewal { payload: payload.as_ref(), next_in: Some(TTL / 3), ..Renewal::default() };
+
+        let renewed = renew(&held_by(1), own(1), changes, NOW.wall).unwrap();
+
+        assert_eq!(renewed.payload, payload);
+        assert_eq!(renewed.holders[0].renews_at, Some(NOW.wall.plus(TTL / 3)));
+    }
+
+    #[test]
+    fn release_frees_the_lock_and_keeps_the_counter() {
+        let held = held_by(1);
+        let freed = released(&held, 1);
+        assert!(freed.holders.is_empty());
+        assert_eq!(freed.token, held.token);
+        assert_eq!(freed.history_entry(id(1)).unwrap().ended, EndReason::Released);
+    }
+
+    #[test]
+    fn semaphore_remembers_its_last_eight_other_limits() {
+        let first = Record::free(Kind::Semaphore, 1, token(1));
+        let record = (2..=11).chain([5]).fold(first, |record, limit| resize(&record, limit));
+
+        assert_eq!(*record.former_limits, [3, 4, 6, 7, 8, 9, 10, 11]);
+        assert_eq!(Record::decode(&record.encode().unwrap()).unwrap(), record);
+        assert!(record.accepts_limit(11, 5));
+        assert!(!record.accepts_limit(11, 6), "it could never get so many");
+        assert!(!record.accepts_limit(2, 1));
+    }
+
+    #[test]
+    fn former_holder_gets_the_reason() {
+        let held = held_by(1);
+        let why = |record: &Record| renewal(record, own(1)).unwrap_err();
+
+        let after_break = break_lease(&held, &[break_of(1)], |_| true, NOW.wall);
+        assert_eq!((after_break.token, after_break.holders.len()), (held.token, 0));
+        assert_eq!(why(&after_break), broken());
+
+        assert_eq!(why(&released(&held, 1)), EntryLost::Released);
+        assert_eq!(why(&free(1)), EntryLost::TakenOver(None));
+
+        let taken = acquired(watch(Some(&held), &params(2), takeover_delay(TTL)));
+        let taken_over = EntryLost::TakenOver(Some(taken.token));
+        assert_eq!(why(&taken), taken_over);
+        assert_eq!(release(&taken, own(1), None, NOW.wall), Err(taken_over));
+    }
+
+    #[test]
+    fn renewal_by_another_process_reveals_a_clone() {
+        let once = renewal(&held_by(1), own(1)).unwrap();
+        let twice = renewal(&once, OwnEntry { renewals: 1, ..own(1) }).unwrap();
+        let cloned = Err(EntryLost::Cloned);
+        for current in [&once, &twice] {
+            assert_eq!(renewal(current, own(1)), cloned);
+            assert_eq!(release(current, own(1), None, NOW.wall), cloned);
+        }
+
+        // One renewal may have been applied without a response, but not two.
+        let after_timeout = OwnEntry { has_ambiguous_renewal: true, ..own(1) };
+        renewal(&once, after_timeout).unwrap();
+        assert_eq!(renewal(&twice, after_timeout), cloned);
+    }
+
+    #[test]
+    fn broken_holder_keeps_others_out_and_can_release_but_not_renew() {
+        let record = break_lease(&held_by(1), &[break_of(1)], |_| false, NOW.wall);
+
+        assert!(matches!(decide(Some(&record), &params(2)), AcquireDecision::BusyUntil(_)));
+        assert_eq!(renewal(&record, own(1)), Err(broken()));
+        assert_eq!(released(&record, 1).history_entry(id(1)).unwrap().ended, EndReason::Broken);
+    }
+
+    #[test]
+    fn first_break_makes_an_entry_under_a_ticket_expire_by_time() {
+        let mut held = held_by(1);
+        held.holders[0].ticket = Some(testing::writer(9));
+
+        let once = break_lease(&held, &[break_of(1)], |_| false, NOW.wall);
+        let again = break_lease(&once, &[break_of(1)], |_| false, NOW.wall.plus(TTL));
+
+        assert_eq!((once.holders[0].own_ttl(), once.holders[0].renewals), (Some(TTL), 1));
+        assert_eq!(again, once);
+    }
+
+    #[test]
+    fn removal_ends_only_the_abandoned_acquisition() {
+        let abandoned = held_by(1);
+        let cleaned = remove(&abandoned, id(1), EndReason::Abandoned, NOW.wall);
+        assert!(cleaned.holders.is_empty());
+        assert_eq!(cleaned.token, abandoned.token);
+
+        let others = held_by(2);
+        assert_eq!(remove(&others, id(1), EndReason::Abandoned, NOW.wall), others);
+    }
+
+    #[test]
+    fn history_keeps_the_last_sixteen_holds() {
+        let mut record = held_by(1);
+        for number in 2..30 {
+            let next = acquired(decide(Some(&released(&record, number - 1)), &params(number)));
+            assert!(next.token > record.token);
+            record = next;
+        }
+        assert_eq!(record.history.len(), 16);
+        assert_eq!(record.history.last().unwrap().id, id(28));
+    }
+}

@@ -1,0 +1,384 @@
+//! Which records may be deleted.
+//!
+//! A record outlives its holders because of its counter: fencing tokens must never start again. A
+//! new record starts its counter from the store's time, though. Once that time has passed the
+//! counter, a free record says nothing that its absence would not say, and can go.
+//!
+//! The caller must delete the record on the condition of the version that it has read, just as
+//! other decisions are written with a compare-and-swap. A plain deletion could arrive after an
+//! acquisition, and would admit a second holder (hazard H59).
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::protocol::admission::reason_for_closing;
+use crate::protocol::expiry::{
+    StoreTime, TicketStatus, TicketStatuses, is_result_expired, takeover_delay,
+};
+use crate::record::{EndReason, HolderEntry, Record, Ticket};
+use crate::types::time::WallTime;
+
+/// What the user has agreed to lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Rules {
+    /// For how long a record must have been unused.
+    pub older_than: Duration,
+    /// Whether a record with a payload may go.
+    pub payloads: bool,
+    /// Whether a record may go although its last holder crashed, failed or was stopped.
+    pub crashes: bool,
+}
+
+/// What becomes of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// This version of it may be deleted.
+    Delete,
+    /// It stays.
+    Keep(KeptReason),
+    /// That depends on these tickets. The caller must read them, and end those that have expired.
+    NeedsTickets(Vec<Ticket>),
+}
+
+/// Why `Store::prune` has kept an object. If several reasons apply, it
+/// reports one of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum KeptReason {
+    /// It was used within `older_than`, or while it was being
+    /// pruned.
+    Recent,
+    /// It is old, but may still be held, for example by readers in a crowd.
+    Held,
+    /// It has a result of `Once` whose retention has not passed.
+    ResultRetained,
+    /// It has a result without a retention, which is promised forever, or the period of a schedule.
+    /// No option deletes it, but `Once::forget` erases both.
+    ResultForever,
+    /// It has a payload. See `PruneOptions::payloads`.
+    Payload,
+    /// Its last holder crashed, failed or was stopped, or it counts failed attempts. See
+    /// `PruneOptions::crashes`.
+    Crashed,
+    /// It is a semaphore that was resized. No option deletes it, because
+    /// a process that still passes a former limit would bring that limit back.
+    Resized,
+    /// Its fencing token is too close to the store's time, or ahead of it, so the tokens of a new
+    /// record could be smaller. A quorum with a faster clock can cause that. Time mends it.
+    TokenAhead,
+    /// The store did not tell its own time, or that of the object, or its dates contradict each
+    /// other. A run that keeps an object for this reason fails at its end.
+    NoTime,
+    /// It is corrupt, or a newer version of the library has written something that this one does
+    /// not understand.
+    Unreadable,
+    /// It is old, but this store cannot delete it safely. Such an object is not read, so other reasons
+    /// may apply too. See `PruneReport::unfit`.
+    UnfitStore,
+}
+
+impl KeptReason {
+    /// The reason's name as it is in JSON, such as `result_forever`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Recent => "recent",
+            Self::Held => "held",
+            Self::ResultRetained => "result_retained",
+            Self::ResultForever => "result_forever",
+            Self::Payload => "payload",
+            Self::Crashed => "crashed",
+            Self::Resized => "resized",
+            Self::TokenAhead => "token_ahead",
+            Self::NoTime => "no_time",
+            Self::Unreadable => "unreadable",
+            Self::UnfitStore => "unfit_store",
+        }
+    }
+}
+
+/// Decides whether this version of `record` may be deleted.
+///
+/// `store` has the `Last-Modified` time of that version and the store's time, and is `None` if
+/// either is unknown. `tickets` are those that the caller has read so far.
+///
+/// The sign `wanted_since` is ignored. A waiter's place is its ticket, which does not depend on the
+/// record, and a first waiter that is alive would have taken a free lock long ago.
+pub fn decide(
+    record: &Record,
+    store: Option<StoreTime>,
+    tickets: &TicketStatuses,
+    rules: &Rules,
+) -> Verdict {
+    if record.has_unknown_fields() {
+        return Verdict::Keep(KeptReason::Unreadable);
+    }
+    let Some(store) = store else { return Verdict::Keep(KeptReason::NoTime) };
+    // While a record exists, it voids the creations that are still in flight (hazard H60).
+    if !store.is_older_than(rules.older_than) {
+        return Verdict::Keep(KeptReason::Recent);
+    }
+
+    let mut ended = Vec::new();
+    let mut unknown = Vec::new();
+    for entry in &record.holders {
+        match hold_of(entry, store, tickets, rules) {
+            Hold::MayBeLive => return Verdict::Keep(KeptReason::Held),
+            Hold::Ended(reason) => ended.push((entry.id, reason)),
+            Hold::NeedsTicket(ticket) => unknown.push(ticket),
+        }
+    }
+    if !unknown.is_empty() {
+        // Many entries can be under one ticket.
+        unknown.sort();
+        unknown.dedup();
+        return Verdict::NeedsTickets(unknown);
+    }
+
+    // We judge the record as the next contender would leave it, who puts crashes last.
+    ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
+    let mut free = record.clone();
+    for (id, reason) in ended {
+        free.move_holder_to_history(id, reason, store.wall);
+    }
+    match reason_to_keep(&free, store, rules) {
+        Some(reason) => Verdict::Keep(reason),
+        None => Verdict::Delete,
+    }
+}
+
+/// What is known about an entry in an old record.
+enum Hold {
+    MayBeLive,
+    /// A contender could remove it, and the history would get this reason.
+    Ended(EndReason),
+    NeedsTicket(Ticket),
+}
+
+/// Entries stay until the next contender removes them, so a name that is used only once keeps that
+/// of a crash, or of a reader that left by deleting its ticket.
+fn hold_of(entry: &HolderEntry, store: StoreTime, tickets: &TicketStatuses, rules: &Rules) -> Hold {
+    // The age counts from the end of the lease, which may be longer than `older_than` itself.
+    if let Some(ttl) = entry.own_ttl()
+        && store.is_older_than(takeover_delay(ttl).saturating_add(rules.older_than))
+    {
+        return Hold::Ended(EndReason::Expired);
+    }
+
+    // Nothing rewrites an entry under a ticket, so the record's age says nothing (hazard H61).
+    let Some(ticket) = &entry.ticket else { return Hold::MayBeLive };
+    match tickets.get(&ticket.id) {
+        Some(TicketStatus::Open(_)) => Hold::MayBeLive,
+        Some(TicketStatus::Ended) => Hold::Ended(EndReason::Expired),
+        Some(TicketStatus::Closed) => Hold::Ended(reason_for_closing(entry)),
+        None => Hold::NeedsTicket(ticket.clone()),
+    }
+}
+
+/// What would be lost with an old record that has no holders.
+fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<KeptReason> {
+    // Without its record, a period could succeed twice, and missed ones would go unnoticed (hazard
+    // H73). One record serves all periods, so nothing piles up.
+    if free.period.is_some() {
+        return Some(KeptReason::ResultForever);
+    }
+    if let Some(done) = &free.done {
+        if done.retention.is_none() {
+            return Some(KeptReason::ResultForever);
+        }
+        if !is_result_expired(done, Some(store)) {
+            return Some(KeptReason::ResultRetained);
+        }
+    }
+    // The next record would get the limit of whoever comes first, which may be a former one.
+    if !free.former_limits.is_empty() {
+        return Some(KeptReason::Resized);
+    }
+    if free.payload.is_some() && !rules.payloads {
+        return Some(KeptReason::Payload);
+    }
+    let previous = free.previous().map(|hold| &hold.ended);
+    if let Some(EndReason::Other(_)) = previous {
+        return Some(KeptReason::Unreadable);
+    }
+    // The next holder may have to repair. And without its count of attempts, a key that was given up
+    // would run again.
+    if !rules.crashes && (free.attempts > 0 || previous.is_some_and(EndReason::may_be_half_done)) {
+        return Some(KeptReason::Crashed);
+    }
+
+    // The next record counts from the store's time. A quorum or a forced break can have put this
+    // counter ahead of that, however old the record is (hazard H62). The cast is exact, because a
+    // token has 53 bits.
+    let counter = WallTime::from_micros(free.token.get() as i64);
+    if counter.plus(rules.older_than) > store.at_least {
+        return Some(KeptReason::TokenAhead);
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::expiry::Expiry;
+    use crate::protocol::testing::{NOW, TTL, admitted, id, reader, token, wall};
+    use crate::record::Kind;
+    use crate::record::{OnceResult, Payload, StoredResult};
+    use crate::types::holder::Owner;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    const MARGIN: Duration = Duration::from_secs(3);
+    const STEP: Duration = Duration::from_millis(1);
+    const USUAL: Rules = Rules { older_than: HOUR, payloads: false, crashes: false };
+    const ALL: Rules = Rules { older_than: HOUR, payloads: true, crashes: true };
+
+    /// The clocks `age` after the record was written.
+    fn aged(age: Duration) -> StoreTime {
+        let last_modified = wall(1000);
+        let now = last_modified.plus(age);
+        StoreTime { at_least: now, at: NOW.boot, wall: now, last_modified, margin: MARGIN }
+    }
+
+    fn at_age(record: &Record, age: Duration, rules: &Rules) -> Verdict {
+        decide(record, Some(aged(age)), &TicketStatuses::new(), rules)
+    }
+
+    fn when_old(record: &Record, rules: &Rules) -> Verdict {
+        at_age(record, HOUR * 2, rules)
+    }
+
+    fn free() -> Record {
+        Record::free(Kind::Lock, 1, token(7))
+    }
+
+    fn held() -> Record {
+        let mut record = free();
+        record.add_holder(HolderEntry::acquired(
+            id(1),
+            token(7),
+            TTL,
+            wall(1000),
+            Owner::default(),
+        ));
+        record
+    }
+
+    fn ended_by(reason: EndReason) -> Record {
+        let mut record = held();
+        record.move_holder_to_history(id(1), reason, wall(1000));
+        record
+    }
+
+    #[test]
+    fn free_record_goes_when_both_clocks_show_its_age() {
+        let recent = Verdict::Keep(KeptReason::Recent);
+        assert_eq!(at_age(&free(), HOUR + MARGIN - STEP, &ALL), recent);
+        assert_eq!(at_age(&free(), HOUR + MARGIN, &USUAL), Verdict::Delete);
+
+        let none = &TicketStatuses::new();
+        let store_was_set_forward = StoreTime { wall: wall(1001), ..aged(HOUR * 2) };
+        assert_eq!(decide(&free(), Some(store_was_set_forward), none, &ALL), recent);
+        let we_are_ahead = StoreTime { at_least: wall(1001), ..aged(HOUR * 2) };
+        assert_eq!(decide(&free(), Some(we_are_ahead), none, &ALL), recent);
+        assert_eq!(decide(&free(), None, none, &ALL), Verdict::Keep(KeptReason::NoTime));
+    }
+
+    #[test]
+    fn stale_sign_of_waiters_keeps_nothing() {
+        let mut record = free();
+        record.wanted_since = Some(wall(999));
+        assert_eq!(when_old(&record, &USUAL), Verdict::Delete);
+    }
+
+    #[test]
+    fn counter_must_be_as_old_as_the_record() {
+        let counter = wall(1000).plus(HOUR).micros() as u64;
+        assert_eq!(when_old(&Record::free(Kind::Lock, 1, token(counter)), &USUAL), Verdict::Delete);
+        let ahead = Record::free(Kind::Lock, 1, token(counter + 1));
+        assert_eq!(when_old(&ahead, &ALL), Verdict::Keep(KeptReason::TokenAhead));
+    }
+
+    #[test]
+    fn each_option_deletes_only_what_it_names() {
+        let mut with_payload = free();
+        with_payload.payload = Some(Payload::from_json_str("1").unwrap());
+        let crashes = (Rules { crashes: true, ..USUAL }, Rules { crashes: false, ..ALL });
+
+        for (record, reason, (only_this, all_others)) in [
+            (
+                with_payload,
+                KeptReason::Payload,
+                (Rules { payloads: true, ..USUAL }, Rules { payloads: false, ..ALL }),
+            ),
+            (ended_by(EndReason::Expired), KeptReason::Crashed, crashes),
+            (ended_by(EndReason::Broken), KeptReason::Crashed, crashes),
+            (ended_by(EndReason::Failed), KeptReason::Crashed, crashes),
+            (ended_by(EndReason::Interrupted), KeptReason::Crashed, crashes),
+            (held(), KeptReason::Crashed, crashes),
+        ] {
+            assert_eq!(when_old(&record, &all_others), Verdict::Keep(reason));
+            assert_eq!(when_old(&record, &only_this), Verdict::Delete, "{reason:?}");
+        }
+        let mut failed_earlier = ended_by(EndReason::Released);
+        failed_earlier.kind = Kind::Once;
+        assert_eq!(when_old(&failed_earlier, &USUAL), Verdict::Delete);
+        failed_earlier.attempts = 1;
+        assert_eq!(when_old(&failed_earlier, &USUAL), Verdict::Keep(KeptReason::Crashed));
+        assert_eq!(when_old(&failed_earlier, &ALL), Verdict::Delete);
+    }
+
+    #[test]
+    fn age_of_an_entry_counts_from_the_end_of_its_lease() {
+        let end = takeover_delay(TTL) + HOUR + MARGIN;
+
+        assert_eq!(at_age(&held(), end - STEP, &ALL), Verdict::Keep(KeptReason::Held));
+        assert_eq!(at_age(&held(), end, &ALL), Verdict::Delete);
+    }
+
+    #[test]
+    fn entry_under_a_ticket_stays_until_that_has_ended() {
+        let ticket = reader(1);
+        let free = Record::free(Kind::RwLock, 1, token(7));
+        let record = admitted(&free, std::slice::from_ref(&ticket));
+        assert_eq!(when_old(&record, &ALL), Verdict::NeedsTickets(vec![ticket.clone()]));
+
+        let knowing = |status, rules| {
+            decide(&record, Some(aged(HOUR * 1000)), &[(ticket.id, status)].into(), rules)
+        };
+        let open = TicketStatus::Open(Expiry::AliveUntil(NOW.boot));
+        assert_eq!(knowing(open, &ALL), Verdict::Keep(KeptReason::Held));
+        assert_eq!(knowing(TicketStatus::Closed, &USUAL), Verdict::Delete);
+        assert_eq!(knowing(TicketStatus::Ended, &USUAL), Verdict::Keep(KeptReason::Crashed));
+        assert_eq!(knowing(TicketStatus::Ended, &ALL), Verdict::Delete);
+    }
+
+    #[test]
+    fn result_stays_for_its_retention_whatever_the_options() {
+        let done = |retention| {
+            let result = StoredResult::Missing("too large".to_owned());
+            let mut record = Record::free(Kind::Once, 1, token(7));
+            record.done = Some(Box::new(OnceResult::new(
+                &held().holders[0],
+                result,
+                None,
+                retention,
+                wall(1000),
+            )));
+            record
+        };
+        assert_eq!(when_old(&done(None), &ALL), Verdict::Keep(KeptReason::ResultForever));
+        let retained = Verdict::Keep(KeptReason::ResultRetained);
+        assert_eq!(when_old(&done(Some(HOUR * 2)), &ALL), retained);
+        assert_eq!(when_old(&done(Some(HOUR)), &USUAL), Verdict::Delete);
+    }
+
+    #[test]
+    fn what_a_newer_version_has_written_stays() {
+        let json = String::from_utf8(free().encode().unwrap()).unwrap();
+        let newer = Record::decode(json.replacen('{', r#"{"pinned":true,"#, 1).as_bytes()).unwrap();
+        for record in [newer, ended_by(EndReason::Other("evicted".to_owned()))] {
+            assert_eq!(when_old(&record, &ALL), Verdict::Keep(KeptReason::Unreadable));
+        }
+    }
+}

@@ -1,0 +1,854 @@
+//! The record as a whole: the one JSON object that holds all the state of a lock.
+//!
+//! A record is only ever replaced as a whole, by a compare-and-swap. So a change begins with a
+//! clone of the version that was read, and the methods here edit that clone. They keep the parts of
+//! the record consistent with each other, but do not check whether the change is allowed. That is
+//! the task of `protocol`.
+//!
+//! Each attempt to get the lock is an *acquisition* with a random id. The id appears as an *entry*
+//! in `holders`, and later in `history`. Some entries are *under a ticket*: a lease in another
+//! record keeps them alive. The record has no waiters, only a sign that there are some.
+//!
+//! The field `token` is the *counter* from which fencing tokens are issued. The holder of a lock
+//! may raise it beyond its own token to *reserve* tokens. It can then *hand off* its lease to local
+//! waiters, each with a reserved token, without writing the record.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+
+use crate::record::error::{RecordError, out_of_range, unexpected};
+use crate::record::fields::{Decoded, Fields};
+use crate::record::history::{
+    EndReason, Explanation, HistoryEntry, SharedHistoryEntry, is_forgotten,
+};
+use crate::record::holder::HolderEntry;
+use crate::record::json::{UnknownFields, is_zero};
+use crate::record::kind::{Kind, Mode};
+use crate::record::limits::{FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_PERMITS, TOKEN_RANGE};
+use crate::record::once_result::OnceResult;
+use crate::record::owner::OwnerEntry;
+use crate::record::payload::Payload;
+use crate::record::pending_break::PendingBreak;
+use crate::record::period::PeriodEntry;
+use crate::types::holder::{HolderId, Nonce, Owner};
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
+
+/// The record of a lock or another primitive.
+///
+/// The fields are written in this order, which puts first what a person looks for first.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Record {
+    format: u64,
+    /// The primitive.
+    pub kind: Kind,
+    /// The counter: the highest token ever issued or reserved under this name. It never falls.
+    pub token: FencingToken,
+    /// Random bits that the writer sets anew for each write, after all decisions.
+    ///
+    /// Some stores derive an object's version from its body. Without the nonce, a record could
+    /// return to an earlier version, and a stale compare-and-swap would succeed (hazard H3).
+    pub nonce: Nonce,
+    /// The entries of the holders. Empty if the lock is free.
+    pub holders: Vec<HolderEntry>,
+    /// The number of permits of a semaphore. Otherwise 1.
+    pub limit: u32,
+    /// The limits that a semaphore had before it was resized, oldest first. Contenders that still
+    /// expect one of them are accepted, so that a rolling update can change the number.
+    #[serde(skip_serializing_if = "<[u32]>::is_empty")]
+    pub former_limits: Box<[u32]>,
+    /// The last payload that a holder has set.
+    pub payload: Option<Payload>,
+    /// The result of work that runs once. A record that has one has no run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    // Boxed, because the process keeps a record for each lease that it holds.
+    pub done: Option<Box<OnceResult>>,
+    /// How many attempts at work that runs once have gone wrong since its last success or reset.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub attempts: u32,
+    /// Of work with a schedule: the period to which the run, the result and the attempts belong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period: Option<Box<PeriodEntry>>,
+    /// Since when the first waiter has waited, if it is known that somebody does.
+    ///
+    /// This tells holders and newcomers that the queue is worth listing, and tells the other
+    /// waiters how far it has come. It is only a hint, and may be out of date in either direction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wanted_since: Option<WallTime>,
+    /// How many acquisitions in a row have followed each other quickly without listing the queue.
+    /// It tells the next contender when to look for waiters that were too slow to leave a sign.
+    #[serde(rename = "unlisted", skip_serializing_if = "is_zero")]
+    pub unlisted_turns: u32,
+    /// Where listings of the queue start. A ticket with an earlier time is not seen, and its waiter
+    /// has to take another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue_from: Option<WallTime>,
+    /// The holders that an operator has told to stop. In a ticket's record, these are entries
+    /// under that ticket, and they stay until its next renewal.
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "PendingBreak::encode_all")]
+    pub breaks: Vec<PendingBreak>,
+    /// How the writer has reached this record from its prefix, such as `payments/42.lock`.
+    ///
+    /// A reader that has come another way would look for the record's tickets in the wrong folder
+    /// (hazard H56). Only `storage` sets and checks this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<Box<str>>,
+    /// The last holds, oldest first. The first few may be much older than the others, because the
+    /// last failure and the last success stay.
+    pub history: Vec<SharedHistoryEntry>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+impl Record {
+    /// A record without holders, whose counter is `token`.
+    pub fn free(kind: Kind, limit: u32, token: FencingToken) -> Self {
+        Self {
+            format: FORMAT,
+            kind,
+            token,
+            nonce: Nonce::from_random(0),
+            holders: Vec::new(),
+            limit,
+            former_limits: Box::default(),
+            payload: None,
+            done: None,
+            attempts: 0,
+            period: None,
+            wanted_since: None,
+            unlisted_turns: 0,
+            queue_from: None,
+            breaks: Vec::new(),
+            place: None,
+            history: Vec::new(),
+            unknown: UnknownFields::new(),
+        }
+    }
+
+    /// A ticket that has been ended in good order. It means the same as a deleted one, and always
+    /// has the same size, by which a listing tells it from an open one.
+    pub fn closed_ticket() -> Self {
+        Self::free(Kind::Ticket, 1, FencingToken::ZERO.next())
+    }
+
+    /// Whether a newer version has written a field that may be a reason to keep the record. Those in
+    /// the history and in descriptions of owners only tell of the past.
+    pub(crate) fn has_unknown_fields(&self) -> bool {
+        !self.unknown.is_empty()
+            || self.holders.iter().any(HolderEntry::has_unknown_fields)
+            || self.done.as_deref().is_some_and(OnceResult::has_unknown_fields)
+    }
+
+    /// The start of the record's period, which identifies it. `None` without a schedule.
+    pub fn period_start(&self) -> Option<WallTime> {
+        self.period.as_ref().map(|period| period.start)
+    }
+
+    /// Whether a contender that expects `limit` and wants `permits` may use this record.
+    ///
+    /// One with a former limit goes by the present one, as everybody does. But if it wants more
+    /// permits than there are now, it would wait for ever, and hold up all waiters behind it.
+    pub(crate) fn accepts_limit(&self, limit: u32, permits: u32) -> bool {
+        limit == self.limit || (self.former_limits.contains(&limit) && permits <= self.limit)
+    }
+
+    // Holders
+
+    /// The entry of the acquisition `id`, if it is among the holders.
+    pub fn entry(&self, id: HolderId) -> Option<&HolderEntry> {
+        self.holders.iter().find(|entry| entry.id == id)
+    }
+
+    /// As [`entry`](Self::entry), for a change.
+    pub(crate) fn entry_mut(&mut self, id: HolderId) -> Option<&mut HolderEntry> {
+        self.holders.iter_mut().find(|entry| entry.id == id)
+    }
+
+    /// The entry of the holder that is running the work of this key, if there is one.
+    pub fn run(&self) -> Option<&HolderEntry> {
+        self.holders.iter().find(|entry| entry.is_run)
+    }
+
+    /// The entry that the waiter with this ticket has got, if it is among the holders.
+    pub fn entry_from_ticket(&self, ticket: HolderId) -> Option<&HolderEntry> {
+        self.holders.iter().find(|entry| entry.id == ticket.at_token(entry.token))
+    }
+
+    /// Whether an entry is under the ticket `id`.
+    pub fn has_entry_under(&self, id: HolderId) -> bool {
+        self.holders.iter().any(|entry| entry.ticket_id() == Some(id))
+    }
+
+    /// The number of permits that all holders have together.
+    pub fn permits_held(&self) -> u64 {
+        self.holders.iter().map(|entry| u64::from(entry.permits)).sum()
+    }
+
+    /// Whether a holder with this mode and these permits may join the current ones.
+    ///
+    /// This is the rule of mutual exclusion. It ignores the queue, and counts every entry whether
+    /// or not it has expired.
+    pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
+        // Readers of the record refuse one with more holders, however many permits are left.
+        if self.holders.len() >= MAX_HOLDERS {
+            return false;
+        }
+        if self.kind == Kind::Semaphore {
+            return self.permits_held() + u64::from(permits) <= u64::from(self.limit);
+        }
+        match mode {
+            Mode::Exclusive => self.holders.is_empty(),
+            Mode::Shared => self.holders.iter().all(|entry| entry.mode == Mode::Shared),
+        }
+    }
+
+    /// Adds the entry of a new holder, whose token must have been issued from the counter.
+    pub(crate) fn add_holder(&mut self, entry: HolderEntry) {
+        debug_assert!(entry.token <= self.token, "the counter covers every issued token");
+
+        // Most records have one holder, and stay in memory while the lock is held. A plain `push`
+        // would allocate room for four.
+        self.holders.reserve_exact(1);
+        self.holders.push(entry);
+    }
+
+    /// Replaces the owner in the entry of `id`, whose lease has moved to this process.
+    ///
+    /// Nothing of the former process may stay. A waiter that finds that process dead would
+    /// otherwise end a lease that is in use (hazard H54).
+    pub fn set_holder(&mut self, id: HolderId, owner: &Owner) {
+        if let Some(entry) = self.entry_mut(id) {
+            entry.owner.known = owner.clone();
+        }
+    }
+
+    /// Whether the record refers to objects in the library's own folder, whose place depends on the
+    /// prefix. Those are the tickets of its holders.
+    pub fn depends_on_prefix(&self) -> bool {
+        self.holders.iter().any(|entry| entry.ticket.is_some())
+    }
+
+    /// Saves the `Last-Modified` time of this version of the record in its entries, its result and
+    /// its history, because the next write will replace that time.
+    ///
+    /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
+    /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
+    /// only end with their ticket are skipped, because their age does not matter.
+    pub fn save_last_modified(&mut self, last_modified: WallTime) {
+        // This comes first, because it asks which entries have no saved time yet.
+        self.stamp_history(last_modified);
+
+        if let Some(done) = &mut self.done {
+            done.save_last_modified(last_modified);
+        }
+        for entry in &mut self.holders {
+            if entry.own_ttl().is_some() {
+                entry.save_last_modified(last_modified);
+            }
+        }
+    }
+
+    /// Dates the holds by the store's clock that have ended since the record was last read.
+    ///
+    /// Only one process has written in that time, because any other would have had to read first.
+    /// Its clock may be wrong, but it tells how long before its last write each hold has ended.
+    fn stamp_history(&mut self, last_modified: WallTime) {
+        let unstamped = self.history.iter().filter(|hold| hold.stamped_at.is_none());
+        let entries = self.holders.iter().filter_map(HolderEntry::unread_write);
+        let Some(last_write) = unstamped.map(|hold| hold.to).chain(entries).max() else { return };
+
+        for hold in &mut self.history {
+            if hold.stamped_at.is_none() {
+                let stamped_at = Some(last_modified.minus(last_write.since(hold.to)));
+                *hold = HistoryEntry { stamped_at, ..HistoryEntry::clone(hold) }.into();
+            }
+        }
+    }
+
+    // Reserved tokens
+
+    /// Raises the counter by `count`, so that the holder can use those tokens for hand-offs.
+    ///
+    /// It reserves nothing if fewer are left. A counter above the last token cannot be written, so
+    /// the acquisition or renewal that carries the reservation would fail.
+    pub(crate) fn reserve_tokens(&mut self, count: u64) {
+        let raised = self.token.plus(count);
+        if raised <= FencingToken::LAST {
+            self.token = raised;
+        }
+    }
+
+    /// Whether the lease of `entry` may have been handed off, so that its current holder has
+    /// another token than the entry shows.
+    ///
+    /// Only plain locks are handed off. In other kinds, a counter above the entry's token comes
+    /// from the tokens of other holders and is no reservation.
+    pub fn may_have_handed_off(&self, entry: &HolderEntry) -> bool {
+        self.kind.accepts(Kind::Lock) && !entry.is_run && self.token > entry.token
+    }
+
+    /// Whether a holder of `entry` can have `token`: the entry's own, or one that it has reserved.
+    pub fn may_have_issued(&self, entry: &HolderEntry, token: FencingToken) -> bool {
+        let last = if self.may_have_handed_off(entry) { self.token } else { entry.token };
+        (entry.token..=last).contains(&token)
+    }
+
+    // Breaks
+
+    /// The pending break of the acquisition `id`, if an operator has told it to stop.
+    pub fn break_of(&self, id: HolderId) -> Option<&PendingBreak> {
+        self.breaks.iter().find(|pending| pending.id == id)
+    }
+
+    /// Adds a break, and returns whether it is new.
+    ///
+    /// An acquisition keeps its first break, so that repeating one changes nothing.
+    pub(crate) fn add_break(&mut self, pending: &PendingBreak) -> bool {
+        if self.break_of(pending.id).is_some() {
+            return false;
+        }
+        self.breaks.push(pending.clone());
+        true
+    }
+
+    // History
+
+    /// The past hold of the acquisition `id`, if the history still has it.
+    pub fn history_entry(&self, id: HolderId) -> Option<&HistoryEntry> {
+        self.history.iter().rev().find(|hold| hold.id == id).map(|hold| &**hold)
+    }
+
+    /// The last hold under which work may have run. The next holder needs to know how it ended.
+    pub fn previous(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.concerns_next_holder())
+    }
+
+    /// As [`previous`](Self::previous), for the next run of a key. A plain hold in between must not
+    /// hide from it that the last run has crashed.
+    pub fn previous_run(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.is_run && hold.may_have_been_used())
+    }
+
+    /// The last hold that went wrong, also if others have succeeded since. Of a key, it is a run.
+    pub fn last_failure(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| self.is_failure(hold))
+    }
+
+    fn is_failure(&self, hold: &HistoryEntry) -> bool {
+        hold.counts_for(self.kind) && hold.ended.may_be_half_done()
+    }
+
+    /// Whether the acquisition `id` may be missing from the history only because that is full.
+    pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
+        self.history.len() == MAX_HISTORY && self.history_entry(id).is_none()
+    }
+
+    /// The latest part of the history of a lock, from which no hold is missing.
+    ///
+    /// That is all of it, unless it is full and begins with [lasting](Self::lasting_holds) holds.
+    /// There may be a gap after each of those.
+    pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
+        if self.history.len() < MAX_HISTORY {
+            return &self.history;
+        }
+        &self.history[self.oldest_dispensable_hold()..]
+    }
+
+    /// The places in the history of the holds that stay however old they are.
+    ///
+    /// The last hold that did work stays, or sixteen cancelled waiters could hide from the next
+    /// holder that its predecessor crashed. So does the last run of a key, which plain holds could
+    /// hide. The last failure and the last success stay for operators, who ask in the morning about a
+    /// job that runs every minute.
+    fn lasting_holds(&self) -> [Option<usize>; 4] {
+        // A success must not outlast the line which says that it was forgotten, or it would count again.
+        let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
+        let is_success = |hold: &SharedHistoryEntry| {
+            hold.ended.is_success_of(self.kind) && !is_forgotten(hold.token, ends())
+        };
+        [
+            self.history.iter().rposition(|hold| hold.concerns_next_holder()),
+            self.history.iter().rposition(|hold| hold.is_run && hold.may_have_been_used()),
+            self.history.iter().rposition(|hold| self.is_failure(hold)),
+            self.history.iter().rposition(is_success),
+        ]
+    }
+
+    /// The place of the hold that a full history drops next.
+    fn oldest_dispensable_hold(&self) -> usize {
+        let lasting = self.lasting_holds();
+        (0..lasting.len()).find(|&place| !lasting.contains(&Some(place))).unwrap_or(lasting.len())
+    }
+
+    /// Ends the hold of `id` at `at`. Does nothing if `id` is not among the holders.
+    pub(crate) fn move_holder_to_history(&mut self, id: HolderId, ended: EndReason, at: WallTime) {
+        self.move_holders_to_history(|entry| (entry.id == id).then(|| ended.clone()), at);
+    }
+
+    /// Ends the hold of `id` as released, or as `explanation` says if its work went wrong. Does
+    /// nothing if `id` is not among the holders.
+    pub(crate) fn move_released_holder_to_history(
+        &mut self,
+        id: HolderId,
+        explanation: Option<&Explanation>,
+        at: WallTime,
+    ) {
+        let Some(index) = self.holders.iter().position(|entry| entry.id == id) else { return };
+        let mut hold = self.holders.remove(index).into_history_entry(EndReason::Released, at);
+        if let Some(explanation) = explanation {
+            hold.explain(explanation.clone());
+        }
+        self.record_end_of_hold(hold);
+    }
+
+    /// Ends the hold of `id`, which was released some time ago by the deletion of its ticket.
+    ///
+    /// We do not know when that was, so the hold goes before all that went wrong while it may have
+    /// lasted. At the end of the history, it would hide a failure from the next holder, and a crowd
+    /// of such holds would push that failure out. The two times may come from different clocks, but
+    /// they only decide this order.
+    pub(crate) fn move_departed_holder_to_history(&mut self, id: HolderId, at: WallTime) {
+        let Some(since) = self.entry(id).map(|entry| entry.acquired_at) else { return };
+        let went_wrong_meanwhile =
+            |hold: &SharedHistoryEntry| hold.ended.may_be_half_done() && hold.to >= since;
+        let first_later = self.history.iter().position(went_wrong_meanwhile);
+
+        let later = self.history.split_off(first_later.unwrap_or(self.history.len()));
+        self.move_holder_to_history(id, EndReason::Released, at);
+        self.history.extend(later);
+        self.trim_history();
+    }
+
+    /// Ends each hold for which `end_reason` returns a reason, and keeps the other holders in
+    /// order.
+    pub fn move_holders_to_history(
+        &mut self,
+        end_reason: impl Fn(&HolderEntry) -> Option<EndReason>,
+        at: WallTime,
+    ) {
+        for entry in std::mem::take(&mut self.holders) {
+            match end_reason(&entry) {
+                Some(ended) => self.record_end_of_hold(entry.into_history_entry(ended, at)),
+                None => self.holders.push(entry),
+            }
+        }
+    }
+
+    /// Adds the hold of an entry that has left the holders to the history, and removes its pending
+    /// break. A break replaces what `hold` says about its end.
+    fn record_end_of_hold(&mut self, mut hold: HistoryEntry) {
+        let pending_break = self.break_of(hold.id).cloned();
+        self.breaks.retain(|pending| pending.id != hold.id);
+
+        if let Some(pending_break) = pending_break {
+            // Whether a broken holder then releases or expires, it was the break that stopped it.
+            // But a run that has recorded its result stays finished: after a timeout, its runner
+            // learns from this word that the result was written (hazard H55).
+            if hold.ended != EndReason::Finished {
+                hold.ended = EndReason::Broken;
+            }
+            hold.by = pending_break.by;
+            hold.reason = pending_break.reason;
+        }
+
+        // Every entry leaves the record here, whoever removes it, so no attempt escapes the count.
+        if hold.is_run && hold.ended.may_be_half_done() {
+            self.attempts = self.attempts.saturating_add(1);
+        } else if hold.ended == EndReason::Finished {
+            self.attempts = 0;
+        }
+        self.add_to_history(hold);
+    }
+
+    /// Erases the result of work that runs once, if there is one.
+    ///
+    /// The history gets an entry with the id, the author and the reason of `request`.
+    pub(crate) fn erase_result(&mut self, request: PendingBreak, at: WallTime) {
+        let Some(done) = self.done.take() else { return };
+        self.add_to_history(HistoryEntry {
+            id: request.id,
+            token: done.token,
+            owner: done.owner,
+            from: done.at,
+            to: at,
+            stamped_at: None,
+            ended: EndReason::Forgotten,
+            is_run: true,
+            by: request.by,
+            reason: request.reason,
+            unknown: UnknownFields::new(),
+        });
+    }
+
+    /// Resets the count of failed attempts, if there are any, or if there is a period to forget.
+    ///
+    /// The history gets an entry with the id, the author and the reason of `request`.
+    pub(crate) fn reset_attempts(&mut self, request: PendingBreak, at: WallTime) {
+        if self.attempts == 0 && self.period.is_none() {
+            return;
+        }
+        self.attempts = 0;
+
+        let last = self.last_failure();
+        self.add_to_history(HistoryEntry {
+            id: request.id,
+            token: last.map_or(self.token, |hold| hold.token),
+            owner: last.map_or_else(|| OwnerEntry::new(Owner::default()), |it| it.owner.clone()),
+            from: last.map_or(at, |hold| hold.to),
+            to: at,
+            stamped_at: None,
+            ended: EndReason::Reset,
+            is_run: true,
+            by: request.by,
+            reason: request.reason,
+            unknown: UnknownFields::new(),
+        });
+    }
+
+    /// Appends a hold, and drops an old one if the history is full.
+    pub(crate) fn add_to_history(&mut self, hold: HistoryEntry) {
+        self.history.push(hold.into());
+        self.trim_history();
+    }
+
+    /// Drops the oldest holds that do not fit, except for the [lasting](Self::lasting_holds) ones.
+    fn trim_history(&mut self) {
+        while self.history.len() > MAX_HISTORY {
+            let place = self.oldest_dispensable_hold();
+            self.history.remove(place);
+        }
+    }
+
+    // JSON
+
+    /// Encodes the record as JSON. If it is too large for its kind, the oldest holds are left out.
+    ///
+    /// # Errors
+    /// The record is too large even without its history, or has run out of tokens. No process could
+    /// read it, so writing it would block the lock.
+    pub fn encode(&self) -> Result<Vec<u8>, RecordError> {
+        // A decision can take only the counter out of its range. All other values were checked when
+        // they were read or set.
+        if self.token > FencingToken::LAST {
+            return Err(RecordError::new("token", out_of_range(self.token, TOKEN_RANGE)));
+        }
+
+        let max_bytes = self.kind.max_bytes();
+        let mut record = Cow::Borrowed(self);
+        loop {
+            let mut body = serde_json::to_vec(&record)
+                .map_err(|cause| RecordError::new("", format!("not JSON: {cause}")))?;
+            if body.len() <= max_bytes {
+                // The bytes stay in memory while the lock is held, and some stores keep them too.
+                body.shrink_to_fit();
+                return Ok(body);
+            }
+            if record.history.is_empty() {
+                return Err(RecordError::oversized(body.len(), max_bytes));
+            }
+            record.to_mut().history.remove(0);
+        }
+    }
+
+    /// Decodes a record that was found at the key of a lock.
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document.
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        Self::decode_of(Kind::Lock, bytes)
+    }
+
+    /// Decodes a record of the kind `expected`, or of one that
+    /// shares its keys.
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document. Any other kind is a fault.
+    pub fn decode_of(expected: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
+        if bytes.len() > expected.max_bytes() {
+            return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
+        }
+        let mut fields = Fields::parse(bytes)?;
+
+        // The format comes first. The other fields of a newer record may follow other rules, and a
+        // fault in one of them would make us report a valid record as corrupt.
+        let format = decode_format(&mut fields)?;
+        let kind = Kind::decode(&mut fields, expected)?;
+        let token = fields.token("token")?;
+        let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
+        let limit = match kind {
+            Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
+            _ => fields.count("limit", 1, "1")?,
+        };
+        let former_limits = match kind {
+            Kind::Semaphore => fields.optional("former_limits", decode_former_limits)?,
+            _ => None,
+        };
+        let holders = decode_holders(&mut fields, kind, token)?;
+
+        let done = match kind {
+            Kind::Once => fields
+                .optional("done", |fields, key| OnceResult::decode(fields.object(key)?, token))?
+                .map(Box::new),
+            _ => None,
+        };
+        // One write replaces the runner by its result, and one replaces an expired result by the
+        // next runner. With both, we could not tell whether the work is done.
+        if done.is_some() && holders.iter().any(|entry| entry.is_run) {
+            let fault = unexpected("nothing while the work runs", "a result");
+            return Err(fields.error("done", fault));
+        }
+
+        let attempts = match kind {
+            Kind::Once => fields.optional("attempts", |fields, key| {
+                fields.count(key, u32::MAX, "1 to 4294967295")
+            })?,
+            _ => None,
+        };
+        let period = match kind {
+            Kind::Once => fields.optional("period", |fields, key| {
+                PeriodEntry::decode(fields.object(key)?, token)
+            })?,
+            _ => None,
+        };
+
+        let payload = fields.optional("payload", Fields::payload)?;
+        let wanted_since = fields.optional("wanted_since", Fields::time)?;
+        let unlisted_turns = fields.lenient("unlisted", |value| value.as_u64()?.try_into().ok());
+        let queue_from = fields.optional("queue_from", Fields::time)?;
+        let breaks = fields.optional("breaks", PendingBreak::decode_all)?;
+        let place = fields.optional("place", |fields, key| fields.text(key, usize::MAX))?;
+        let history = fields.list("history", MAX_HISTORY, "at most 16 entries", |hold| {
+            HistoryEntry::decode(hold).map(SharedHistoryEntry::from)
+        })?;
+
+        Ok(Self {
+            format,
+            kind,
+            token,
+            nonce,
+            holders,
+            limit,
+            former_limits: former_limits.unwrap_or_default(),
+            payload,
+            done,
+            attempts: attempts.unwrap_or(0),
+            period: period.map(Box::new),
+            wanted_since,
+            unlisted_turns: unlisted_turns.unwrap_or(0),
+            queue_from,
+            breaks: breaks.unwrap_or_default(),
+            place: place.map(String::into_boxed_str),
+            history,
+            unknown: fields.into_unknown(),
+        })
+    }
+}
+
+/// Reads the field `format`, and refuses a newer one, whose rules we might break by a rewrite.
+fn decode_format(fields: &mut Fields) -> Decoded<u64> {
+    let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
+    if format > FORMAT {
+        let fault =
+            format!("format {format} is newer than {FORMAT}, the newest this version understands");
+        return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
+    }
+    Ok(format)
+}
+
+/// Reads a list of the limits that a semaphore once had.
+fn decode_former_limits(fields: &mut Fields, key: &str) -> Decoded<Box<[u32]>> {
+    let limits = fields.required(key)?;
+    serde_json::from_value(limits).map_err(|_| fields.error(key, "expected a list of limits"))
+}
+
+/// Reads the list `holders`, and refuses holders that should have excluded each other.
+///
+/// The permits of a semaphore are not added up, because its limit may have been lowered while they
+/// were held.
+fn decode_holders(
+    fields: &mut Fields,
+    kind: Kind,
+    counter: FencingToken,
+) -> Decoded<Vec<HolderEntry>> {
+    let (max_len, range) = match kind {
+        Kind::Lock | Kind::Once | Kind::Ticket => (1, "at most one holder"),
+        Kind::RwLock | Kind::Semaphore => (MAX_HOLDERS, "at most 1024 holders"),
+    };
+    let holders = fields
+        .list("holders", max_len, range, |entry| HolderEntry::decode(entry, kind, counter))?;
+
+    if holders.len() > 1
+        && let Some(index) = holders.iter().position(|entry| entry.mode == Mode::Exclusive)
+    {
+        let found = format!("\"exclusive\" beside {} others", holders.len() - 1);
+        let path = format!("{}[{index}].mode", fields.path_of("holders"));
+        return Err(RecordError::new(path, unexpected("\"shared\"", found)));
+    }
+    Ok(holders)
+}
+
+#[cfg(test)]
+mod tests {
+    //! `tests/it/format/record_format.rs` checks the JSON against golden files.
+
+    use std::time::Duration;
+
+    use super::*;
+
+    const NOW: WallTime = WallTime::from_micros(5_000_000);
+
+    fn id(number: u128) -> HolderId {
+        HolderId::from_random(number)
+    }
+
+    fn free(kind: Kind) -> Record {
+        Record::free(kind, 1, FencingToken::ZERO)
+    }
+
+    fn add_holder(record: &mut Record, number: u128, mode: Mode) {
+        record.token = record.token.next();
+        let ttl = Duration::from_secs(30);
+        let mut entry = HolderEntry::acquired(id(number), record.token, ttl, NOW, Owner::default());
+        entry.mode = mode;
+        entry.is_run = record.kind == Kind::Once;
+        record.add_holder(entry);
+    }
+
+    fn add_past_hold(record: &mut Record, number: u128, ended: EndReason) {
+        add_holder(record, number, Mode::Exclusive);
+        record.move_holder_to_history(id(number), ended, NOW);
+    }
+
+    #[test]
+    fn reader_leaves_room_for_readers_but_not_for_a_writer() {
+        let mut record = free(Kind::RwLock);
+        assert!(record.has_room(Mode::Exclusive, 1));
+
+        add_holder(&mut record, 1, Mode::Shared);
+
+        assert!(record.has_room(Mode::Shared, 1));
+        assert!(!record.has_room(Mode::Exclusive, 1));
+    }
+
+    #[test]
+    fn holder_may_have_issued_each_token_that_it_has_reserved() {
+        let mut record = free(Kind::Lock);
+        add_holder(&mut record, 1, Mode::Exclusive);
+        record.reserve_tokens(2);
+
+        let issued =
+            |value| record.may_have_issued(&record.holders[0], FencingToken::ZERO.plus(value));
+        assert_eq!([0, 1, 2, 3, 4].map(issued), [false, true, true, true, false]);
+    }
+
+    #[test]
+    fn reservation_beyond_the_last_token_is_skipped() {
+        let mut record = Record::free(Kind::Lock, 1, FencingToken::LAST);
+        record.reserve_tokens(1);
+        assert_eq!(record.token, FencingToken::LAST);
+    }
+
+    #[test]
+    fn broken_holder_that_releases_is_remembered_as_broken() {
+        let mut record = free(Kind::Lock);
+        add_holder(&mut record, 1, Mode::Exclusive);
+        record.add_break(&PendingBreak { id: id(1), by: Some("ops".into()), reason: None });
+
+        record.move_holder_to_history(id(1), EndReason::Released, NOW);
+
+        let hold = record.history_entry(id(1)).unwrap();
+        assert_eq!((&hold.ended, hold.by.as_deref()), (&EndReason::Broken, Some("ops")));
+        assert!(record.breaks.is_empty());
+    }
+
+    #[test]
+    fn abandoned_holds_do_not_push_a_crash_out_of_the_history() {
+        let mut record = free(Kind::Lock);
+        add_past_hold(&mut record, 1, EndReason::Expired);
+        for number in 2..40 {
+            add_past_hold(&mut record, number, EndReason::Abandoned);
+        }
+
+        assert_eq!(record.history.len(), MAX_HISTORY);
+        assert_eq!(record.previous().unwrap().id, id(1));
+        assert_eq!(record.recent_history().len(), MAX_HISTORY - 1);
+        assert!(record.may_have_forgotten(id(2)));
+    }
+
+    #[test]
+    fn last_failure_and_last_success_stay_however_old_they_are() {
+        for (kind, old, many) in [
+            (Kind::Lock, EndReason::Failed, EndReason::Released),
+            (Kind::Lock, EndReason::Released, EndReason::Expired),
+            (Kind::Once, EndReason::Broken, EndReason::Finished),
+            (Kind::Once, EndReason::Finished, EndReason::Released),
+        ] {
+            let mut record = free(kind);
+            add_past_hold(&mut record, 1, old.clone());
+            add_past_hold(&mut record, 2, old);
+            for number in 3..=40 {
+                add_past_hold(&mut record, number, many.clone());
+            }
+
+            let ids = |holds: &[SharedHistoryEntry]| holds.iter().map(|hold| hold.id).collect();
+            let recent: Vec<_> = ids(record.recent_history());
+            assert_eq!(recent, (26..=40).map(id).collect::<Vec<_>>());
+            assert_eq!((record.history.len(), record.history[0].id), (MAX_HISTORY, id(2)));
+        }
+    }
+
+    #[test]
+    fn forgotten_success_does_not_stay() {
+        let mut record = free(Kind::Once);
+        add_past_hold(&mut record, 1, EndReason::Finished);
+        let success = HistoryEntry::clone(&record.history[0]);
+        record.add_to_history(HistoryEntry { id: id(2), ended: EndReason::Forgotten, ..success });
+        for number in 3..40 {
+            add_past_hold(&mut record, number, EndReason::Failed);
+        }
+
+        assert!(record.history.iter().all(|hold| hold.ended == EndReason::Failed));
+    }
+
+    #[test]
+    fn attempts_that_went_wrong_count_until_a_success() {
+        use EndReason::{Abandoned, Broken, Expired, Failed, Finished, Interrupted, Released};
+        let (mut key, mut lock) = (free(Kind::Once), free(Kind::Lock));
+        let ends = [Failed, Abandoned, Expired, Released, Broken, Interrupted, Finished];
+        let mut counts = Vec::new();
+        for (number, ended) in (1..).zip(ends) {
+            add_past_hold(&mut lock, number, ended.clone());
+            assert_eq!(lock.attempts, 0);
+            add_past_hold(&mut key, number, ended);
+            counts.push(Record::decode_of(Kind::Once, &key.encode().unwrap()).unwrap().attempts);
+        }
+        assert_eq!(counts, [1, 1, 2, 2, 3, 4, 0]);
+    }
+
+    #[test]
+    fn writer_beside_another_holder_is_refused() {
+        let mut record = free(Kind::RwLock);
+        add_holder(&mut record, 1, Mode::Shared);
+        add_holder(&mut record, 2, Mode::Exclusive);
+
+        let error = Record::decode(&record.encode().unwrap()).unwrap_err();
+
+        assert_eq!(error.path, "holders[1].mode");
+    }
+
+    #[test]
+    fn times_of_very_wrong_clocks_can_be_read_back() {
+        for (micros, written) in
+            [(i64::MAX, "9999-12-31T23:59:59.999999Z"), (i64::MIN, "0000-01-01T00:00:00.000000Z")]
+        {
+            let mut record = free(Kind::Lock);
+            record.wanted_since = Some(WallTime::from_micros(micros));
+
+            let body = record.encode().unwrap();
+
+            assert!(String::from_utf8_lossy(&body).contains(written));
+            Record::decode(&body).unwrap();
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! The metadata of a fenced object: a user's object that refuses writes of earlier lock holders.
+//!
+//! A holder *claims* such an object by writing its fencing token into the object's metadata. Each
+//! write also adds a random *write id*, by which a writer that got no response can find out whether
+//! its write was applied. `protocol::fencing` makes those decisions, and this file has the format.
+//!
+//! Each name is one lower-case word, because Azure accepts only identifiers, S3 ignores case, and
+//! some proxies drop headers with an underscore.
+
+use std::fmt;
+
+use crate::record::error::{RecordError, unexpected};
+use crate::types::token::FencingToken;
+
+/// The name under which the token is stored.
+const TOKEN: &str = "leaselocktoken";
+/// The name under which the write ids are stored, separated by blanks.
+const WRITE_IDS: &str = "leaselockmarks";
+/// A name that is present while the object is claimed but has no content.
+const EMPTY: &str = "leaselockempty";
+
+/// The number of writes that an object remembers. With the token, they take 450 of the 2,048 bytes
+/// of metadata that S3 allows.
+pub const MAX_WRITE_IDS: usize = 24;
+/// The length of the [`padding`]: one byte for each bit of a write id.
+const PAD_BYTES: usize = 64;
+
+/// 64 random bits that identify one write of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WriteId(u64);
+
+impl WriteId {
+    /// Makes a write id from the lower half of these random bits.
+    pub const fn from_random(bits: u128) -> Self {
+        Self(bits as u64)
+    }
+
+    /// Parses exactly 16 hexadecimal digits.
+    fn parse(text: &str) -> Option<Self> {
+        // `from_str_radix` alone would also accept a sign, or an id that was cut off.
+        if text.len() != 16 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
+        u64::from_str_radix(text, 16).ok().map(Self)
+    }
+}
+
+impl fmt::Display for WriteId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Who has claimed an object, and which writes it has had last.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct FenceMetadata {
+    /// The fencing token of the last holder that claimed the object. Zero if none has.
+    pub token: FencingToken,
+    /// The ids of the last writes, newest first. At least one, at most [`MAX_WRITE_IDS`].
+    pub write_ids: Vec<WriteId>,
+    /// Whether the object exists only to carry a claim. Readers then treat it as absent.
+    pub empty: bool,
+}
+
+impl FenceMetadata {
+    /// The id of the write that made this version of the object.
+    pub fn last_write(&self) -> Option<WriteId> {
+        self.write_ids.first().copied()
+    }
+
+    /// Decodes the fence metadata of an object. `lookup` returns a value of its metadata by name.
+    ///
+    /// Returns `None` for an object that was written without a fence.
+    ///
+    /// # Errors
+    /// The metadata is corrupt or incomplete. If we took that for an object without a fence, an
+    /// earlier holder could write to it again.
+    pub fn decode<'a>(
+        lookup: impl Fn(&'static str) -> Option<&'a str>,
+    ) -> Result<Option<Self>, RecordError> {
+        match (lookup(TOKEN), lookup(WRITE_IDS)) {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err(fault(TOKEN, "metadata", "nothing")),
+            (Some(_), None) => Err(fault(WRITE_IDS, "metadata", "nothing")),
+            (Some(token), Some(write_ids)) => Ok(Some(Self {
+                token: parse_token(token)?,
+                write_ids: parse_write_ids(write_ids)?,
+                empty: lookup(EMPTY).is_some(),
+            })),
+        }
+    }
+
+    /// The names and values to store with the object.
+    pub fn encode(&self) -> Vec<(&'static str, String)> {
+        let write_ids: Vec<_> = self.write_ids.iter().map(WriteId::to_string).collect();
+        let mut metadata = vec![(TOKEN, self.token.to_string()), (WRITE_IDS, write_ids.join(" "))];
+        if self.empty {
+            metadata.push((EMPTY, "true".to_owned()));
+        }
+        metadata
+    }
+
+    /// Whether the metadata called `name` is ours, and not the user's.
+    pub fn owns(name: &str) -> bool {
+        [TOKEN, WRITE_IDS, EMPTY].contains(&name)
+    }
+}
+
+fn parse_token(text: &str) -> Result<FencingToken, RecordError> {
+    match text.trim().parse::<FencingToken>() {
+        // No lock issues a larger token, so that one would fence out every writer forever.
+        Ok(token) if token <= FencingToken::LAST => Ok(token),
+        _ => Err(fault(TOKEN, "a fencing token up to 2^52", text)),
+    }
+}
+
+fn parse_write_ids(text: &str) -> Result<Vec<WriteId>, RecordError> {
+    let parsed: Option<Vec<_>> = text.split_whitespace().map(WriteId::parse).collect();
+    match parsed {
+        Some(write_ids) if (1..=MAX_WRITE_IDS).contains(&write_ids.len()) => Ok(write_ids),
+        _ => Err(fault(WRITE_IDS, "one to 24 marks of 16 hexadecimal digits", text)),
+    }
+}
+
+/// An error about the metadata called `name`.
+fn fault(name: &str, expected: &'static str, found: &str) -> RecordError {
+    RecordError::new(format!("metadata.{name}"), unexpected(expected, format!("{found:?}")))
+}
+
+/// The bits of a write id as blanks and tabs, to be appended to the object's body.
+///
+/// Some stores derive the ETag from the body alone. A claim changes only the metadata, so there it
+/// would keep the ETag, and the `If-Match` of an earlier holder would still succeed (hazard H3).
+/// The padding makes each body unique. JSON, YAML and most other texts allow white space at their
+/// end.
+pub fn padding(write_id: WriteId) -> [u8; PAD_BYTES] {
+    let WriteId(bits) = write_id;
+    std::array::from_fn(|index| if (bits >> index) & 1 == 0 { b' ' } else { b'\t' })
+}
+
+/// The length of the user's content in `body`, which may end with [`padding`].
+///
+/// Only the exact padding of the last write is removed, so the user's own white space stays.
+pub fn content_length(body: &[u8], metadata: &FenceMetadata) -> usize {
+    let is_padded =
+        metadata.last_write().is_some_and(|write_id| body.ends_with(&padding(write_id)));
+    if is_padded { body.len() - PAD_BYTES } else { body.len() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fence(count: u128, empty: bool) -> FenceMetadata {
+        let token = FencingToken::new(1_795_227_959_644_000).unwrap();
+        let write_ids = (0..count).map(|n| WriteId::from_random(n << 60 | n)).collect();
+        FenceMetadata { token, write_ids, empty }
+    }
+
+    fn decode(metadata: &[(&str, &str)]) -> Result<Option<FenceMetadata>, RecordError> {
+        FenceMetadata::decode(|name| {
+            metadata.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
+        })
+    }
+
+    #[test]
+    fn metadata_survives_a_round_trip() {
+        for fence in [fence(1, false), fence(24, true)] {
+            let written = fence.encode();
+            let metadata: Vec<_> = written.iter().map(|(k, v)| (*k, v.as_str())).collect();
+            assert_eq!(decode(&metadata).unwrap(), Some(fence));
+        }
+        assert_eq!(decode(&[("author", "me")]).unwrap(), None);
+    }
+
+    #[test]
+    fn largest_metadata_leaves_room_for_the_users_own() {
+        let size: usize = fence(24, true).encode().iter().map(|(k, v)| k.len() + v.len()).sum();
+        assert!(size < 500, "{size}");
+    }
+
+    #[test]
+    fn each_fault_is_reported_with_its_name() {
+        let good = "0123456789abcdef";
+        let many = [good; 25].join(" ");
+        for (token, write_ids, name) in [
+            (None, Some(good), TOKEN),
+            (Some("1"), None, WRITE_IDS),
+            (Some("one"), Some(good), TOKEN),
+            (Some("9007199254740992"), Some(good), TOKEN),
+            (Some("1"), Some(""), WRITE_IDS),
+            (Some("1"), Some("12"), WRITE_IDS),
+            (Some("1"), Some(many.as_str()), WRITE_IDS),
+        ] {
+            let mut metadata = Vec::new();
+            metadata.extend(token.map(|token| (TOKEN, token)));
+            metadata.extend(write_ids.map(|write_ids| (WRITE_IDS, write_ids)));
+            let error = decode(&metadata).unwrap_err();
+            assert_eq!(error.path, format!("metadata.{name}"), "{error}");
+        }
+    }
+
+    #[test]
+    fn padding_is_blank_and_depends_on_the_write_id() {
+        let pads: std::collections::BTreeSet<_> =
+            (0..64).map(|bit| padding(WriteId::from_random(1 << bit))).collect();
+        assert_eq!(pads.len(), 64);
+        assert!(pads.iter().flatten().all(u8::is_ascii_whitespace));
+    }
+
+    #[test]
+    fn only_the_padding_of_the_last_write_is_removed() {
+        let fence = fence(2, false);
+        let pad = padding(fence.write_ids[0]);
+        let padded = [b"content".as_slice(), &pad].concat();
+        assert_eq!(content_length(&padded, &fence), 7);
+        assert_eq!(content_length(b"content", &fence), 7);
+        let other = [b"content".as_slice(), &padding(fence.write_ids[1])].concat();
+        assert_eq!(content_length(&other, &fence), 7 + PAD_BYTES);
+    }
+}

@@ -1,0 +1,158 @@
+//! The fingerprint of a request, which is the same in every language.
+//!
+//! Languages write equal JSON values differently: they order the members of an object as they
+//! please, write `5` or `5.0`, and escape `ö` or leave it. A retry from another service would then
+//! be refused as a different request. So we digest the canonical form of such a text.
+//!
+//! That form is RFC 8785, except that a number keeps all its digits. The RFC, and the crates that
+//! implement it, round every number to a double. Two account numbers above 2^53, or two amounts
+//! with 18 decimals, could then have one fingerprint.
+
+use std::fmt;
+
+use serde::Serialize;
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use sha2::{Digest, Sha256};
+
+/// How many arrays and objects may be nested. It bounds the recursion on a request from outside.
+const MAX_DEPTH: usize = 128;
+
+/// The fingerprint of a text or of bytes. Only a JSON object or array is made canonical, because
+/// other texts, such as the versions `1.1` and `1.10`, merely look like JSON.
+pub fn of_text(request: &[u8]) -> String {
+    match serde_json::from_slice::<&RawValue>(request) {
+        Ok(json) if json.get().starts_with(['{', '[']) => match canonical(json, MAX_DEPTH) {
+            Some(text) => sha256_hex(text.as_bytes()),
+            None => sha256_hex(request),
+        },
+        _ => sha256_hex(request),
+    }
+}
+
+/// The fingerprint of a value. A string counts as its text, without quotes, so that it does not
+/// matter whether a program passes it as a text or as a value.
+///
+/// # Errors
+/// The value cannot be written as JSON.
+pub fn of_value<T: Serialize + ?Sized>(request: &T) -> serde_json::Result<String> {
+    let json = serde_json::value::to_raw_value(request)?;
+    if let Ok(text) = serde_json::from_str::<String>(json.get()) {
+        return Ok(of_text(text.as_bytes()));
+    }
+    let canonical = canonical(&json, MAX_DEPTH);
+    Ok(sha256_hex(canonical.as_deref().unwrap_or(json.get()).as_bytes()))
+}
+
+/// Returns `None` if the value has no canonical form: it is nested more deeply than `depth`, has
+/// half of a surrogate pair in a string, or has an exponent beyond 32 bits.
+fn canonical(json: &RawValue, depth: usize) -> Option<String> {
+    let text = json.get();
+    match text.as_bytes().first()? {
+        b'{' => canonical_object(text, depth.checked_sub(1)?),
+        b'[' => canonical_array(text, depth.checked_sub(1)?),
+        // serde_json escapes exactly what RFC 8785 asks for.
+        b'"' => serde_json::to_string(&serde_json::from_str::<String>(text).ok()?).ok(),
+        b't' | b'f' | b'n' => Some(text.to_owned()),
+        _ => canonical_number(text),
+    }
+}
+
+fn canonical_object(text: &str, depth: usize) -> Option<String> {
+    let mut members = serde_json::Deserializer::from_str(text).deserialize_map(Members).ok()?;
+    members.sort_by(|(one, _), (other, _)| one.encode_utf16().cmp(other.encode_utf16()));
+
+    let mut written = Vec::new();
+    for (name, value) in members {
+        let name = serde_json::to_string(&name).ok()?;
+        written.push(format!("{name}:{}", canonical(value, depth)?));
+    }
+    Some(format!("{{{}}}", written.join(",")))
+}
+
+fn canonical_array(text: &str, depth: usize) -> Option<String> {
+    let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+    let written: Option<Vec<_>> = items.iter().map(|item| canonical(item, depth)).collect();
+    Some(format!("[{}]", written?.join(",")))
+}
+
+/// Lays out the significant digits of a JSON number as ECMAScript's `Number::toString` does.
+fn canonical_number(text: &str) -> Option<String> {
+    let (sign, unsigned) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let exponent = i64::from(exponent.parse::<i32>().ok()?);
+
+    let all_digits = format!("{whole}{fraction}");
+    let from_first_digit = all_digits.trim_start_matches('0');
+    let digits = from_first_digit.trim_end_matches('0');
+    if digits.is_empty() {
+        return Some("0".to_owned());
+    }
+
+    // The number is 0.DIGITS × 10^point.
+    let point = from_first_digit.len() as i64 - fraction.len() as i64 + exponent;
+    let places = usize::try_from(point.abs()).ok()?;
+    Some(match point {
+        1..=21 if places >= digits.len() => format!("{sign}{digits:0<places$}"),
+        1..=21 => format!("{sign}{}.{}", &digits[..places], &digits[places..]),
+        -5..=0 => format!("{sign}0.{}{digits}", "0".repeat(places)),
+        _ if digits.len() == 1 => format!("{sign}{digits}e{:+}", point - 1),
+        _ => format!("{sign}{}.{}e{:+}", &digits[..1], &digits[1..], point - 1),
+    })
+}
+
+/// Reads all members of an object. A map would drop one of two that have the same name.
+struct Members;
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Vec<(String, &'de RawValue)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut members = Vec::new();
+        while let Some(member) = object.next_entry()? {
+            members.push(member);
+        }
+        Ok(members)
+    }
+}
+
+/// The SHA-256 digest of `bytes`, as 64 lower-case hexadecimal digits.
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_requests_have_different_fingerprints() {
+        for (one, other) in [
+            ("[9007199254740992]", "[9007199254740993]"),
+            ("[100000000000000000000000001]", "[100000000000000000000000002]"),
+            ("[1.000000000000000001]", "[1]"),
+            ("[1e400]", "[1e401]"),
+            ("[1e99999999999]", "[2e99999999999]"),
+            ("[5]", r#"["5"]"#),
+            (r#"{"a":1,"a":2}"#, r#"{"a":2}"#),
+            (r#"["\ud800"]"#, r#"["\ud801"]"#),
+            ("1.10", "1.1"),
+        ] {
+            assert_ne!(of_text(one.as_bytes()), of_text(other.as_bytes()), "{one}");
+        }
+    }
+
+    #[test]
+    fn request_that_is_nested_too_deeply_is_digested_as_it_is() {
+        let nested = |depth, inner| format!("{}{inner}{}", "[".repeat(depth), "]".repeat(depth));
+        let deepest = nested(MAX_DEPTH, "1.0");
+        assert_eq!(of_text(deepest.as_bytes()), sha256_hex(nested(MAX_DEPTH, "1").as_bytes()));
+        let too_deep = nested(MAX_DEPTH + 1, "1.0");
+        assert_eq!(of_text(too_deep.as_bytes()), sha256_hex(too_deep.as_bytes()));
+    }
+}

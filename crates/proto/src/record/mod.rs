@@ -1,0 +1,57 @@
+//! The format of what we keep on the store.
+//!
+//! Each lock, semaphore, ticket or piece of work that runs once is one small JSON object,
+//! its *record*. This folder defines that object ([`Record`]) and its parts, and decodes and encodes
+//! them. No other folder knows the JSON.
+//! Which changes of a record are allowed is decided in `protocol`, and `storage` sends them.
+//!
+//! Processes of different versions share records, so two rules hold everywhere in this folder:
+//!
+//! - Fields that we do not know survive a rewrite. Otherwise an old process would erase what a
+//!   newer one has stored.
+//! - A record that breaks a rule of the format is refused as a whole, with a [`RecordError`] that
+//!   names the place. The lock then counts as held, because guessing that it is free could admit a
+//!   second holder (hazard H10).
+//!
+//! `docs/internals/protocol.md` specifies the format for other implementations.
+
+mod document;
+mod error;
+mod fence_metadata;
+mod fields;
+pub mod fingerprint;
+mod history;
+mod holder;
+mod json;
+mod kind;
+mod limits;
+mod once_result;
+mod owner;
+mod payload;
+mod pending_break;
+mod period;
+pub mod salvage;
+mod ticket;
+
+pub use crate::record::document::Record;
+pub use crate::record::error::RecordError;
+pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
+pub use crate::record::fence_metadata::{content_length, padding};
+pub use crate::record::history::{EndReason, Explanation, PastHolder, SharedHistoryEntry};
+pub use crate::record::history::{counts_for, cut_to_fit, hold_times, is_forgotten};
+pub use crate::record::holder::HolderEntry;
+pub use crate::record::json::{is_zero, ms, rfc3339_or_null};
+pub use crate::record::kind::{Kind, Mode};
+pub use crate::record::limits::{
+    MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,
+};
+pub use crate::record::limits::{MAX_HOLDERS, MAX_PERMITS};
+pub use crate::record::once_result::{OnceResult, StoredResult};
+pub use crate::record::payload::Payload;
+pub use crate::record::pending_break::PendingBreak;
+pub use crate::record::period::PastSuccess;
+pub use crate::record::period::PeriodEntry;
+pub use crate::record::salvage::SalvagedFields;
+pub use crate::record::ticket::Ticket;
+
+pub use crate::record::{history::HistoryEntry, owner::OwnerEntry};

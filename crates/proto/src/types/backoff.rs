@@ -1,0 +1,132 @@
+//! How long to wait before trying again: capped exponential backoff with full jitter.
+//!
+//! The algorithm is "Full Jitter" from Marc Brooker, [Exponential Backoff And Jitter][source] (AWS
+//! Architecture Blog, 2015). After `n` earlier delays, the next one is
+//!
+//! ```text
+//! uniform(0, min(cap, first × 2^n))
+//! ```
+//!
+//! The growing bound relieves a store that is overloaded (hazard H13). The jitter separates
+//! processes that failed at the same moment, such as the losers of one compare-and-swap. With equal
+//! delays they would collide again.
+//!
+//! # Why not a crate
+//!
+//! `backoff` is unmaintained (RUSTSEC-2025-0012). `backon` (1.7) has another algorithm: its jitter
+//! *adds* up to 100 % to each delay. It also draws from a generator of its own, inside an iterator
+//! that cannot be cloned. We need every draw to come from the injected [`Randomness`], so that a
+//! simulation can be repeated. And the state machine of a record must be plain data that the model
+//! checker can clone, so it only keeps a count and calls [`BackoffRange::pause`].
+//!
+//! [source]: https://aws.amazon.com/blogs/architecture/exponential-backoff-and-jitter/
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::types::rng::Randomness;
+
+/// The parameters of a backoff.
+#[derive(Clone, Copy, Debug)]
+pub struct BackoffRange {
+    /// The upper bound of the first delay.
+    first: Duration,
+    /// The upper bound of all delays.
+    cap: Duration,
+}
+
+/// Between the polls of a quorum, and of an election that is being observed.
+pub const POLLING: BackoffRange =
+    BackoffRange { first: Duration::from_millis(100), cap: Duration::from_secs(3) };
+
+/// Between the attempts of a request that has failed.
+pub const RETRYING: BackoffRange =
+    BackoffRange { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
+
+/// For how long a request that the store throttles is repeated, however few attempts it would get
+/// otherwise. Some stores accept one write a second to an object, and several quick attempts would all
+/// fall into that second. Even with the longest pause of [`RETRYING`], one comes after two seconds.
+pub const THROTTLING_PATIENCE: Duration = Duration::from_secs(4);
+
+impl BackoffRange {
+    /// Raises the bound of the first delay to `first`, but not above the cap.
+    ///
+    /// Callers pass the store's round-trip time. Delays much shorter than that would not separate
+    /// the attempts of two processes.
+    pub fn at_least(self, first: Duration) -> Self {
+        Self { first: first.clamp(self.first, self.cap), ..self }
+    }
+
+    /// Draws the delay that follows `earlier_delays` others, with exactly one draw from `rng`.
+    pub fn pause(self, earlier_delays: u32, rng: &dyn Randomness) -> Duration {
+        // The arithmetic saturates because a long outage can take any number of attempts.
+        let factor = 2_u32.saturating_pow(earlier_delays);
+        let bound = self.first.saturating_mul(factor).min(self.cap);
+        rng.up_to(bound)
+    }
+}
+
+/// An endless sequence of delays, for a retry loop. The loop decides when to give up.
+#[derive(Debug)]
+pub struct Backoff {
+    range: BackoffRange,
+    earlier_delays: u32,
+    rng: Arc<dyn Randomness>,
+}
+
+impl Backoff {
+    /// A backoff before its first delay.
+    pub fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
+        Self { range, earlier_delays: 0, rng }
+    }
+
+    /// Draws the next delay.
+    pub fn next(&mut self) -> Duration {
+        let delay = self.range.pause(self.earlier_delays, &*self.rng);
+        self.earlier_delays = self.earlier_delays.saturating_add(1);
+        delay
+    }
+
+    /// Starts again with the bound of the first delay.
+    pub fn reset(&mut self) {
+        self.earlier_delays = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::rng::{Always, SeededRandomness};
+
+    #[test]
+    fn bounds_double_up_to_the_cap_until_reset() {
+        let mut backoff = Backoff::new(POLLING, Arc::new(Always(u128::MAX)));
+        let bounds: Vec<_> = (0..7).map(|_| backoff.next().as_millis()).collect();
+        assert_eq!(bounds, [100, 200, 400, 800, 1600, 3000, 3000]);
+        backoff.reset();
+        assert_eq!(backoff.next().as_millis(), 100);
+    }
+
+    #[test]
+    fn any_delay_can_be_zero_and_none_exceeds_the_cap() {
+        assert_eq!(RETRYING.pause(u32::MAX, &Always(0)), Duration::ZERO);
+        assert_eq!(RETRYING.pause(u32::MAX, &Always(u128::MAX)), RETRYING.cap);
+    }
+
+    #[test]
+    fn first_bound_can_be_raised_up_to_the_cap() {
+        let first_bound = |millis| RETRYING.at_least(Duration::from_millis(millis)).first;
+
+        assert_eq!(first_bound(1), RETRYING.first);
+        assert_eq!(first_bound(300), Duration::from_millis(300));
+        assert_eq!(first_bound(60_000), RETRYING.cap);
+    }
+
+    #[test]
+    fn delays_have_jitter() {
+        let mut backoff = Backoff::new(POLLING, Arc::new(SeededRandomness::new(1)));
+        let delays: Vec<_> = (0..50).map(|_| backoff.next()).collect();
+        assert!(delays.windows(2).any(|pair| pair[1] < pair[0]));
+        assert!(delays.iter().all(|delay| *delay <= POLLING.cap));
+    }
+}

@@ -1,0 +1,334 @@
+//! The error type of the library.
+//!
+//! There is one [`Error`] for all operations. Its [`ErrorKind`] is for programs, and there is a
+//! kind of its own only where a caller would react differently. Its message, its causes and its
+//! hint are for people. An error can be cloned, because one failed request may be the answer to
+//! several callers.
+
+use std::any::Any;
+use std::error::Error as StdError;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use crate::types::token::FencingToken;
+
+/// The result of the library's fallible functions.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The kind of an error. Each kind calls for another reaction of the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The lock's name cannot be a key on every store.
+    InvalidName,
+    /// An option is out of its range, contradicts another, or cannot work for this kind of lock.
+    InvalidOptions,
+    /// The store's URL or one of its options is invalid.
+    InvalidUrl,
+    /// No credentials for the store were found.
+    MissingCredentials,
+    /// The bucket or container does not exist.
+    StoreAbsent,
+    /// The store refuses the request, and will do so until a person acts. Usually the credentials
+    /// are wrong or do not permit it. The account or its encryption key may also be disabled, or the
+    /// object archived or immutable. The [hint](Error::hint) says what to do.
+    PermissionDenied,
+    /// The store did not respond, or responded with errors until the timeout. A later attempt may
+    /// succeed.
+    Unavailable,
+    /// The store does not honour conditional writes, so a lock on it could have several holders.
+    /// For work with a schedule, also: the store's clock and the host's disagree about the period.
+    UnfitStore,
+    /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
+    /// and the record stays unchanged. A `Break` can replace it.
+    UnreadableRecord,
+    /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
+    /// Nothing was changed.
+    WrongKind,
+    /// A semaphore has another limit than the caller expects. Nothing was changed.
+    LimitMismatch {
+        /// The number in the record.
+        stored: u32,
+    },
+    /// A symbolic link or a mount leads out of the directory of a `file://` store.
+    OutsideRoot,
+    /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
+    /// `Once`, or it is too early for its next attempt. Only calls that
+    /// do not wait, or wait for a limited time or for a period of a schedule, fail in this way.
+    /// [`Error::holder`] says who was in the way.
+    Busy,
+    /// Work that holds a lock or a key has asked for the same name again, and would wait for itself
+    /// forever.
+    Deadlock,
+    /// The work of a `Once` **is done** and will not run again, but its result could
+    /// not be stored.
+    ResultMissing,
+    /// The work of a `Once` was done for a request with another
+    /// fingerprint, so its result is not the answer to this one.
+    FingerprintMismatch,
+    /// The work of a `Once` has gone wrong as often as
+    /// `max_attempts` allows, and was not run again.
+    /// [`Error::lock_info`] has the number of attempts and the last failure.
+    GaveUp,
+    /// The lease was lost while the work ran, or before its release.
+    Lost,
+    /// The store refused a fenced write: a holder with a larger token has claimed the object.
+    Fenced {
+        /// The token of that holder.
+        by_token: FencingToken,
+    },
+    /// A writer without a fence has changed or deleted the object. For an optimistic update: other
+    /// writers were faster each time.
+    Conflict,
+    /// The object to create exists already.
+    AlreadyExists,
+    /// The outcome of a write is unknown: the store did not respond, or later writes have removed
+    /// its traces. The write may have been applied. Without a later write, it may still be applied.
+    Unconfirmed,
+    /// The holder has another fencing token than the break expected.
+    TokenMismatch {
+        /// The token of the oldest holder.
+        found: FencingToken,
+    },
+    /// There is no holder to break, or no result or failed attempt to forget.
+    NotHeld,
+    /// The store handle was shut down, or the program itself has released the lock under its work.
+    ShutDown,
+    /// A fault in this library.
+    Internal,
+}
+
+impl ErrorKind {
+    /// The name for programs, such as `limit_mismatch`. Unlike the output of `Debug`, it is stable.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidName => "invalid_name",
+            Self::InvalidOptions => "invalid_options",
+            Self::InvalidUrl => "invalid_url",
+            Self::MissingCredentials => "missing_credentials",
+            Self::StoreAbsent => "store_absent",
+            Self::PermissionDenied => "permission_denied",
+            Self::Unavailable => "unavailable",
+            Self::UnfitStore => "unfit_store",
+            Self::UnreadableRecord => "unreadable_record",
+            Self::WrongKind => "wrong_kind",
+            Self::LimitMismatch { .. } => "limit_mismatch",
+            Self::OutsideRoot => "outside_root",
+            Self::Busy => "busy",
+            Self::Deadlock => "deadlock",
+            Self::ResultMissing => "result_missing",
+            Self::FingerprintMismatch => "fingerprint_mismatch",
+            Self::GaveUp => "gave_up",
+            Self::Lost => "lost",
+            Self::Fenced { .. } => "fenced",
+            Self::Conflict => "conflict",
+            Self::AlreadyExists => "already_exists",
+            Self::Unconfirmed => "unconfirmed",
+            Self::TokenMismatch { .. } => "token_mismatch",
+            Self::NotHeld => "not_held",
+            Self::ShutDown => "shut_down",
+            Self::Internal => "internal",
+        }
+    }
+}
+
+/// An error of the library, with a [kind](Error::kind), a message, and the cause as
+/// [`source`](StdError::source). `{error:#}` shows the message and its causes. Some errors have a
+/// [hint](Error::hint).
+#[derive(Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+    hint: Option<String>,
+    source: Option<Arc<dyn StdError + Send + Sync>>,
+    /// What the failed operation saw, such as the record of a busy lock. The type is erased because
+    /// it belongs to a higher layer, which also defines the public method that returns it.
+    detail: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+impl Error {
+    /// Creates an error of this kind, without a cause or a hint.
+    ///
+    /// Use it when your own code reports failures in the library's terms, such as a supervisor that
+    /// wraps a guard, or a test double. Like the library's messages, `message` should begin in
+    /// lower case and end without a full stop.
+    ///
+    /// The error has no details, whatever its kind: [`loss_reason`](Self::loss_reason),
+    /// [`holder`](Self::holder) and [`lock_info`](Self::lock_info) return `None`.
+    ///
+    /// ```
+    /// # use leaselock_proto as leaselock;
+    /// use leaselock::{Error, ErrorKind};
+    ///
+    /// let error = Error::new(ErrorKind::Unavailable, "the store is down for maintenance");
+    /// assert_eq!(error.kind(), ErrorKind::Unavailable);
+    /// assert_eq!(error.to_string(), "the store is down for maintenance");
+    /// ```
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), hint: None, source: None, detail: None }
+    }
+
+    /// The kind, which tells the caller how to react.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The remedy, if the library knows the cause: a full disk, a wrong clock, a missing option.
+    pub fn hint(&self) -> Option<&str> {
+        // The layer that knows the remedy is often a low one, whose error has been wrapped since.
+        chain(self).find_map(|error| error.downcast_ref::<Self>()?.hint.as_deref())
+    }
+
+    /// The first cause of type `E`, such as the error of your store's client.
+    pub fn find<E: StdError + 'static>(&self) -> Option<&E> {
+        // A summary hides its original error from `source`, so we have to look behind it ourselves.
+        let summaries = chain(self).filter_map(|error| error.downcast_ref::<Summary>());
+        let hidden = summaries.flat_map(|summary| chain(&*summary.whole));
+
+        chain(self).chain(hidden).find_map(|error| error.downcast_ref())
+    }
+
+    /// Attaches a value for [`detail`](Self::detail). An error has at most one.
+    #[doc(hidden)]
+    pub fn with_detail(self, detail: impl Any + Send + Sync) -> Self {
+        Self { detail: Some(Arc::new(detail)), ..self }
+    }
+
+    /// The attached value, if it is a `T`. Values that are attached to a cause do not count.
+    #[doc(hidden)]
+    pub fn detail<T: Any>(&self) -> Option<&T> {
+        self.detail.as_deref()?.downcast_ref()
+    }
+
+    /// Attaches the remedy for [`hint`](Self::hint).
+    #[must_use]
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Sets the cause, which [`source`](StdError::source) returns.
+    #[must_use]
+    pub fn caused_by(self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { source: Some(Arc::from(source.into())), ..self }
+    }
+}
+
+// `unwrap`, and a `main` that returns an error, show this form to people. So it is a sentence, and
+// not a list of fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {self:#}", self.kind)?;
+        if let Some(hint) = self.hint() {
+            write!(f, " (hint: {hint})")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() { f.write_str(&with_causes(self)) } else { f.write_str(&self.message) }
+    }
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.source.as_deref().map(|source| source as _)
+    }
+}
+
+/// A cause that shows a short text in place of a long error.
+///
+/// The original is deliberately not its `source`, or every printed chain of causes would include
+/// it. Only [`Error::find`] reaches it.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Summary {
+    /// The short text.
+    pub text: String,
+    /// The original error.
+    pub whole: Box<dyn StdError + Send + Sync>,
+}
+
+/// Iterates over an error, its cause, the cause of that, and so on.
+pub fn chain<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// The messages of an error and of its causes, joined by colons.
+pub fn with_causes(error: &dyn StdError) -> String {
+    let mut text = error.to_string();
+    for cause in error.source().into_iter().flat_map(chain) {
+        // Many errors include the message of their cause in their own, and we say it only once.
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
+        }
+    }
+    text
+}
+
+/// The error for a caller whose reply channel was closed without a reply. The task behind it has
+/// panicked, or its runtime has shut down.
+pub fn ended_early() -> Error {
+    Error::new(ErrorKind::Internal, "a task of the library has ended early")
+}
+
+/// The error for an operation that `Store::shutdown` has ended or
+/// refused.
+pub fn shut_down() -> Error {
+    Error::new(ErrorKind::ShutDown, "the store handle was shut down")
+}
+
+// This is here and not beside the type, because errors contain tokens and so come after them.
+impl FromStr for FencingToken {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().ok().and_then(Self::new).ok_or_else(|| {
+            let message =
+                format!("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)");
+            Error::new(ErrorKind::InvalidOptions, message)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hint_of_a_cause_is_found() {
+        let cause = Error::new(ErrorKind::Unavailable, "no space").with_hint("free some space");
+        let error = Error::new(ErrorKind::Unavailable, "the write failed").caused_by(cause);
+
+        assert_eq!(error.hint(), Some("free some space"));
+    }
+
+    #[test]
+    fn summarised_cause_is_not_printed_but_can_be_found() {
+        let whole = Box::new(std::io::Error::other("a very long response"));
+        let summary = Summary { text: "HTTP 500".to_owned(), whole };
+        let error = Error::new(ErrorKind::Unavailable, "the write failed").caused_by(summary);
+
+        assert_eq!(format!("{error:#}"), "the write failed: HTTP 500");
+        assert!(error.find::<std::io::Error>().is_some());
+    }
+
+    #[test]
+    fn repeated_causes_are_shown_once() {
+        let inner = Error::new(ErrorKind::Unavailable, "connection refused");
+        let middle = Error::new(ErrorKind::Unavailable, "no answer: connection refused");
+        let outer = Error::new(ErrorKind::Unavailable, "nobody is there");
+        let error = outer.caused_by(middle.caused_by(inner));
+        assert_eq!(
+            format!("{error:?}"),
+            "Unavailable: nobody is there: no answer: connection refused"
+        );
+        assert_eq!(format!("{error:#}"), "nobody is there: no answer: connection refused");
+        assert_eq!(error.to_string(), "nobody is there");
+    }
+}
