@@ -166,7 +166,7 @@ impl TestStore {
         (objects.into(), prefix.parts().chain(Path::from(key).parts()).collect())
     }
 
-    /// A builder for a new handle that shares no records or sessions with earlier handles.
+    /// A builder for a new handle that shares no records or tickets with earlier handles.
     pub fn builder(&self) -> StoreBuilder {
         match &self.url {
             // Each test has a new prefix, whose check would cost hundreds of requests.
@@ -175,7 +175,7 @@ impl TestStore {
         }
     }
 
-    /// A new handle that shares no records or sessions with earlier handles.
+    /// A new handle that shares no records or tickets with earlier handles.
     ///
     /// # Panics
     /// When it cannot be opened.
