@@ -21,9 +21,9 @@ groups:
       - alert: LeaselockLeaseLost
         expr: |
           sum by (job, reason) (
-              (leaselock_lost_total{reason!~"record_deleted|record_unreadable|cloned|max_hold|session_closed"} unless leaselock_lost_total offset 10m)
+              (leaselock_lost_total{reason!~"record_deleted|record_unreadable|cloned|max_hold|ticket_closed"} unless leaselock_lost_total offset 10m)
             or
-              increase(leaselock_lost_total{reason!~"record_deleted|record_unreadable|cloned|max_hold|session_closed"}[10m])
+              increase(leaselock_lost_total{reason!~"record_deleted|record_unreadable|cloned|max_hold|ticket_closed"}[10m])
           ) > 0
         labels:
           severity: warning

@@ -38,7 +38,7 @@ const SEARCHES = {
   "concurrency limit": "tools/semaphores",
   rwlock: "tools/read-write-locks",
   multilock: "tools/several-locks",
-  "countdown latch": "tools/latches",
+  "countdown latch": "concepts/choosing",
   ShedLock: "tasks/cron",
   CronJob: "tasks/cron",
   SETNX: "tasks/from-redlock",
