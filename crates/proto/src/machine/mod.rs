@@ -213,6 +213,12 @@ impl RecordMachine {
         self.updates.push(op, update);
         op
     }
+
+    /// Ends the pause before the next poll, as its timer would. The model checker calls this to try
+    /// a poll at every moment, because its clocks only advance in a few large steps.
+    pub fn poll_now(&mut self, now: BootTime) {
+        self.acquirers.poll_by(now);
+    }
 }
 
 // What comes out, and the choice of the next request.

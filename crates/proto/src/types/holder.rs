@@ -47,7 +47,8 @@ impl HolderId {
     /// An old listing can show a ticket that has had its turn, so one ticket may be admitted twice.
     /// Tokens never repeat, so its two entries have different ids, and an id still never returns to
     /// a record (hazard H41). The same call also leads back from an entry's id to its ticket's.
-    pub(crate) fn at_token(self, token: FencingToken) -> Self {
+    #[doc(hidden)]
+    pub fn at_token(self, token: FencingToken) -> Self {
         // A token has at most 53 bits, so the bits that mark a UUID's version stay as they are.
         Self(Uuid::from_u128(self.0.as_u128() ^ u128::from(token.get())))
     }

@@ -362,6 +362,13 @@ impl Acquirers {
         is_due
     }
 
+    /// Makes their next poll come by `time`, if they are polling.
+    pub(super) fn poll_by(&mut self, time: BootTime) {
+        if let Some(polls) = &mut self.polls {
+            polls.poll_by(time);
+        }
+    }
+
     /// Notes that they are about to get a newer record, so that what they know of tickets is old.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         self.polled_at = now;
