@@ -6,11 +6,9 @@
 
 mod attempts;
 mod calls;
-mod grants;
 mod guards;
 mod holders;
 mod knowledge;
-mod latch;
 mod ledger;
 mod local_handoff;
 mod multi_lock;
@@ -22,32 +20,27 @@ mod progress;
 mod pruning;
 mod queue;
 mod quorum;
-mod sessions;
-mod shards;
 mod succession;
 mod summary;
 mod table;
+mod tickets;
 mod writes;
 
 use std::time::Duration;
 
-use leaselock::internals::record::Kind;
+use proto::record::Kind;
 
 use crate::clock::{ClockControl, Time};
 use crate::counts::Counts;
 use crate::objects::Operation;
 use crate::options::Options;
 use crate::plan::Plan;
-use ledger::grants::Grants;
 use ledger::locks::TrackedLock;
-use ledger::sessions::{Sessions, Tickets};
-use ledger::shards::ShardGroup;
 use ledger::table::Table;
+use ledger::tickets::Tickets;
 use ledger::users::{TrackedCall, TrackedGuard};
 
-pub(crate) use ledger::grants::LEASE_STORE_CALL;
 pub(crate) use ledger::keys::RunFacts;
-pub(crate) use ledger::latches::{LatchCall, Latches};
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
 
@@ -72,7 +65,6 @@ impl std::fmt::Display for Violation {
 pub(crate) struct Checker {
     locks: Vec<TrackedLock>,
     guards: Vec<TrackedGuard>,
-    grants: Grants,
     calls: Vec<TrackedCall>,
     violation: Option<Violation>,
     counts: Counts,
@@ -84,7 +76,6 @@ pub(crate) struct Checker {
     users: usize,
     store_clock: ClockControl,
     table: Table,
-    sessions: Sessions,
     tickets: Tickets,
     /// Whether no request of the run has a fault, and all its clocks agree.
     is_calm: bool,
@@ -92,8 +83,6 @@ pub(crate) struct Checker {
     answers_have_dates: bool,
     /// The length of a period, if the work of the keys has a schedule.
     period: Option<Duration>,
-    pub(crate) latches: Latches,
-    shards: ShardGroup,
 }
 
 impl Checker {
@@ -103,17 +92,12 @@ impl Checker {
             .chain(plan.once_keys().map(|number| {
                 TrackedLock::new(Kind::Once, format!("{}.lock", plan.name_of(number)))
             }))
-            .chain(
-                plan.all_session_locks()
-                    .iter()
-                    .map(|member| TrackedLock::for_session_lock(*member)),
-            )
+            .chain(plan.all_queue_locks().iter().map(|member| TrackedLock::for_queue_lock(*member)))
             .chain(plan.quorum.then(TrackedLock::for_quorum).into_iter().flatten())
             .collect();
         Self {
             locks,
             guards: Vec::new(),
-            grants: Grants::default(),
             calls: Vec::new(),
             violation: None,
             counts: Counts::default(),
@@ -124,14 +108,11 @@ impl Checker {
             users: 0,
             store_clock: plan.store.clock(),
             table: Table::default(),
-            sessions: Sessions::default(),
-            tickets: Tickets::new(),
+            tickets: Tickets::default(),
             is_calm: plan.is_calm,
             listings_tell_ages: plan.store.dates_objects,
             answers_have_dates: plan.store.cloud.is_some(),
             period: plan.once.and_then(|once| once.period),
-            latches: Latches::new(plan),
-            shards: ShardGroup::default(),
         }
     }
 
@@ -158,7 +139,6 @@ impl Checker {
     /// Drops all guards. They own clocks, which own the world, which owns the checker.
     pub(crate) fn forget_guards(&mut self) {
         self.guards.clear();
-        self.shards.forget_guards();
     }
 
     /// Returns a number for a new user.

@@ -108,8 +108,6 @@ pub(crate) enum Check {
     Return { call: usize, may_pause: bool },
     /// No process may keep this ticket without need.
     Ticket(HolderId),
-    /// Others must have taken the shards of this dead worker.
-    Shards { member: HolderId, died: Time },
 }
 
 /// A lock that nobody uses, so that a waiter should get it.

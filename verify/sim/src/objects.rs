@@ -103,7 +103,7 @@ impl Operation {
     /// Whether it concerns a record or the table.
     pub(crate) fn is_of_interest(&self) -> bool {
         let key = self.key();
-        let is_record = [".lock", ".session"].into_iter().any(|kind| key.ends_with(kind));
+        let is_record = [".lock", ".ticket"].into_iter().any(|kind| key.ends_with(kind));
         let lists = matches!(self, Self::List { .. });
         (is_record && !lists) || key == Plan::TABLE
     }

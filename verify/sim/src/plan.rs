@@ -14,7 +14,7 @@ mod uneven;
 use std::ops::Range;
 use std::time::Duration;
 
-use leaselock::internals::record::Kind;
+use proto::record::Kind;
 use rand::rngs::SmallRng;
 
 use crate::clock::{ClockControl, EPOCH, Rate, Time};
@@ -29,8 +29,8 @@ pub(crate) struct Plan {
     pub(crate) locks: usize,
     /// Adds work that runs once.
     pub(crate) once: Option<OncePlan>,
-    /// Adds locks under sessions: a queue, a read-write lock, a semaphore.
-    pub(crate) session_locks: Option<SessionLocksPlan>,
+    /// Adds locks with busy queues: a fair one, a plain one, a read-write lock and a semaphore.
+    pub(crate) queue_locks: Option<QueueLocksPlan>,
     /// Adds a lock over three stores.
     pub(crate) quorum: bool,
     /// Whether some users campaign in the election of a lock's name.
@@ -39,10 +39,6 @@ pub(crate) struct Plan {
     pub(crate) multi_lock: bool,
     /// Lets many users of one store contend for its locks, with hand-offs inside the process.
     pub(crate) local_handoff: Option<HandoffPlan>,
-    /// Adds a latch and a barrier for this number of members.
-    pub(crate) latches: Option<u32>,
-    /// Adds a group of workers that share this number of shards.
-    pub(crate) shards: Option<u32>,
     /// Adds lulls, and pruners at their ends.
     pub(crate) pruning: Option<PruningPlan>,
     /// Whether some holders detach their leases and resume them.
@@ -72,7 +68,7 @@ pub(crate) struct Plan {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scene {
     pub(crate) kind: SceneKind,
-    pub(crate) lock: SessionLock,
+    pub(crate) lock: QueueLock,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,20 +129,18 @@ pub(crate) struct HandoffPlan {
     pub(crate) usual_hold: Duration,
 }
 
-/// Locks under sessions.
+/// Locks with busy queues.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SessionLocksPlan {
+pub(crate) struct QueueLocksPlan {
     /// Initial limit of the semaphore.
     pub(crate) permits: u32,
-    /// Percentage of rounds that hold several locks under an explicit session.
-    pub(crate) sessions: u32,
     /// Whether many users mostly read or take single permits, so that more than four hold one lock.
     pub(crate) has_crowd: bool,
 }
 
-/// One lock that is held under a session.
+/// One lock with a busy queue, whose holders are often under tickets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SessionLock {
+pub(crate) enum QueueLock {
     /// A lock that most users wait for in a queue.
     Fair,
     /// A lock that is not fair.
@@ -174,8 +168,6 @@ pub(crate) struct ProcessPlan {
     pub(crate) hands_off: bool,
     /// Whether its leases become overdue at their deadlines, and may be renewed late.
     pub(crate) renews_late: bool,
-    /// Whether its users take most of their locks through a `LeaseStore`, which they share.
-    pub(crate) has_lease_store: bool,
     /// Longest delay of its timers.
     pub(crate) max_timer_delay: Duration,
     /// Its own latency, on an uneven network.
@@ -240,7 +232,6 @@ pub(crate) struct Habits {
     pub(crate) store_clock: u32,
     pub(crate) manual: u32,
     pub(crate) max_hold: u32,
-    pub(crate) heartbeat: u32,
     /// Longest hold.
     pub(crate) hold: Duration,
     /// Longest time between two acquisitions.
@@ -263,7 +254,7 @@ impl Plan {
 
     /// Whether more than four users hold one lock at times.
     pub(crate) fn has_crowd(&self) -> bool {
-        self.session_locks.is_some_and(|plan| plan.has_crowd)
+        self.queue_locks.is_some_and(|plan| plan.has_crowd)
     }
 
     pub(crate) fn has_steady_traffic(&self) -> bool {
@@ -274,10 +265,10 @@ impl Plan {
         self.processes[process].latency.unwrap_or(self.latency)
     }
 
-    /// Number of a lock under a session, among all locks.
-    pub(crate) fn number_of(&self, lock: SessionLock) -> usize {
-        let place = self.all_session_locks().iter().position(|one| *one == lock);
-        self.first_session_lock() + place.unwrap_or_default()
+    /// Number of a lock with a busy queue, among all locks.
+    pub(crate) fn number_of(&self, lock: QueueLock) -> usize {
+        let place = self.all_queue_locks().iter().position(|one| *one == lock);
+        self.first_queue_lock() + place.unwrap_or_default()
     }
 
     /// The participants, as text.
@@ -299,9 +290,6 @@ impl Plan {
     /// The keys of work that runs once.
     const ONCE: [&'static str; 2] = ["delta", "delta/epsilon"];
 
-    /// Name of the group of workers.
-    pub(crate) const SHARDS: &'static str = "crew";
-
     /// Name of the lock over three stores.
     pub(crate) const QUORUM: &'static str = "vote";
 
@@ -316,31 +304,30 @@ impl Plan {
 
     /// Number of the quorum lock among all locks.
     pub(crate) fn quorum_lock(&self) -> usize {
-        self.first_session_lock() + self.all_session_locks().len()
+        self.first_queue_lock() + self.all_queue_locks().len()
     }
 
     /// Number of locks, as a measure of the time that everything takes. A quorum counts once more
-    /// for each store, and a latch or a group for the wait for others.
+    /// for each store.
     pub(crate) fn keys(&self) -> usize {
         let quorum = if self.quorum { Self::QUORUM_STORES.len() } else { 0 };
-        let waits_for_others = self.latches.is_some() || self.shards.is_some();
-        self.quorum_lock() + quorum + if waits_for_others { 6 } else { 0 }
+        self.quorum_lock() + quorum
     }
 
-    /// The locks under sessions, in the order in which users acquire several of them.
-    pub(crate) fn all_session_locks(&self) -> &'static [SessionLock] {
+    /// The locks with busy queues.
+    pub(crate) fn all_queue_locks(&self) -> &'static [QueueLock] {
         if let Some(scene) = self.scene {
             return scene.lock.alone();
         }
-        match self.session_locks {
-            Some(plan) if plan.has_crowd => &SessionLock::SHARED,
-            Some(_) => &SessionLock::ALL,
+        match self.queue_locks {
+            Some(plan) if plan.has_crowd => &QueueLock::SHARED,
+            Some(_) => &QueueLock::ALL,
             None => &[],
         }
     }
 
-    /// Number of the first lock under a session, among all locks.
-    pub(crate) fn first_session_lock(&self) -> usize {
+    /// Number of the first lock with a busy queue, among all locks.
+    pub(crate) fn first_queue_lock(&self) -> usize {
         self.once_keys().end
     }
 
@@ -359,7 +346,7 @@ impl Plan {
         if self.once_keys().contains(&which) {
             return Self::ONCE[which - self.locks];
         }
-        match self.all_session_locks().get(which.wrapping_sub(self.first_session_lock())) {
+        match self.all_queue_locks().get(which.wrapping_sub(self.first_queue_lock())) {
             Some(member) => member.name(),
             None => Self::name(which),
         }
@@ -382,7 +369,7 @@ impl Plan {
     }
 }
 
-impl SessionLock {
+impl QueueLock {
     pub(crate) const ALL: [Self; 4] = [Self::Fair, Self::Plain, Self::RwLock, Self::Semaphore];
     /// Those that can have several holders.
     pub(crate) const SHARED: [Self; 2] = [Self::RwLock, Self::Semaphore];

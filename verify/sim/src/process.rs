@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use leaselock::internals::seeded_lease_store;
-use leaselock::lease_store::LeaseStore;
 use leaselock::quorum::Quorum;
 use leaselock::{Store, StoreBuilder, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
@@ -30,7 +28,6 @@ pub(crate) struct Process {
     /// The quorums, one for each of the `stores`, and their member stores.
     pub(crate) quorums: Vec<Quorum>,
     members: Vec<Store>,
-    pub(crate) lease_store: Option<Arc<LeaseStore>>,
     /// The store handle of an operator.
     operator: Option<Store>,
     pruner: Option<Store>,
@@ -71,7 +68,6 @@ impl Process {
             stores,
             quorums,
             members,
-            lease_store: None,
             operator: None,
             pruner: None,
             clock,
@@ -82,12 +78,6 @@ impl Process {
             .collect();
         if plan.quorum {
             (0..handles).for_each(|handle| started.open_quorum(&plan, handle as u64));
-        }
-        if plan.processes[process].has_lease_store {
-            let objects = connect(&started.clock, incarnation, Role::User);
-            let seed = number(plan.seed, &[31, process as u64, incarnation.into()]);
-            let leases = seeded_lease_store(objects, started.clock.shared(), seed);
-            started.lease_store = Some(Arc::new(leases));
         }
         started
     }
@@ -165,7 +155,13 @@ pub(crate) async fn open_short_lived(clock: &SimClock, incarnation: u32, seed: u
 }
 
 fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) -> StoreBuilder {
-    let objects = connect(clock, incarnation, role);
+    let objects = Arc::new(SimStore {
+        world: Arc::clone(&clock.world),
+        process: clock.process,
+        incarnation,
+        role,
+        connector: Arc::default(),
+    });
     let builder = Store::from_object_store(Arc::clone(&objects) as _)
         .conditional_delete(objects)
         .clock(clock.shared())
@@ -175,16 +171,6 @@ fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) ->
         Some(cloud) => builder.simulate_cloud(cloud.has_digest_etags()),
         None => builder,
     }
-}
-
-fn connect(clock: &SimClock, incarnation: u32, role: Role) -> Arc<SimStore> {
-    Arc::new(SimStore {
-        world: Arc::clone(&clock.world),
-        process: clock.process,
-        incarnation,
-        role,
-        connector: Arc::default(),
-    })
 }
 
 /// A builder for a runtime whose own random choices follow from `seed`.

@@ -127,18 +127,13 @@ impl Sim<'_> {
             Event::End => lock(&self.world).expect_the_end(),
         }
         self.end_shut_down();
-        self.poll_session_guards();
+        self.poll_guards();
         true
     }
 
-    /// Polls the guards under sessions, if an event may have affected one. Their `status` reads a
-    /// clock, which locks the world, so the world must be unlocked.
-    fn poll_session_guards(&self) {
-        let shards = lock(&self.world).shards_to_poll();
-        if !shards.is_empty() {
-            let answers = shards.iter().map(|(number, watch)| (*number, watch.status())).collect();
-            lock(&self.world).judge_polled_shards(answers);
-        }
+    /// Polls the guards that may be under tickets, if an event may have affected one. Their `status`
+    /// reads a clock, which locks the world, so the world must be unlocked.
+    fn poll_guards(&self) {
         let polled = lock(&self.world).guards_to_poll();
         if polled.is_empty() {
             return;
@@ -160,8 +155,7 @@ impl Sim<'_> {
                 let clock = started.clock.clone();
                 let quorum = started.quorums.get(handle).cloned();
                 let (store, incarnation) = (store.clone(), started.incarnation);
-                let leases = started.lease_store.clone();
-                let user = User::new(store, quorum, leases, clock, incarnation, (handle, which));
+                let user = User::new(store, quorum, clock, incarnation, (handle, which));
                 started.spawn(user.run());
             }
         }

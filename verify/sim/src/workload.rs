@@ -2,18 +2,15 @@
 //! checker only what a program can see.
 
 mod detached;
-mod latch;
-mod lease_store;
 mod local_handoff;
 mod lock_or_election;
 mod multi_lock;
 mod once;
 mod overdue;
 mod pruner;
+mod queue_locks;
 mod quorum;
 mod scenes;
-mod session_locks;
-mod shards;
 mod table;
 
 use std::pin::pin;
@@ -23,7 +20,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use leaselock::fencing::Claimed;
-use leaselock::lease_store::LeaseStore;
 use leaselock::once::Forget;
 use leaselock::quorum::Quorum;
 use leaselock::{
@@ -48,8 +44,6 @@ pub(crate) struct User {
     store: Store,
     /// The lock over three stores, if the run has one.
     quorum: Option<Quorum>,
-    /// The `LeaseStore` of its process, if that has one.
-    lease_store: Option<Arc<LeaseStore>>,
     clock: SimClock,
     plan: Arc<Plan>,
     habits: Habits,
@@ -71,7 +65,6 @@ impl User {
     pub(crate) fn new(
         store: Store,
         quorum: Option<Quorum>,
-        lease_store: Option<Arc<LeaseStore>>,
         clock: SimClock,
         incarnation: u32,
         (handle, which): (usize, u64),
@@ -82,11 +75,10 @@ impl User {
         };
         let process = clock.process;
         let rng = stream(plan.seed, &[7, process as u64, incarnation.into(), which]);
-        let permits = plan.session_locks.map_or(1, |plan| plan.permits);
+        let permits = plan.queue_locks.map_or(1, |plan| plan.permits);
         Self {
             store,
             quorum,
-            lease_store,
             clock,
             habits: plan.habits_of(process),
             plan,
@@ -123,12 +115,9 @@ impl User {
                 self.final_multi_lock().await;
             }
             self.final_keys().await;
-            self.final_session_locks().await;
+            self.final_queue_locks().await;
             if !self.is_shut_down() {
                 self.final_quorum_lock().await;
-                self.final_latch().await;
-                self.final_shards().await;
-                self.final_grant().await;
             }
         }
         let process = self.process;
@@ -139,27 +128,16 @@ impl User {
         if let Some(scene) = self.plan.scene {
             return self.scene_round(scene).await;
         }
-        if let Some(leases) = self.lease_store.clone()
-            && self.rng.chance(70)
-        {
-            return self.lease_store_round(&leases).await;
-        }
         if self.quorum.is_some() && self.rng.chance(60) {
             return self.quorum_round().await;
         }
-        if self.plan.has_crowd() || (self.plan.session_locks.is_some() && self.rng.chance(70)) {
-            return self.session_lock_round().await;
+        if self.plan.has_crowd() || (self.plan.queue_locks.is_some() && self.rng.chance(70)) {
+            return self.queue_lock_round().await;
         }
         if let Some(plan) = self.plan.once
             && self.rng.chance(plan.share)
         {
             return self.key_round(plan).await;
-        }
-        if self.plan.latches.is_some() && self.rng.chance(70) {
-            return self.latch_round().await;
-        }
-        if self.plan.shards.is_some() && self.rng.chance(80) {
-            return self.shards_round().await;
         }
         if let Some(plan) = self.plan.local_handoff
             && self.rng.chance(plan.share)
@@ -372,11 +350,7 @@ impl User {
     }
 
     async fn do_something(&mut self, held: &Held, manual: bool, ttl: Duration) {
-        if self.rng.chance(60) {
-            held.guard.heartbeat();
-            let (number, status) = (held.number, held.guard.watch().status());
-            self.with_world(|world| world.checker.update_guard_status(world.now, number, status));
-        }
+        self.rng.skip_draw();
         let number = held.number;
         if let Some(since) = held.guard.wanted_since() {
             self.with_world(|world| world.checker.judge_wanted(world.now, number, since.into()));
@@ -520,19 +494,15 @@ impl User {
         let habits = self.habits;
         let ttl = self.ttl();
         let manual = self.rng.chance(habits.manual);
-        let mut limited = false;
         let mut lock = self.lock(which);
         let rng = &mut self.rng;
         lock = lock.auto_renew(!manual).store_clock(rng.chance(habits.store_clock));
         rng.skip_draw();
-        if rng.chance(habits.max_hold) {
-            limited = true;
+        let limited = rng.chance(habits.max_hold);
+        if limited {
             lock = lock.max_hold(rng.between(ttl / 10, ttl * 2));
         }
-        if rng.chance(habits.heartbeat) {
-            limited = true;
-            lock = lock.heartbeat_every(rng.between(ttl / 4, ttl * 2));
-        }
+        rng.skip_draw();
         let campaigns = self.plan.elections && rng.chance(40);
         let (manual, limited) = (manual && !campaigns, limited && !campaigns);
         AcquireOptions { lock, ttl, manual, limited, campaigns, group: None }

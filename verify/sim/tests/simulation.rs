@@ -5,31 +5,29 @@ use std::process::Command;
 
 use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink};
 
-/// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 8,560: a
-/// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
-/// group never slept. …600,000,094: an admitted waiter never polled. …600,009,161: a holder waited for itself.
-/// …700,038,951: a pruned session was opened again. 2,369: a `LeaseStore` granted a lease that had run out.
-/// 63,011,619: a throttled renewal before a release was repeated without a pause. 63,003,991 and
-/// 63,013,944: a `LeaseStore` used an id again whose entry had dropped out of the history. 63,007,858 and
-/// 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned. 63,038,936: a ticket
-/// whose deletion was denied held up the queue until it expired. 12 and 126: an old listing reset the count of
-/// unlisted turns. 505: a release made its process forget a priority ticket. 1,609: without times, a dead ticket
-/// that had gone ahead of a waiter was timed too late. The checker overlooked a task that waits behind a guard
-/// which has not noticed a forced break (64,043,408), a group's ticket that could be neither deleted nor closed
-/// (65,003,917), and the timeout of a write that was applied (65,010,317). 1,127: the session of one among several
-/// holders was read too rarely. 66,009,254: a call that does not wait chased a fast queue. 66,009,610: as
-/// 1,609, on a store that tells no time at all. 68,002,653: writes were paced hours after an outage. 68,003,567:
-/// a first waiter that gave up hid those behind it. 68,018,782: a caller failed by an earlier one's listing.
-/// 68,027,243: a waiter that gave up removed another's sign with the same time in a loop. 68,028,245: the
-/// checker overlooked a process that waits for another's check of the store. 68,073,284: a break gave
-/// up while its priority ticket waited for that check. 68,081,509: a lost request passed for proof that updates
-/// create no objects, so an ended ticket was deleted, and a late renewal brought it back. 69,043,286: the removal of
-/// an admitted waiter that had left lost every race, and held up the later calls of its process. 69,062,782:
-/// the checker overlooked an id that a call gave up during a long outage, before it succeeded under another.
-/// 69,094,932: and that the ticket of a lost lease is admitted again if a person deletes the record.
-/// 69,114,543: and that a forced break empties the queue even if a waiter gets the free lock before its write.
-/// 6: `forget` hid from a plain holder of a key how the hold before had ended. 74,001,510: the checker overlooked
-/// the sign of a call that had waited for the work of a key, and was still removing that.
+/// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 259: the
+/// store's time was carried forward too long. …600,000,094: an admitted waiter never polled. …600,009,161: a
+/// holder waited for itself. 63,011,619: a throttled renewal before a release was repeated without a pause.
+/// 63,007,858 and 63,008,397: the checker overlooked that the stores of an overdue quorum had been pruned.
+/// 63,038,936: a ticket whose deletion was denied held up the queue until it expired. 12 and 126: an old
+/// listing reset the count of unlisted turns. 505: a release made its process forget a priority ticket. 1,609:
+/// without times, a dead ticket that had gone ahead of a waiter was timed too late. The checker overlooked a
+/// task that waits behind a guard which has not noticed a forced break (64,043,408), a group's ticket that
+/// could be neither deleted nor closed (65,003,917), and the timeout of a write that was applied (65,010,317).
+/// 1,127: the ticket of one among several holders was read too rarely. 66,009,254: a call that does not wait
+/// chased a fast queue. 66,009,610: as 1,609, on a store that tells no time at all. 68,002,653: writes were
+/// paced hours after an outage. 68,003,567: a first waiter that gave up hid those behind it. 68,018,782: a
+/// caller failed by an earlier one's listing. 68,027,243: a waiter that gave up removed another's sign with the
+/// same time in a loop. 68,028,245: the checker overlooked a process that waits for another's check of the
+/// store. 68,073,284: a break gave up while its priority ticket waited for that check. 68,081,509: a lost
+/// request passed for proof that updates create no objects, so an ended ticket was deleted, and a late renewal
+/// brought it back. 69,043,286: the removal of an admitted waiter that had left lost every race, and held up
+/// the later calls of its process. 69,062,782: the checker overlooked an id that a call gave up during a long
+/// outage, before it succeeded under another. 69,094,932: and that the ticket of a lost lease is admitted again
+/// if a person deletes the record. 69,114,543: and that a forced break empties the queue even if a waiter gets
+/// the free lock before its write. 6: `forget` hid from a plain holder of a key how the hold before had ended.
+/// 74,001,510: the checker overlooked the sign of a call that had waited for the work of a key, and was still
+/// removing that.
 const REGRESSIONS: &[u64] = &[
     6,
     74_001_510,
@@ -38,7 +36,6 @@ const REGRESSIONS: &[u64] = &[
     505,
     1_127,
     1_609,
-    2_369,
     64_001_039,
     64_001_636,
     64_001_767,
@@ -62,8 +59,6 @@ const REGRESSIONS: &[u64] = &[
     69_094_932,
     69_114_543,
     63_011_619,
-    63_003_991,
-    63_013_944,
     63_007_858,
     63_008_397,
     63_038_936,
@@ -71,7 +66,6 @@ const REGRESSIONS: &[u64] = &[
     12_270_800_000_483,
     12_270_700_043_882,
     12_270_700_049_797,
-    12_270_700_038_951,
     12_270_600_000_094,
     12_270_600_009_161,
     12_310_013_701,
@@ -91,22 +85,16 @@ const REGRESSIONS: &[u64] = &[
     9_300_005_960,
     1802,
     3476,
-    18,
     259,
-    8_560,
     10_108,
 ];
 
 /// Events that often do not happen in the first 300 seeds.
 const RARE: &[&str] = &[
-    "losses: NoProgress",
     "losses: Denied",
     "claims fenced out",
-    "grants by a takeover through an ended session",
-    "grants lost: deleted",
-    "overdue leases under sessions held again",
+    "overdue leases under tickets held again",
     "overdue quorums held again",
-    "overdue shards held again",
     "pruners kept: payload",
     "pruners kept: result_forever",
     "results recorded after a hold without work",

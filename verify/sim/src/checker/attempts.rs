@@ -3,7 +3,7 @@
 //! Each run that goes wrong counts once, and nothing else does. A success, a new period and `forget`
 //! reset the count.
 
-use leaselock::internals::record::EndReason;
+use proto::record::EndReason;
 
 use super::Checker;
 use super::ledger::keys::{Failure, RunFacts, TrackedRun};

@@ -9,7 +9,6 @@ use std::time::Duration;
 use leaselock::{ErrorKind, HolderId};
 
 use super::Checker;
-use super::ledger::grants::LEASE_STORE_CALL;
 use super::ledger::history::UserEvent;
 use super::ledger::locks::{Acquisition, QuorumRole};
 use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
@@ -41,7 +40,6 @@ impl Checker {
             with,
             limited,
             group,
-            uses_lease_store: false,
             work: None,
             began,
             state,
@@ -59,7 +57,7 @@ impl Checker {
         shut_down: bool,
         events: &mut Events,
     ) {
-        let TrackedCall { lock, user, process, uses_lease_store, .. } = self.calls[call];
+        let TrackedCall { lock, user, process, .. } = self.calls[call];
         self.locks[lock].recording.add(user, UserEvent::Acquired(None));
         self.calls[call].state = CallState::GivenUp(now);
         let group = self.calls[call].group;
@@ -77,8 +75,7 @@ impl Checker {
             Outcome::Dropped => self.counts.add("calls dropped"),
             Outcome::Failed(kind) => {
                 self.counts.add(&format!("calls failed: {kind:?}"));
-                let what = if uses_lease_store { LEASE_STORE_CALL } else { "an acquisition" };
-                self.judge_error(now, process, what, kind, shut_down);
+                self.judge_error(now, process, "an acquisition", kind, shut_down);
             }
         }
         for lock in self.records_of(lock) {
@@ -100,9 +97,7 @@ impl Checker {
         let explained = match kind {
             ErrorKind::Unavailable | ErrorKind::PermissionDenied | ErrorKind::Lost => true,
             ErrorKind::ShutDown => shut_down,
-            ErrorKind::Unconfirmed => {
-                ["a recording", "the table", LEASE_STORE_CALL].contains(&what)
-            }
+            ErrorKind::Unconfirmed => ["a recording", "the table"].contains(&what),
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
             ErrorKind::TokenMismatch { .. } => what == "a break" || what == "forgetting",
             ErrorKind::NotHeld => ["a break", "a resize", "forgetting"].contains(&what),
@@ -143,9 +138,7 @@ impl Checker {
         self.calls[call].user
     }
 
-    pub(crate) fn process_died(&mut self, now: Time, process: usize) {
-        self.shards_died(now, process);
-        self.grants_died(process);
+    pub(crate) fn process_died(&mut self, process: usize) {
         for call in self.calls.iter_mut().filter(|call| call.process == process) {
             if call.state == CallState::Pending {
                 call.state = CallState::Dead;
@@ -167,9 +160,6 @@ impl Checker {
                 self.check_return(now, (call, may_pause), hosts, events)
             }
             Check::Ticket(id) => self.check_ticket(now, id, hosts, events),
-            Check::Shards { member, died } => {
-                self.check_shards_moved(now, (member, died), hosts, events);
-            }
         }
     }
 
@@ -207,12 +197,11 @@ impl Checker {
         if acquisition.handoff.is_some() {
             return self.check_unused(now, (lock, id), hosts, events);
         }
-        let (ttl, session, applied) = (lease.ttl, lease.session, acquisition.applied);
+        let (ttl, ticket, applied) = (lease.ttl, lease.ticket_id(), acquisition.applied);
         let Some(call) = acquisition.call.map(|call| &self.calls[call]) else { return };
         let host = &hosts[call.process];
         let gone = host.incarnation != call.incarnation || host.state == State::Dead;
-        // If a call of a `LeaseStore` is not repeated, "the lock is free after its TTL".
-        if gone || call.uses_lease_store {
+        if gone {
             return;
         }
         let since = match call.state {
@@ -273,10 +262,10 @@ impl Checker {
             }
         }
         let state = call.state;
-        if let Some(session) = session {
-            // A process undoes entries only while it holds their session. A lost session is not
+        if let Some(ticket) = ticket {
+            // A process undoes entries only while it holds their ticket. A lost ticket is not
             // renewed, and its entries have no owner.
-            let Some(renewed) = self.sessions.renewed(session) else { return };
+            let Some(renewed) = self.tickets.renewed(ticket) else { return };
             if renewed < since.max(late_until) + self.grace() {
                 // Two checks after each one would double their number again and again.
                 if !is_watched && now < since.max(late_until) + self.ttl * 4 {

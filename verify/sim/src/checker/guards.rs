@@ -11,8 +11,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use leaselock::clock::WallTime;
-use leaselock::internals::record::Mode;
 use leaselock::{HolderId, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
+use proto::record::Mode;
 
 use super::Checker;
 use super::ledger::history::UserEvent;
@@ -119,9 +119,9 @@ impl Checker {
         let guard = &self.guards[number];
         let (id, process, tracked) = (guard.id, guard.process, &self.locks[guard.lock]);
         let acquisition = tracked.acquisitions.get(&id);
-        let kind = match (tracked.quorum_role, acquisition.and_then(|it| it.session)) {
+        let kind = match (tracked.quorum_role, acquisition.and_then(|it| it.ticket)) {
             (QuorumRole::Lock, _) => "quorums",
-            (_, Some(_)) if tracked.is_polled => "leases under sessions",
+            (_, Some(_)) if tracked.is_polled => "leases under tickets",
             _ => "leases",
         };
         // The status of a pair mixes two leases, so it may hide the renewal of one.
@@ -187,7 +187,7 @@ impl Checker {
         let (id, process) = (guard.id, guard.process);
         let record = self.locks[guard.lock].record.as_ref();
         let there = record.and_then(|record| record.entry(id));
-        if there.is_some() && !self.sessions.is_marked(id) {
+        if there.is_some() && !self.tickets.is_marked(id) {
             self.violate(now, "a detached lease is lost only for a reason", || {
                 format!("p{process}'s {id}")
             });
@@ -245,7 +245,7 @@ impl Checker {
                 let is_handoff = self.guards[number].handoff_token.is_some();
                 // A holder in a crowd releases by deleting its ticket.
                 let is_held = there.is_some_and(|lease| {
-                    let is_deleted = lease.ticket_id().is_some_and(|it| self.sessions.is_over(it));
+                    let is_deleted = lease.ticket_id().is_some_and(|it| self.tickets.is_over(it));
                     !(is_deleted && lease.mode == Mode::Shared)
                 });
                 if !is_handoff && is_held {
@@ -278,7 +278,6 @@ impl Checker {
     /// Checks the guards of a resumed process. They may be wrong only now.
     pub(crate) fn process_resumed(&mut self, now: Time, process: usize, hosts: &[Host]) {
         for lock in 0..self.locks.len() {
-            self.check_grants(now, lock, hosts);
             if self
                 .guards
                 .iter()
@@ -292,9 +291,8 @@ impl Checker {
     /// Checks that at most one guard of a lock is trusted, and that its acquisition is in the
     /// record.
     pub(super) fn check_trust(&mut self, now: Time, lock: usize, hosts: &[Host]) {
-        self.check_grants(now, lock, hosts);
         if self.locks[lock].is_polled || self.locks[lock].quorum_role == QuorumRole::Member {
-            return self.sessions.request_poll();
+            return self.tickets.request_poll();
         }
         let mut trusted = None;
         for number in 0..self.guards.len() {
@@ -318,15 +316,15 @@ impl Checker {
                 self.counts.add("guards trusted after a break or a deletion");
                 continue;
             }
-            let is_session_over = self.is_session_over(acquisition);
+            let is_ticket_over = self.is_ticket_over(acquisition);
             if let Some(left) = acquisition.and_then(|acquisition| acquisition.left) {
                 self.violate(now, "a guard is lost before another holder may acquire", || {
                     let left = left.as_secs_f64();
                     format!("p{process} trusts {id}, which left the record at {left:.6} s")
                 });
             }
-            if is_session_over {
-                self.violate(now, "a guard is lost before its session may be ended", || {
+            if is_ticket_over {
+                self.violate(now, "a guard is lost before its ticket may be ended", || {
                     format!("p{process} trusts {id}")
                 });
             }
@@ -383,11 +381,11 @@ impl Checker {
             LossReason::TakenOver { .. } if tracked.quorum_role == QuorumRole::Lock => {
                 self.has_lost_a_store(acquisition.and_then(|acquisition| acquisition.call))
             }
-            LossReason::TakenOver { .. } => left || self.is_session_over(acquisition),
+            LossReason::TakenOver { .. } => left || self.is_ticket_over(acquisition),
             LossReason::Broken { .. } => {
                 let mut all = self.locks.iter().flat_map(|lock| &lock.acquisitions);
                 all.any(|(id, one)| {
-                    self.sessions.is_marked(*id) && both().any(|own| std::ptr::eq(own, one))
+                    self.tickets.is_marked(*id) && both().any(|own| std::ptr::eq(own, one))
                 })
             }
             LossReason::RecordDeleted if tracked.quorum_role == QuorumRole::Lock => {
@@ -398,14 +396,14 @@ impl Checker {
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);
                 tracked.deleted.is_some() || with.is_some_and(|with| with.deleted.is_some())
             }
-            // A late renewal may meet a delayed copy of its session's creation, "whose count of
+            // A late renewal may meet a delayed copy of its ticket's creation, "whose count of
             // renewals differs", as a clone's does (hazard H66).
             LossReason::Cloned => {
-                let session = acquisition.and_then(|acquisition| acquisition.session);
-                session.is_some_and(|session| self.sessions.is_copy(session))
+                let ticket = acquisition.and_then(|acquisition| acquisition.ticket);
+                ticket.is_some_and(|ticket| self.tickets.is_copy(ticket))
             }
             LossReason::RecordUnreadable | LossReason::DriverStopped => false,
-            LossReason::SessionClosed => guard.handoff_token.is_none(),
+            LossReason::TicketClosed => guard.handoff_token.is_none(),
             _ => true,
         };
         self.counts.add(&format!("losses: {word}"));
@@ -457,12 +455,7 @@ fn has_ended(status: &LeaseStatus) -> bool {
 
 /// Whether a running process would trust the guard, by its own clocks.
 pub(super) fn trusts(guard: &TrackedGuard, now: Time, hosts: &[Host]) -> bool {
-    is_trusted(guard.process, &guard.status, now, hosts)
-}
-
-/// Whether a running process would trust a lease with this status.
-pub(super) fn is_trusted(process: usize, status: &LeaseStatus, now: Time, hosts: &[Host]) -> bool {
-    let host = &hosts[process];
+    let (host, status) = (&hosts[guard.process], &guard.status);
     let reading = host.clock.reading(now);
     host.state == State::Running
         && is_held(status)

@@ -1,23 +1,23 @@
 //! Checks who may hold a lock together, and who may remove a holder.
 //!
 //! Each applied write of a lock's record is compared with the record before it. A new holder must
-//! have room. A holder whose session or ticket is open may be removed only for a reason, such as a
-//! release or a break.
+//! have room. A holder whose ticket is open may be removed only for a reason, such as a release or a
+//! break.
 
-use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
+use proto::record::{EndReason, HolderEntry, Kind, Mode, Record};
 
 use super::Checker;
 use super::ledger::locks::TrackedLock;
 use super::ledger::users::{HandoffGroup, Writer, call_of};
 use super::summary::summary_of_holders;
 use crate::clock::Time;
-use crate::plan::SessionLock;
+use crate::plan::QueueLock;
 
 /// A record with more holders than this is a crowd, whose holders stay under their tickets.
 const CROWD: usize = 4;
 
 impl TrackedLock {
-    pub(super) fn for_session_lock(member: SessionLock) -> Self {
+    pub(super) fn for_queue_lock(member: QueueLock) -> Self {
         Self::polled(member.kind(), format!("{}.lock", member.name()))
     }
 
@@ -61,8 +61,8 @@ impl Checker {
         if writer.operator && (is_free || breaks_nobody) {
             tracked.emptied_until = after.queue_from;
         }
-        for session in after.holders.iter().filter_map(|lease| lease.session) {
-            self.sessions.mark_named(session);
+        for ticket in after.holders.iter().filter_map(HolderEntry::ticket_id) {
+            self.tickets.mark_named(ticket);
         }
 
         let holders_before = before.map_or(&[][..], |record| &record.holders);
@@ -102,7 +102,7 @@ impl Checker {
         }
     }
 
-    /// Checks that each holder that left was released or broken, or that its session has ended.
+    /// Checks that each holder that left was released or broken, or that its ticket has ended.
     fn judge_leavers(
         &mut self,
         now: Time,
@@ -112,15 +112,15 @@ impl Checker {
         change: &Change<'_>,
     ) {
         for lease in &change.left {
-            if lease.session.is_none() && !self.locks[lock].is_polled {
+            if lease.ticket.is_none() && !self.locks[lock].is_polled {
                 continue;
             }
             let own = self.process_of_entry(lease) == Some(writer.process);
             // An entry that ends by time is checked against the deadline of its guard.
-            let by_time = lease.session.is_none() || lease.is_final;
-            let over = by_time || lease.session.is_some_and(|id| self.sessions.is_over(id));
+            let by_time = lease.ticket.is_none() || lease.is_final;
+            let over = by_time || lease.ticket_id().is_some_and(|id| self.tickets.is_over(id));
             // A waiter that gives up, and a holder in a crowd, only delete their tickets.
-            let is_deleted = lease.ticket_id().is_some_and(|id| self.sessions.was_deleted(id));
+            let is_deleted = lease.ticket_id().is_some_and(|id| self.tickets.was_deleted(id));
 
             let ended = after.history_entry(lease.id).map(|past| &past.ended);
             let fine = match ended {
@@ -130,7 +130,7 @@ impl Checker {
                 Some(EndReason::Abandoned) => own || is_deleted,
                 Some(EndReason::Expired) => over,
                 Some(EndReason::Broken) => {
-                    self.sessions.is_marked(lease.id) && (own || over || writer.may_free(lease))
+                    self.tickets.is_marked(lease.id) && (own || over || writer.may_free(lease))
                 }
                 Some(_) => false,
                 // More holders have left at once than the history has room for.
@@ -138,7 +138,7 @@ impl Checker {
             };
             if !fine {
                 let text = format!("{} by p{}: {ended:?}", lease.owner.label, writer.process);
-                self.violate(now, "a holder with an open session stays in the record", || text);
+                self.violate(now, "a holder with an open ticket stays in the record", || text);
             }
         }
     }
@@ -150,16 +150,15 @@ impl Checker {
         after: &Record,
         change: &Change<'_>,
     ) {
-        for lease in change.left.iter().filter(|lease| lease.session.is_some()) {
+        for lease in change.left.iter().filter(|lease| lease.ticket.is_some()) {
             if self.process_of_entry(lease) == Some(writer.process) {
                 continue;
             }
             let ended = after.history_entry(lease.id).map(|past| &past.ended);
-            self.counts.add(match (ended, lease.ticket.is_some()) {
-                (Some(EndReason::Expired), false) => "takeovers through an ended session",
-                (Some(EndReason::Expired), true) => "takeovers through an ended ticket",
-                (Some(EndReason::Released), true) => "releases by deleting a ticket",
-                (Some(EndReason::Abandoned), true) => "turns of waiters that had left",
+            self.counts.add(match ended {
+                Some(EndReason::Expired) => "takeovers through an ended ticket",
+                Some(EndReason::Released) => "releases by deleting a ticket",
+                Some(EndReason::Abandoned) => "turns of waiters that had left",
                 _ => continue,
             });
         }
@@ -196,7 +195,10 @@ impl Checker {
             self.counts.add("crowds with a broken holder");
         }
         for new in change.entered.iter().filter(|lease| lease.ticket.is_some()) {
-            if after.holders.iter().any(|other| other.id != new.id && other.session == new.session)
+            if after
+                .holders
+                .iter()
+                .any(|other| other.id != new.id && other.ticket_id() == new.ticket_id())
             {
                 self.counts.add("holders that share a ticket");
             }

@@ -2,7 +2,7 @@
 //! user waits.
 
 use leaselock::clock::WallTime;
-use leaselock::internals::record::{EndReason, HolderEntry, PastHolder};
+use proto::record::{EndReason, HolderEntry, PastHolder};
 
 use super::Checker;
 use super::ledger::users::{CallState, Writer};
@@ -98,15 +98,15 @@ impl Checker {
         writer: Writer,
     ) -> Option<EndReason> {
         // The owner of a ticket ends an entry by deleting that, and another process then removes it.
-        let is_deleted = lease.ticket_id().is_some_and(|ticket| self.sessions.was_deleted(ticket));
+        let is_deleted = lease.ticket_id().is_some_and(|ticket| self.tickets.was_deleted(ticket));
         let is_own =
             is_deleted || call.is_none_or(|call| self.calls[call].process == writer.process);
         if writer.operator {
             return Some(EndReason::Broken);
         }
-        // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
+        // A break whose mark has reached only the ticket is not complete, and its caller was not told otherwise.
         // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
-        if self.sessions.is_marked(lease.id) {
+        if self.tickets.is_marked(lease.id) {
             return None;
         }
         (!is_own).then_some(EndReason::Expired)

@@ -1,12 +1,9 @@
 //! What the checker remembers of a run, as plain data. The modules above fill it in and judge by
 //! it.
 
-pub(super) mod grants;
 pub(super) mod history;
 pub(super) mod keys;
-pub(super) mod latches;
 pub(super) mod locks;
-pub(super) mod sessions;
-pub(super) mod shards;
 pub(super) mod table;
+pub(super) mod tickets;
 pub(super) mod users;

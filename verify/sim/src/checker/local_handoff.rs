@@ -4,8 +4,8 @@
 //! their guards. Each token must have been reserved by a write, and tokens must rise. A process may
 //! pass a lease on for only a limited time, and must hand on or release a lease that has no holder.
 
-use leaselock::internals::record::Kind;
 use leaselock::{HolderId, LeaseStatus, LossReason};
+use proto::record::Kind;
 
 use super::Checker;
 use super::guards::{is_held, trusts};
@@ -189,10 +189,10 @@ impl Checker {
     /// Whether a lost lease has left this entry's ticket to expire, and a person has then deleted the
     /// record. Nothing shows any more that the ticket has had its turn, so others admit it again.
     fn is_under_ticket_of_lost_lease(&self, lock: usize, acquisition: &Acquisition) -> bool {
-        let Some(ticket) = acquisition.session else { return false };
+        let Some(ticket) = acquisition.ticket else { return false };
         self.locks[lock].acquisitions.values().any(|earlier| {
             let is_lost = earlier.handoff.as_ref().is_some_and(|handoff| handoff.lost);
-            earlier.session == Some(ticket) && is_lost && earlier.excused.is_some()
+            earlier.ticket == Some(ticket) && is_lost && earlier.excused.is_some()
         })
     }
 
@@ -215,7 +215,7 @@ impl Checker {
         let host = &hosts[group.process];
         let gone = host.incarnation != group.incarnation || host.state != State::Running;
         let excused = acquisition.excused.is_some()
-            || self.is_session_over(Some(acquisition))
+            || self.is_ticket_over(Some(acquisition))
             || self.is_under_ticket_of_lost_lease(lock, acquisition);
         if gone
             || handoff.lost
@@ -227,8 +227,8 @@ impl Checker {
         let since = handoff.left.unwrap_or(acquisition.applied);
         let late_until = host.troubled_until();
         // A process may have failed to delete a ticket, which others then admit.
-        let origin = acquisition.session.and_then(|ticket| self.sessions.origin(ticket));
-        if late_until > origin.map_or(acquisition.applied, |(_, sent)| sent) {
+        let opened = acquisition.ticket.and_then(|ticket| self.tickets.opened(ticket));
+        if late_until > opened.unwrap_or(acquisition.applied) {
             return;
         }
         let due = since + self.time_to_use(acquisition);

@@ -3,7 +3,6 @@
 
 use leaselock::HolderId;
 use leaselock::inspect::Owner;
-use leaselock::internals::id_from_random;
 
 use super::Checker;
 use super::ledger::locks::Acquisition;
@@ -34,7 +33,7 @@ impl Checker {
         let entries = &self.locks[self.calls[call].lock].acquisitions;
         let is_it = |entry: &Acquisition| (entry.call, entry.token) == (Some(call), token);
         let found = entries.iter().find(|(_, entry)| is_it(entry)).map(|(id, _)| *id);
-        found.unwrap_or(id_from_random(0))
+        found.unwrap_or(HolderId::from_random(0))
     }
 
     /// The call behind an entry of this lock. One label may mean two calls.

@@ -10,7 +10,7 @@
 //! This module also passes the events of a key on to `attempts`, `periods` and `plain_holds`.
 
 use leaselock::ErrorKind;
-use leaselock::internals::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
+use proto::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
 
 use super::Checker;
 use super::ledger::keys::{Recorded, RunFacts, TrackedRun, WorkCall};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use leaselock::internals::record::{EndReason, Kind};
+use proto::record::{EndReason, Kind};
 
 use super::Checker;
 use super::ledger::users::{CallState, TrackedCall};

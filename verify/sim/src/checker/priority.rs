@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::Checker;
-use super::ledger::sessions::TrackedTicket;
+use super::ledger::tickets::TrackedTicket;
 use crate::clock::Time;
 use crate::host::Host;
 
@@ -64,8 +64,8 @@ impl Checker {
 
     /// Whether a priority ticket has been in the queue of `lock` at some time `since` then.
     pub(super) fn was_paused(&self, lock: usize, since: Time) -> bool {
-        self.tickets.values().any(|tracked| {
-            let is_gone = self.sessions.deleted_at(tracked.ticket.id).is_some_and(|at| at < since);
+        self.tickets.all.values().any(|tracked| {
+            let is_gone = self.tickets.deleted_at(tracked.ticket.id).is_some_and(|at| at < since);
             tracked.lock == lock && tracked.ticket.has_priority() && !is_gone
         })
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leaselock::ErrorKind;
-use leaselock::internals::record::Mode;
+use proto::record::Mode;
 
 use super::Checker;
 use super::ledger::locks::QuorumRole;
@@ -52,11 +52,11 @@ impl Checker {
         let is_renewed = tracked.is_polled && tracked.quorum_role == QuorumRole::None;
         let is_near_enough =
             guard.ttl >= hosts[guard.process].round_trip * 40 + Duration::from_secs(4);
-        // Its session may be older than the call.
+        // Its ticket may be older than the call.
         let since = call.began.saturating_sub(guard.ttl);
         is_renewed
             && is_near_enough
-            && !self.sessions.is_marked(guard.id)
+            && !self.tickets.is_marked(guard.id)
             && self.is_healthy(guard.process, since, hosts)
     }
 

@@ -4,7 +4,7 @@
 //! trusted when its record goes, a result must have had its retention, and tokens go on rising.
 
 use leaselock::HolderId;
-use leaselock::internals::record::Record;
+use proto::record::{HolderEntry, Record};
 
 use super::Checker;
 use super::ledger::locks::QuorumRole;
@@ -40,10 +40,10 @@ impl Checker {
         });
 
         // A final entry ends by time, so it is checked against the deadline of its guard below.
-        let under_sessions = record.holders.iter().filter(|entry| !entry.is_final);
-        let mut sessions = under_sessions.filter_map(|entry| entry.session);
-        if let Some(open) = sessions.find(|session| !self.sessions.is_over(*session)) {
-            self.violate(now, "a holder with an open session stays in the record", || {
+        let under_tickets = record.holders.iter().filter(|entry| !entry.is_final);
+        let mut tickets = under_tickets.filter_map(HolderEntry::ticket_id);
+        if let Some(open) = tickets.find(|ticket| !self.tickets.is_over(*ticket)) {
+            self.violate(now, "a holder with an open ticket stays in the record", || {
                 format!("p{process} pruned {key} under {open}")
             });
         }

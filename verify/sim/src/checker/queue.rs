@@ -1,19 +1,18 @@
 //! Checks the queues: the tickets in the folder of each lock, and the order of their turns.
 //!
-//! A ticket is a session, so `sessions` checks who renews, ends and deletes it. This module checks
-//! what only holds for tickets. A process must not keep one that it no longer needs, nor leave one
-//! behind when it shuts down. And in a calm run, a waiter with a ticket may be passed only a few times,
-//! and not at all once its ticket has been in the queue for some time.
+//! `tickets` checks who renews, ends and deletes a ticket. This module checks what becomes of it in
+//! the queue. A process must not keep one that it no longer needs, nor leave one behind when it
+//! shuts down. And in a calm run, a waiter with a ticket may be passed only a few times, and not at
+//! all once its ticket has been in the queue for some time.
 
 use std::time::Duration;
 
 use leaselock::HolderId;
 use leaselock::clock::WallTime;
-use leaselock::internals::id_at_token;
-use leaselock::internals::record::{HolderEntry, Mode, Ticket};
+use proto::record::{HolderEntry, Mode, Record, Ticket};
 
 use super::Checker;
-use super::ledger::sessions::TrackedTicket;
+use super::ledger::tickets::{Renewal, TrackedTicket};
 use super::ledger::users::{CallState, TrackedCall, Writer};
 use crate::clock::Time;
 use crate::events::{Check, Event, Events};
@@ -36,34 +35,37 @@ pub(super) fn ticket_at(key: &str) -> Option<(String, Ticket)> {
     // The stores of a quorum have prefixes.
     let (prefix, rest) = key.split_once(".leaselock/queue/")?;
     let (lock, name) = rest.rsplit_once('/')?;
-    Some((format!("{prefix}{lock}"), Ticket::from_name(name.strip_suffix(".session")?)?))
+    Some((format!("{prefix}{lock}"), Ticket::from_name(name.strip_suffix(".ticket")?)?))
 }
 
 impl Checker {
-    /// A write of `ticket` has been applied. The first one registers it.
-    pub(super) fn ticket_applied(
+    /// Checks the TTL of a ticket that has just been written.
+    pub(super) fn judge_ttl_of_ticket(&mut self, now: Time, id: HolderId) {
+        let tracked = &self.tickets.all[&id];
+        if tracked.ttl > LONGEST_WAITING_TTL {
+            self.counts.add("writes of an extended ticket");
+            if tracked.served.is_none() {
+                let name = tracked.ticket.name().to_owned();
+                self.violate(now, "a ticket that waits has a TTL of at most 60 s", || name);
+            }
+        }
+    }
+
+    /// Registers a ticket by its first write, which has made this `record`.
+    pub(super) fn ticket_created(
         &mut self,
         now: Time,
         lock: usize,
         writer: Writer,
         ticket: Ticket,
+        record: &Record,
         events: &mut Events,
     ) {
         let id = ticket.id;
-        let is_served = self.tickets.get(&id).is_some_and(|tracked| tracked.served.is_some());
-        if self.sessions.ttl(id) > LONGEST_WAITING_TTL {
-            self.counts.add("writes of an extended ticket");
-            if !is_served {
-                let name = ticket.name().to_owned();
-                self.violate(now, "a ticket that waits has a TTL of at most 60 s", || name);
-            }
-        }
-        if self.tickets.contains_key(&id) {
-            return;
-        }
         if ticket.has_priority() {
             self.judge_new_priority(now, lock, writer.process);
         }
+        let lease = record.holders.first();
         let tracked = TrackedTicket {
             call: self.call_on(lock, &ticket.owner()),
             ticket,
@@ -77,8 +79,18 @@ impl Checker {
             passes: 0,
             unneeded_since: None,
             is_given_up: false,
+            is_open: lease.is_some(),
+            lease: lease.cloned(),
+            ttl: lease.map(|lease| lease.ttl).unwrap_or_default(),
+            renewed: now,
+            last_renewal: Renewal { sent: writer.sent, applied: now },
+            named: false,
+            deleted: false,
+            ended_at: None,
+            has_expired: false,
+            is_copy: false,
         };
-        self.tickets.insert(id, tracked);
+        self.tickets.all.insert(id, tracked);
         self.counts.add("tickets");
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
     }
@@ -86,14 +98,14 @@ impl Checker {
     /// `process` sends a deletion of the object at `key`, which may fail.
     pub(crate) fn deletion_sent(&mut self, process: usize, key: &str) {
         let Some((_, ticket)) = ticket_at(key) else { return };
-        if let Some(tracked) = self.tickets.get_mut(&ticket.id) {
+        if let Some(tracked) = self.tickets.all.get_mut(&ticket.id) {
             tracked.is_given_up |= tracked.process == process;
         }
     }
 
     /// Counts the first deletion of a ticket.
     pub(super) fn count_ticket_deletion(&mut self, id: HolderId, process: usize) {
-        let Some(tracked) = self.tickets.get(&id) else { return };
+        let Some(tracked) = self.tickets.all.get(&id) else { return };
         if tracked.process != process {
             self.counts.add("dead tickets removed");
         } else if tracked.served.is_none() {
@@ -104,7 +116,7 @@ impl Checker {
     /// Notes whose turns the `entered` holders are, and checks that they have passed nobody.
     pub(super) fn judge_turns(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         for lease in entered {
-            if let Some(tracked) = self.tickets.get_mut(&id_at_token(lease.id, lease.token)) {
+            if let Some(tracked) = self.tickets.all.get_mut(&lease.id.at_token(lease.token)) {
                 let was_served = tracked.served.is_some();
                 tracked.served.get_or_insert(now);
                 let has_priority = tracked.ticket.has_priority();
@@ -120,7 +132,7 @@ impl Checker {
                 }
             }
             if let Some(ticket) = lease.ticket_id()
-                && self.tickets.get(&ticket).is_none_or(|tracked| tracked.lock != lock)
+                && self.tickets.all.get(&ticket).is_none_or(|tracked| tracked.lock != lock)
             {
                 self.violate(now, "an entry is only under a ticket of its lock", || {
                     format!("{} under {ticket}", lease.owner.label)
@@ -136,10 +148,7 @@ impl Checker {
     /// tickets were in the queue. That may happen only a few times, and only to a young ticket.
     fn judge_order(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         let calls = entered.iter().filter_map(|lease| self.call_on(lock, &lease.owner));
-        // "A `LeaseStore` ignores the queue of a lock, so it can overtake waiters."
-        let Some(latest) = calls.filter(|call| !self.calls[*call].uses_lease_store).max() else {
-            return;
-        };
+        let Some(latest) = calls.max() else { return };
         let began = self.calls[latest].began;
         self.counts.add("turns whose order was checked");
 
@@ -147,10 +156,10 @@ impl Checker {
         // It may learn only from its next poll that it has become the first.
         let notice = POLL + (BENEFIT_OF_DOUBT + self.round_trip * 8) * 2;
         let mut broken = None;
-        for (id, other) in &mut self.tickets {
+        for other in self.tickets.all.values_mut() {
             let waits = other.served.is_none()
                 && other.call.is_some_and(|call| self.calls[call].state == CallState::Pending)
-                && !self.sessions.is_over(*id)
+                && !other.is_over()
                 && Some(other.ticket.since) >= self.locks[lock].emptied_until;
             if other.lock != lock || other.created >= began || !waits {
                 continue;
@@ -179,8 +188,9 @@ impl Checker {
         call: Option<usize>,
     ) -> bool {
         // A call that has lost a ticket takes a new one. Others cannot tell that the old one was its own.
-        let has_old_ticket = self.tickets.values().filter(|ticket| ticket.call == call).count() > 1;
-        self.tickets.values().any(|other| {
+        let has_old_ticket =
+            self.tickets.all.values().filter(|ticket| ticket.call == call).count() > 1;
+        self.tickets.all.values().any(|other| {
             let is_of_another = other.call.is_none() || other.call != call || has_old_ticket;
             let is_sign = other.ticket.since == since && !other.ticket.has_priority();
             other.lock == lock && is_sign && is_of_another
@@ -195,9 +205,9 @@ impl Checker {
         hosts: &[Host],
         events: &mut Events,
     ) {
-        let tracked = &self.tickets[&id].clone();
+        let tracked = &self.tickets.all[&id].clone();
         let host = &hosts[tracked.process];
-        if self.sessions.is_over(id) || tracked.has_lost_its_process(host) {
+        if self.tickets.is_over(id) || tracked.has_lost_its_process(host) {
             return;
         }
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
@@ -209,13 +219,13 @@ impl Checker {
         let unneeded_since = tracked.unneeded_since.unwrap_or(now);
         let is_needed = self.is_needed(now, tracked);
         let settled = unneeded_since.max(host.troubled_until()) + self.grace();
-        let is_renewed = self.sessions.last_renewal(id).sent > settled;
+        let is_renewed = self.tickets.last_renewal(id).sent > settled;
         let is_left = now >= settled && self.must_be_deleted(tracked, host);
         if !is_needed && (is_renewed || is_left) {
             let name = tracked.ticket.name().to_owned();
             self.violate(now, "a ticket that nothing needs leaves the queue", || name);
         }
-        if let Some(tracked) = self.tickets.get_mut(&id) {
+        if let Some(tracked) = self.tickets.all.get_mut(&id) {
             tracked.unneeded_since = if is_needed { None } else { Some(unneeded_since) };
         }
     }
@@ -226,8 +236,8 @@ impl Checker {
         let is_its = |it: &&TrackedTicket| {
             it.process == process && it.incarnation == host.incarnation && !it.is_operators
         };
-        let left = self.tickets.values().filter(is_its).find(|tracked| {
-            !self.sessions.is_over(tracked.ticket.id) && self.must_be_deleted(tracked, host)
+        let left = self.tickets.all.values().filter(is_its).find(|tracked| {
+            !self.tickets.is_over(tracked.ticket.id) && self.must_be_deleted(tracked, host)
         });
         if let Some(name) = left.map(|tracked| tracked.ticket.name().to_owned()) {
             self.violate(now, "a process that shuts down leaves no ticket", || name);
@@ -240,9 +250,9 @@ impl Checker {
             tracked.process == process
                 && tracked.served.is_none()
                 && tracked.call.is_some_and(|call| self.calls[call].state == CallState::Pending)
-                && !self.sessions.is_over(tracked.ticket.id)
+                && !self.tickets.is_over(tracked.ticket.id)
         };
-        if self.tickets.values().any(waits) {
+        if self.tickets.all.values().any(waits) {
             self.counts.add(event);
         }
     }
@@ -253,7 +263,7 @@ impl Checker {
             return self.needs_priority(now, tracked);
         }
         let mut holders = self.locks[tracked.lock].record.iter().flat_map(|record| &record.holders);
-        if holders.any(|lease| lease.session == Some(tracked.ticket.id)) {
+        if holders.any(|lease| lease.ticket_id() == Some(tracked.ticket.id)) {
             return true;
         }
         let is_pending = |call: &TrackedCall| {
@@ -279,8 +289,8 @@ impl Checker {
                 .is_some_and(|call| self.calls[call].limited || self.calls[call].with.is_some());
             // The holder of a record that a person has deleted works on until its next renewal.
             let is_deleted = lock.deleted.is_some() && acquisition.left == lock.deleted;
-            let may_be_lost = is_limited || is_deleted || self.sessions.is_marked(*entry);
-            acquisition.session == Some(id) && may_be_lost
+            let may_be_lost = is_limited || is_deleted || self.tickets.is_marked(*entry);
+            acquisition.ticket == Some(id) && may_be_lost
         });
         host.troubled_until() <= tracked.sent && !may_be_lost
     }

@@ -2,7 +2,7 @@
 //! of two decides.
 
 use leaselock::HolderId;
-use leaselock::internals::record::{Kind, Record};
+use proto::record::{Kind, Record};
 
 use super::Checker;
 use super::ledger::locks::{Acquisition, QuorumRole, TrackedLock};
@@ -90,12 +90,11 @@ impl Checker {
             is_admitted: false,
             sent: now,
             applied: now,
-            renewed: now,
             left: None,
             ended: None,
             call: Some(call),
             token,
-            session: None,
+            ticket: None,
             excused: None,
             handoff: None,
         };

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use leaselock::HolderId;
-use leaselock::internals::record::HolderEntry;
+use proto::record::HolderEntry;
 
 use super::Checker;
 use super::guards::trusts;
 use super::ledger::locks::QuorumRole;
-use super::ledger::sessions::TrackedTicket;
+use super::ledger::tickets::TrackedTicket;
 use super::ledger::users::{CallState, HandoffGroup, Mode, call_of};
 use super::queue::{BENEFIT_OF_DOUBT, POLL};
 use crate::clock::Time;
@@ -27,9 +27,9 @@ fn takeover_delay(ttl: Duration) -> Duration {
     ttl.mul_f64(1.02) + Duration::from_millis(50)
 }
 
-/// How long after its last renewal a session has to be found expired. A waiter reads it only once
+/// How long after its last renewal a ticket has to be found expired. A waiter reads it only once
 /// in each interval between renewals, so its timer may start that much later.
-fn session_delay(ttl: Duration) -> Duration {
+fn ticket_delay(ttl: Duration) -> Duration {
     ttl * 2 / 5 + takeover_delay(ttl)
 }
 
@@ -37,13 +37,12 @@ impl Checker {
     /// Schedules a check that a waiter replaces the holders in time, if all are dead now that
     /// `process` dies.
     pub(crate) fn expect_successors(
-        &mut self,
+        &self,
         now: Time,
         process: usize,
         hosts: &[Host],
         events: &mut Events,
     ) {
-        self.expect_shards_to_move(now, process, events);
         for (lock, tracked) in self.locks.iter().enumerate() {
             let Some(record) = &tracked.record else { continue };
             let is_its = |lease: &HolderEntry| self.process_of_entry(lease) == Some(process);
@@ -53,8 +52,8 @@ impl Checker {
             if tracked.quorum_role == QuorumRole::Member || !is_vacant {
                 continue;
             }
-            let delays = record.holders.iter().map(|lease| match lease.session {
-                Some(_) => session_delay(lease.ttl),
+            let delays = record.holders.iter().map(|lease| match lease.ticket {
+                Some(_) => ticket_delay(lease.ttl),
                 None => takeover_delay(lease.ttl),
             });
             let wait = delays.max().unwrap_or_default();
@@ -116,7 +115,7 @@ impl Checker {
     /// Whether the entry is under a ticket that has ended, or whose process has died.
     pub(super) fn is_under_lost_ticket(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
         let Some(ticket) = lease.ticket_id() else { return false };
-        self.sessions.is_over(ticket) || self.is_of_the_dead(lease, hosts)
+        self.tickets.is_over(ticket) || self.is_of_the_dead(lease, hosts)
     }
 
     pub(super) fn check_successor(
@@ -177,9 +176,9 @@ impl Checker {
 
     /// The tickets that may have held up a waiter during the vacancy.
     fn tickets_during(&self, vacancy: Vacancy) -> impl Iterator<Item = &TrackedTicket> {
-        self.tickets.values().filter(move |tracked| {
+        self.tickets.all.values().filter(move |tracked| {
             // A listing is used for 2 s, so a ticket that has gone may still get a turn.
-            let deleted = self.sessions.deleted_at(tracked.ticket.id);
+            let deleted = self.tickets.deleted_at(tracked.ticket.id);
             let is_long_gone = deleted.is_some_and(|at| at + self.grace() < vacancy.since);
             tracked.lock == vacancy.lock && !is_long_gone
         })
@@ -215,18 +214,18 @@ impl Checker {
             }
 
             // Its owner may have given it up, and have failed to delete or close it.
-            let renewal = self.sessions.last_renewal(id);
-            let ttl = self.sessions.ttl(id);
-            let has_left = self.sessions.is_over(id);
+            let renewal = self.tickets.last_renewal(id);
+            let ttl = self.tickets.ttl(id);
+            let has_left = self.tickets.is_over(id);
             let is_unused = renewal.sent + ttl < vacancy.since
                 || tracked.unneeded_since.is_some()
                 || (tracked.is_given_up && !has_left)
-                || self.sessions.is_copy(id);
+                || self.tickets.is_copy(id);
             if is_dead || is_unused || has_left {
                 due = due.max(vacancy.due + step);
             }
 
-            if is_dead || is_unused || self.sessions.has_expired(id) {
+            if is_dead || is_unused || self.tickets.has_expired(id) {
                 // While listings tell its age, nobody need watch it until it has been admitted.
                 let looks_alive_until = renewal.applied + slow(takeover_delay(ttl) + MARGIN) + step;
                 let admitted = tracked.served.filter(|at| *at <= looks_alive_until);
@@ -236,7 +235,7 @@ impl Checker {
                 {
                     watched_from = watched_from.max(admitted);
                 }
-                due = due.max(watched_from + slow(session_delay(ttl) + POLL) + step);
+                due = due.max(watched_from + slow(ticket_delay(ttl) + POLL) + step);
                 requests += self.round_trip * 2;
             }
         }

@@ -1,13 +1,13 @@
 //! Describes a record in one line, for timelines and violations.
 
 use bytes::Bytes;
-use leaselock::internals::record::{Kind, Mode, Record};
+use proto::record::{Kind, Mode, Record};
 
 use crate::clock::EPOCH;
 
 /// Summary of a record.
 pub(crate) fn summary(body: &Bytes) -> String {
-    let kinds = [Kind::Lock, Kind::Session];
+    let kinds = [Kind::Lock, Kind::Ticket];
     let shows_queue = |record: &Record| {
         record.wanted_since.is_some() || record.holders.iter().any(|lease| lease.ticket.is_some())
     };
@@ -41,7 +41,7 @@ pub(crate) fn summary(body: &Bytes) -> String {
 pub(super) fn summary_of_holders(record: &Record) -> String {
     let holders = record.holders.iter().map(|lease| {
         let alone = if lease.mode == Mode::Exclusive { "!" } else { "" };
-        let under = lease.session.map(|id| format!(" under {:.8}", id.to_string()));
+        let under = lease.ticket_id().map(|id| format!(" under {:.8}", id.to_string()));
         let (label, under) = (&lease.owner.label, under.unwrap_or_default());
         format!("{label}{alone} token {} of {}{under}", lease.token, lease.permits)
     });

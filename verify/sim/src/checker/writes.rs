@@ -1,16 +1,14 @@
 //! Checks each write that the store applies to a record.
 //!
-//! Writes of latches, shards and sessions are passed on to their modules. For a lock, the checker
-//! notes which entries came and went. Tokens must rise, an entry that has left must never come
-//! back, and no other holder may acquire the lock while an earlier guard is still trusted.
+//! Writes of tickets are passed on to their module. For a lock, the checker notes which entries
+//! came and went. Tokens must rise, an entry that has left must never come back, and no other holder
+//! may acquire the lock while an earlier guard is still trusted.
 
 use bytes::Bytes;
-use leaselock::internals::record::{EndReason, HolderEntry, Kind, Record};
+use proto::record::{EndReason, HolderEntry, Kind, Record};
 
 use super::Checker;
-use super::ledger::latches::Latches;
 use super::ledger::locks::{Acquisition, HandoffLease, QuorumRole};
-use super::ledger::shards::ShardGroup;
 use super::ledger::users::{HandoffGroup, Writer};
 use crate::clock::Time;
 use crate::events::Events;
@@ -30,14 +28,8 @@ impl Checker {
         events: &mut Events,
     ) {
         let process = writer.process;
-        if let Some(name) = Latches::name_of(key) {
-            return self.latch_applied(now, process, name, body);
-        }
-        if key == ShardGroup::KEY {
-            return self.shards_applied(now, writer, body);
-        }
         let Some(lock) = self.lock_of(key) else {
-            return self.session_applied(now, writer, key, body, hosts, events);
+            return self.ticket_applied(now, writer, key, body, hosts, events);
         };
         let record = match Record::decode_of(self.locks[lock].kind, body) {
             Ok(record) => record,
@@ -65,7 +57,7 @@ impl Checker {
                 format!("p{process} wrote {} after {highest}", record.token)
             });
         }
-        self.sessions.note_marks(writer, &record);
+        self.tickets.note_marks(writer, &record);
         let previous = self.locks[lock].record.take();
         if self.locks[lock].kind == Kind::Once {
             self.key_written(now, lock, writer, previous.as_ref(), &record);
@@ -78,7 +70,6 @@ impl Checker {
         let entered = self.admit(now, lock, writer, &record, events);
         self.retire(now, lock, writer, &record);
         self.locks[lock].record = Some(record);
-        self.locks[lock].written = now;
         self.note_reserved(lock);
         self.expect_taker(now, lock, hosts, events);
         self.check_trust(now, lock, hosts);
@@ -160,13 +151,8 @@ impl Checker {
                     format!("p{process} wrote {id} again")
                 });
             }
-            let tracked = &mut self.locks[lock];
-            let before = tracked.record.as_ref().and_then(|record| record.entry(id));
-            if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {
-                acquisition.session = lease.session;
-                if before.is_some_and(|before| before.renewals < lease.renewals) {
-                    acquisition.renewed = sent;
-                }
+            if let Some(acquisition) = self.locks[lock].acquisitions.get_mut(&id) {
+                acquisition.ticket = lease.ticket_id();
             }
             return false;
         }
@@ -186,20 +172,19 @@ impl Checker {
                 format!("p{process} entered with {token} after {highest}")
             });
         }
-        let (call, session) = (self.call_on(lock, &lease.owner), lease.session);
+        let (call, ticket) = (self.call_on(lock, &lease.owner), lease.ticket_id());
         let tracked = &mut self.locks[lock];
         tracked.highest = highest.max(token);
         let handoff = HandoffGroup::of(&lease.owner).map(|group| HandoffLease::new(group, token));
         let acquisition = Acquisition {
             sent,
             applied: now,
-            renewed: sent,
             left: None,
             ended: None,
             call,
             excused: None,
             token,
-            session,
+            ticket,
             is_admitted: lease.ticket.is_some(),
             handoff,
         };
@@ -242,7 +227,7 @@ impl Checker {
         for (id, proven, is_freed) in left {
             let ended = record.history_entry(id).map(|past| past.ended.clone());
             let is_abandoned = ended == Some(EndReason::Abandoned);
-            let was_used = self.guards.iter().any(|guard| guard.id == id) || self.has_grant(id);
+            let was_used = self.guards.iter().any(|guard| guard.id == id);
             if is_abandoned && was_used {
                 self.violate(now, "only an acquisition without a guard is abandoned", || {
                     id.to_string()

@@ -10,13 +10,13 @@ use rand::rngs::SmallRng;
 use super::faults::FaultKind;
 use super::uneven::Uneven;
 use super::{
-    Habits, HandoffPlan, Latency, OncePlan, Part, Plan, ProcessPlan, SessionLocksPlan, StorePlan,
+    Habits, HandoffPlan, Latency, OncePlan, Part, Plan, ProcessPlan, QueueLocksPlan, StorePlan,
     schedule,
 };
 use crate::clock::Rate;
 use crate::cloud::Cloud;
 use crate::options::Options;
-use crate::rng::{Draw, number, stream};
+use crate::rng::{Draw, stream};
 
 /// Ratio of the fastest to the slowest clock rate. `docs/internals/protocol.md` promises safety
 /// below 1.02 / 0.9 = 1.133.
@@ -44,13 +44,11 @@ impl Plan {
             seed,
             locks: if rng.chance(80) { 1 } else { 2 },
             once: once(&mut stream(seed, &[8]), ttl),
-            session_locks: session_locks(&mut stream(seed, &[10])),
+            queue_locks: queue_locks(&mut stream(seed, &[10])),
             quorum: stream(seed, &[12]).chance(15),
             elections: stream(seed, &[15]).chance(10),
             multi_lock: false,
             local_handoff: None,
-            latches: None,
-            shards: None,
             pruning: None,
             detaches: stream(seed, &[19]).chance(30),
             table: stream(seed, &[9]).chance(30),
@@ -67,15 +65,15 @@ impl Plan {
         };
         plan.multi_lock = plan.locks > 1 && stream(seed, &[16]).chance(50);
         plan.add_local_handoff(&mut stream(seed, &[17]));
-        plan.latches = latches(&mut stream(seed, &[14]), &plan);
-        plan.shards = shards(&mut stream(seed, &[20]), &plan);
+        if uneven.as_ref().is_none_or(|uneven| uneven.scene.is_none()) {
+            plan.add_lasting_crowd(&mut stream(seed, &[20]));
+        }
         plan.store.updates_create = stream(seed, &[21]).chance(15);
         plan.store.choose_cloud(&mut stream(seed, &[42]));
         plan.add_crowd(&mut stream(seed, &[22]));
         plan.add_late_renewals(&mut stream(seed, &[41]));
-        plan.add_lease_stores();
 
-        let calm_runs = if plan.session_locks.is_some() || plan.once.is_some() { 12 } else { 2 };
+        let calm_runs = if plan.queue_locks.is_some() || plan.once.is_some() { 12 } else { 2 };
         let has_faults = match uneven {
             Some(uneven) => uneven.apply(&mut plan),
             None if stream(seed, &[23]).chance(calm_runs) => {
@@ -94,7 +92,7 @@ impl Plan {
     fn add_faults(&mut self) {
         let rng = |purpose| stream(self.seed, &[purpose]);
         let mut faults = schedule::schedule(self, &mut rng(2));
-        faults.extend(schedule::session_lock_breaks(self, &mut rng(11)));
+        faults.extend(schedule::queue_lock_breaks(self, &mut rng(11)));
         faults.extend(schedule::quorum_outages(self, &mut rng(13)));
         faults.extend(schedule::slow_reader(self, &mut rng(18)));
         faults.extend(schedule::queue_faults(self, &mut rng(24)));
@@ -110,6 +108,21 @@ impl Plan {
 
         if self.scene.is_none() {
             self.add_pruning(&mut stream(self.seed, &[27]));
+        }
+    }
+
+    /// Adds a crowd whose holds last for several TTLs to some runs that have only plain locks. Only
+    /// such holders renew their tickets, and so can learn of a break from them, or renew them late.
+    fn add_lasting_crowd(&mut self, rng: &mut SmallRng) {
+        let plain = self.once.is_none() && self.queue_locks.is_none() && !self.quorum;
+        rng.skip_draw();
+        if !plain || self.local_handoff.is_some() || !rng.chance(40) {
+            return;
+        }
+        self.queue_locks = Some(QueueLocksPlan { permits: 6, has_crowd: true });
+        self.habits.hold = self.ttl * 3;
+        for process in &mut self.processes {
+            process.renews_late = rng.chance(60);
         }
     }
 
@@ -137,24 +150,10 @@ impl Plan {
         }
     }
 
-    /// In one run of eight, gives a `LeaseStore` to one process for certain, and to half of the
-    /// others. Runs with `once` have none, because they need all their rounds to reach its rare cases.
-    fn add_lease_stores(&mut self) {
-        // With this stream, the seeds that the tests and the documents name have none.
-        if self.once.is_some() || !number(self.seed, &[94]).is_multiple_of(6) {
-            return;
-        }
-        let mut rng = stream(self.seed, &[30]);
-        let certain = rng.below(self.processes.len());
-        for (index, process) in self.processes.iter_mut().enumerate() {
-            process.has_lease_store = index == certain || rng.chance(50);
-        }
-    }
-
     /// Adds hand-offs only to runs with plain locks, because they need many users. Other runs turn
     /// hand-offs off for some processes.
     fn add_local_handoff(&mut self, rng: &mut SmallRng) {
-        let plain = self.once.is_none() && self.session_locks.is_none() && !self.quorum;
+        let plain = self.once.is_none() && self.queue_locks.is_none() && !self.quorum;
         let plan = HandoffPlan {
             share: rng.one_of(&[50, 90, 100]),
             usual_hold: Duration::from_millis(rng.one_of(&[2, 10, 50, 200])),
@@ -193,35 +192,14 @@ fn once(rng: &mut SmallRng, ttl: Duration) -> Option<OncePlan> {
 }
 
 /// Draws from a stream of its own, too.
-fn session_locks(rng: &mut SmallRng) -> Option<SessionLocksPlan> {
-    let mut plan = SessionLocksPlan {
-        permits: rng.one_of(&[2, 3]),
-        sessions: rng.one_of(&[0, 20, 50]),
-        has_crowd: false,
-    };
+fn queue_locks(rng: &mut SmallRng) -> Option<QueueLocksPlan> {
+    let permits = rng.one_of(&[2, 3]);
+    rng.skip_draw();
     if !rng.chance(25) {
         return None;
     }
-    if rng.chance(25) {
-        plan = SessionLocksPlan { permits: 6, sessions: rng.one_of(&[0, 10]), has_crowd: true };
-    }
-    Some(plan)
-}
-
-/// Adds a latch and a barrier only to runs with plain locks.
-fn latches(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
-    let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
-    let plain = plain && plan.local_handoff.is_none();
-    let members = rng.one_of(&[2, 3]).min(plan.processes.len() as u32);
-    (plain && rng.chance(20)).then_some(members)
-}
-
-/// Adds a group of workers only to runs with plain locks, too.
-fn shards(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
-    let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
-    let plain = plain && plan.local_handoff.is_none() && plan.latches.is_none();
-    let count = rng.one_of(&[1, 3, 5, 8]);
-    (plain && rng.chance(40)).then_some(count)
+    let has_crowd = rng.chance(25);
+    Some(QueueLocksPlan { permits: if has_crowd { 6 } else { permits }, has_crowd })
 }
 
 struct Rates {
@@ -262,7 +240,6 @@ fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPla
             users: if rng.chance(20) { 2 } else { 1 },
             hands_off: true,
             renews_late: false,
-            has_lease_store: false,
             max_timer_delay: rng.one_of(&[Duration::ZERO, Duration::from_millis(3)]),
             latency: None,
             part: Part::Usual,
@@ -322,11 +299,12 @@ fn habits(rng: &mut SmallRng, ttl: Duration) -> Habits {
     let store_clock = rng.one_of(&[0, 50, 100, 100]);
     let manual = rng.one_of(&[0, 0, 20, 60]);
     rng.skip_draw();
+    let max_hold = rng.one_of(&[0, 0, 10]);
+    rng.skip_draw();
     Habits {
         store_clock,
         manual,
-        max_hold: rng.one_of(&[0, 0, 10]),
-        heartbeat: rng.one_of(&[0, 0, 10]),
+        max_hold,
         hold: ttl.mul_f64(rng.one_of(&[0.3, 1.0, 3.0])),
         idle: ttl.mul_f64(rng.one_of(&[0.02, 0.5, 1.5])),
         check_interval: ttl.mul_f64(rng.one_of(&[0.1, 0.25, 0.6])),

@@ -12,9 +12,9 @@ use crate::rng::Draw;
 
 impl Plan {
     /// Adds lulls and pruners to some runs. All faults must have been drawn, because they move to
-    /// the busy periods. The checker of latches and shards expects their records to stay.
+    /// the busy periods.
     pub(crate) fn add_pruning(&mut self, rng: &mut SmallRng) {
-        if self.latches.is_some() || self.shards.is_some() || !rng.chance(20) {
+        if !rng.chance(20) {
             return;
         }
         let pruning = PruningPlan {

@@ -21,12 +21,12 @@ pub(crate) fn schedule(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     faults
 }
 
-/// Operators that break locks under sessions.
-pub(crate) fn session_lock_breaks(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
-    let most = if plan.session_locks.is_some() { rng.one_of(&[0, 0, 1, 3]) } else { 0 };
+/// Operators that break locks with busy queues.
+pub(crate) fn queue_lock_breaks(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
+    let most = if plan.queue_locks.is_some() { rng.one_of(&[0, 0, 1, 3]) } else { 0 };
     let break_one = |rng: &mut SmallRng| {
         let process = rng.below(plan.processes.len());
-        let lock = plan.first_session_lock() + rng.below(plan.all_session_locks().len());
+        let lock = plan.first_queue_lock() + rng.below(plan.all_queue_locks().len());
         let kind = FaultKind::Break { process, lock, force: rng.chance(40) };
         Fault { time: FaultTime::At(rng.up_to(plan.length)), kind }
     };
@@ -65,10 +65,10 @@ pub(crate) fn quorum_outages(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
 /// rights, and trouble with tickets alone.
 pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let draw_one = |rng: &mut SmallRng| {
-        let locks = plan.locks + plan.all_session_locks().len();
+        let locks = plan.locks + plan.all_queue_locks().len();
         let name = match rng.below(locks) {
             plain if plain < plan.locks => Plan::name(plain),
-            other => plan.all_session_locks()[other - plan.locks].name(),
+            other => plan.all_queue_locks()[other - plan.locks].name(),
         };
         let (target, network_faults) = match rng.below(10) {
             0 | 1 => (Target::WritesOf(name), NetworkFaults::Storm(rng.one_of(&[30, 60, 90]))),
@@ -128,7 +128,7 @@ pub(crate) fn crowd_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
         let kind = if rng.chance(50) {
             FaultKind::Pause { process, length: length(plan, rng) }
         } else {
-            let lock = plan.number_of(rng.one_of(plan.all_session_locks()));
+            let lock = plan.number_of(rng.one_of(plan.all_queue_locks()));
             FaultKind::Break { process, lock, force: rng.chance(40) }
         };
         Fault { time: FaultTime::At(rng.up_to(plan.length)), kind }

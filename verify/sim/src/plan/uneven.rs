@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 
 use super::faults::{Fault, FaultKind, FaultTime};
-use super::{Habits, Latency, Part, Plan, Scene, SceneKind, SessionLock, SessionLocksPlan};
+use super::{Habits, Latency, Part, Plan, QueueLock, QueueLocksPlan, Scene, SceneKind};
 use crate::cloud::Cloud;
 use crate::rng::{Draw, number, stream};
 
@@ -19,7 +19,7 @@ const HOUR: i64 = 3_600_000_000;
 
 /// What has to be known of an uneven run before the rest of its plan is drawn.
 pub(super) struct Uneven {
-    scene: Option<Scene>,
+    pub(super) scene: Option<Scene>,
     /// Replaces the usual TTL, in seconds.
     pub(super) ttl: Option<u64>,
     rng: SmallRng,
@@ -40,7 +40,7 @@ impl Uneven {
             // A lease may be longer than the 60 s of a ticket.
             _ => (None, rng.chance(15).then_some(90)),
         };
-        let scene = kind.map(|kind| Scene { kind, lock: rng.one_of(&SessionLock::ALL) });
+        let scene = kind.map(|kind| Scene { kind, lock: rng.one_of(&QueueLock::ALL) });
         Some(Self { scene, ttl, rng })
     }
 
@@ -72,20 +72,16 @@ impl Uneven {
 impl Plan {
     /// Leaves the scene's lock as the only one in use.
     fn set_scene(&mut self, scene: Scene, rng: &mut SmallRng) {
-        let has_crowd = SessionLock::SHARED.contains(&scene.lock) && rng.chance(25);
+        let has_crowd = QueueLock::SHARED.contains(&scene.lock) && rng.chance(25);
+        rng.skip_draw();
         self.scene = Some(scene);
-        self.session_locks = Some(SessionLocksPlan {
-            permits: if has_crowd { 6 } else { 4 },
-            sessions: rng.one_of(&[0, 0, 20]),
-            has_crowd,
-        });
+        self.queue_locks =
+            Some(QueueLocksPlan { permits: if has_crowd { 6 } else { 4 }, has_crowd });
         self.locks = 1;
         self.once = None;
         self.quorum = false;
         self.multi_lock = false;
         self.local_handoff = None;
-        self.latches = None;
-        self.shards = None;
         self.habits.idle = self.ttl / 10;
         self.habits.check_interval = self.ttl / 4;
 
@@ -96,7 +92,6 @@ impl Plan {
         };
         self.processes = self.processes.iter().cycle().take(count).cloned().collect();
         for process in &mut self.processes {
-            process.has_lease_store = false;
             process.handles = 1;
             process.users = if has_crowd { rng.one_of(&[1, 2, 3]) } else { 1 };
         }
@@ -148,7 +143,7 @@ impl Plan {
             self.processes[1].part = Part::Busy;
         }
 
-        let (process, lock) = (self.processes.len() - 1, self.first_session_lock());
+        let (process, lock) = (self.processes.len() - 1, self.first_queue_lock());
         for _ in 0..rng.one_of(&[0, 0, 1, 2]) {
             let kind = FaultKind::Break { process, lock, force: rng.chance(70) };
             self.faults.push(Fault { time: FaultTime::At(rng.up_to(self.length)), kind });

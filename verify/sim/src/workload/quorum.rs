@@ -4,7 +4,7 @@ use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{LockOptions, LossReason, ReleaseOutcome};
 
 use super::User;
-use super::session_locks::{LockRequest, WatchedGuard};
+use super::queue_locks::{LockRequest, WatchedGuard};
 use crate::checker::Mode;
 use crate::plan::Plan;
 use crate::rng::Draw;
@@ -22,8 +22,8 @@ impl User {
         let time = self.rng.up_to(habits.hold);
         let which = self.plan.quorum_lock();
         let request = LockRequest::Quorum(self.quorum_lock(&quorum).options(options));
-        if let Ok(Some(held)) = self.acquire_watched(&request, which, (mode, limited), &[]).await {
-            self.hold_all(vec![held], None, time).await;
+        if let Some(held) = self.acquire_watched(&request, which, (mode, limited)).await {
+            self.hold_watched(held, time).await;
         }
     }
 
@@ -32,9 +32,7 @@ impl User {
         let Some(quorum) = self.quorum.clone() else { return };
         let request = LockRequest::Quorum(self.quorum_lock(&quorum));
         let which = self.plan.quorum_lock();
-        let Ok(Some(held)) =
-            self.acquire_watched(&request, which, (Mode::Forever, false), &[]).await
-        else {
+        let Some(held) = self.acquire_watched(&request, which, (Mode::Forever, false)).await else {
             return self.with_world(|world| {
                 let what = || "the quorum lock failed".into();
                 world.violate("without faults every lock can be acquired", what);
@@ -56,7 +54,7 @@ impl User {
         excused: impl Fn(&LossReason) -> bool,
     ) {
         if !self.still_held(&held) {
-            return self.report_watched_end(held, false);
+            return self.report_watched_end(held);
         }
         let (number, watch) = (held.number, held.watch);
         self.with_world(|world| world.guard_releasing(number));

@@ -5,9 +5,9 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::User;
-use super::session_locks::LockRequest;
+use super::queue_locks::LockRequest;
 use crate::checker::Mode;
-use crate::plan::{Part, Scene, SessionLock};
+use crate::plan::{Part, QueueLock, Scene};
 use crate::process::open_short_lived;
 use crate::rng::Draw;
 
@@ -26,30 +26,30 @@ impl User {
 
     async fn play_part(&mut self, scene: Scene) {
         let mode = match self.plan.processes[self.process].part {
-            Part::Usual => return self.session_lock_round().await,
+            Part::Usual => return self.queue_lock_round().await,
             Part::Busy => Mode::Forever,
             Part::Newcomer => Mode::Until,
         };
         let request = self.smallest_request(scene.lock);
         let which = self.plan.number_of(scene.lock);
-        match self.acquire_watched(&request, which, (mode, false), &[]).await {
-            Ok(Some(held)) => {
+        match self.acquire_watched(&request, which, (mode, false)).await {
+            Some(held) => {
                 let time = self.rng.up_to(self.habits.hold);
-                self.hold_all(vec![held], None, time).await;
+                self.hold_watched(held, time).await;
             }
             // A call that fails without a request would otherwise be repeated in the same instant.
-            _ => self.pause(Duration::from_millis(10)).await,
+            None => self.pause(Duration::from_millis(10)).await,
         }
     }
 
     /// Asks for as little of `lock` as there is, so that others can hold it too.
-    fn smallest_request(&self, lock: SessionLock) -> LockRequest {
+    fn smallest_request(&self, lock: QueueLock) -> LockRequest {
         let (name, ttl) = (lock.name(), self.ttl());
         match lock {
-            SessionLock::Fair => LockRequest::Lock(self.store.lock(name).fair().ttl(ttl)),
-            SessionLock::Plain => LockRequest::Lock(self.store.lock(name).ttl(ttl)),
-            SessionLock::RwLock => LockRequest::Read(self.store.rwlock(name).reader().ttl(ttl)),
-            SessionLock::Semaphore => LockRequest::Permits(self.semaphore(None).permits(1), 1),
+            QueueLock::Fair => LockRequest::Lock(self.store.lock(name).fair().ttl(ttl)),
+            QueueLock::Plain => LockRequest::Lock(self.store.lock(name).ttl(ttl)),
+            QueueLock::RwLock => LockRequest::Read(self.store.rwlock(name).reader().ttl(ttl)),
+            QueueLock::Semaphore => LockRequest::Permits(self.semaphore().permits(1), 1),
         }
     }
 }

@@ -122,7 +122,7 @@ impl World {
         host.shutting_down = false;
         let sleepers = std::mem::take(&mut host.sleepers);
         self.note(Some(process), Kind::Dead, || "dies".into());
-        self.checker.process_died(self.now, process);
+        self.checker.process_died(process);
         sleepers.into_values().collect()
     }
 

@@ -7,11 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::latch::LatchInfo;
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 
 use super::World;
-use crate::checker::{Claim, LatchCall, Mode, Observer, Outcome, RunFacts};
+use crate::checker::{Claim, Mode, Observer, Outcome, RunFacts};
 use crate::clock::Time;
 use crate::events::{Check, Event};
 use crate::plan::{AttemptLimits, Plan};
@@ -301,19 +300,6 @@ impl World {
         self.plan.on_slowest_clock(lease + turn * turns)
     }
 
-    pub(crate) fn latch_call_ends(
-        &mut self,
-        call: &LatchCall,
-        reply: &leaselock::Result<Option<LatchInfo>>,
-    ) {
-        match reply {
-            Ok(info) => {
-                self.checker.latch_call_ends(self.now, call, info.as_ref(), self.faults_ended());
-            }
-            Err(error) => self.judge_error(call.process, "a latch", error.kind()),
-        }
-    }
-
     /// The guards to poll now. The caller polls them after it has unlocked the world.
     pub(crate) fn guards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
         self.checker.guards_to_poll(&self.hosts)
@@ -321,19 +307,5 @@ impl World {
 
     pub(crate) fn judge_polled_guards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
         self.checker.judge_answers(self.now, answers, &self.hosts);
-    }
-
-    /// As [`guards_to_poll`](Self::guards_to_poll), for shards.
-    pub(crate) fn shards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
-        self.checker.shards_to_poll(&self.hosts)
-    }
-
-    pub(crate) fn judge_polled_shards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
-        self.checker.judge_shards(self.now, answers, &self.hosts);
-    }
-
-    pub(crate) fn all_shards_attended(&self) -> bool {
-        let count = self.plan.shards.unwrap_or_default();
-        self.checker.all_shards_attended(self.now, count, &self.hosts)
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::World;
 use super::request::{QueuedRequest, Request};
 use super::route::{FaultWindow, Response, Route, plain};
-use crate::checker::{Latches, Writer};
+use crate::checker::Writer;
 use crate::events::Event;
 use crate::host::State;
 use crate::objects::{Answer, DatedReply, Operation, Reply};
@@ -217,9 +217,6 @@ impl World {
         if is_update && before.is_none() && reply.is_ok() {
             self.counts.add("updates that created an object");
         }
-        if operation.key().starts_with(Latches::ARRIVALS) {
-            self.served_arrivals(process, &operation, &mut reply, &mut rng);
-        }
         self.count_arrival(&operation, &reply, number, given_up);
         let fate = match &reply {
             Ok(_) => Kind::Applied,
@@ -238,7 +235,7 @@ impl World {
             self.applied(writer, nth, &key, before.as_ref(), body);
         }
         if let (Operation::Delete { key }, true) = (&operation, operation.is_of_interest())
-            && !self.checker.session_deleted(self.now, process, key.as_ref(), &self.hosts)
+            && !self.checker.ticket_deleted(self.now, process, key.as_ref(), &self.hosts)
         {
             self.checker.violate(self.now, "no record is deleted without a condition", || {
                 format!("p{process} sent a deletion of {}", operation.key())
@@ -283,34 +280,6 @@ impl World {
         }
     }
 
-    /// Tells the checker of a request for the arrival objects of a latch. While there are faults,
-    /// some listings of them miss an object.
-    fn served_arrivals(
-        &mut self,
-        process: usize,
-        operation: &Operation,
-        reply: &mut Reply,
-        rng: &mut impl Draw,
-    ) {
-        match (operation, reply) {
-            (Operation::Put { .. }, Ok(_)) => {
-                self.counts.add("arrival objects created");
-                self.checker.arrival_created(self.now, process, operation.key());
-            }
-            (Operation::Delete { .. }, _) => {
-                self.counts.add("arrival objects deleted");
-                self.checker.arrival_deleted(self.now, process, operation.key());
-            }
-            (_, Ok(Answer::Listed(objects)))
-                if !objects.is_empty() && !self.faults_ended() && rng.chance(10) =>
-            {
-                self.counts.add("listings that missed an arrival");
-                objects.remove(rng.below(objects.len()));
-            }
-            _ => {}
-        }
-    }
-
     fn count_arrival(&mut self, operation: &Operation, reply: &Reply, number: u64, given_up: bool) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if operation.is_in_queue() && matches!(reply, Ok(Answer::Listed(_))) {
@@ -332,7 +301,7 @@ impl World {
         }
     }
 
-    /// A write of a lock's record, or of the table, has been applied.
+    /// A write of a record, or of the table, has been applied.
     fn applied(
         &mut self,
         writer: Writer,
@@ -341,7 +310,10 @@ impl World {
         before: Option<&Bytes>,
         body: &Bytes,
     ) {
-        self.checker.applied(self.now, writer, key, before, body, &self.hosts, &mut self.events);
+        if key != Plan::TABLE {
+            let (hosts, events) = (&self.hosts, &mut self.events);
+            self.checker.applied(self.now, writer, key, before, body, hosts, events);
+        }
         self.counts.merge(self.checker.take_counts());
         let plan = Arc::clone(&self.plan);
         for (number, Fault { time, .. }) in plan.faults.iter().enumerate() {

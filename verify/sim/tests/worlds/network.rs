@@ -15,7 +15,6 @@ use crate::world::{Clocks, ROUND_TRIP, World};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Object {
     Record,
-    Session,
     Ticket,
     Scratch,
 }
@@ -105,7 +104,6 @@ impl Network {
 fn object_at(key: &Path) -> Object {
     match key.as_ref() {
         key if key.starts_with(".leaselock/queue") => Object::Ticket,
-        key if key.ends_with(".session") => Object::Session,
         key if key.starts_with(".leaselock") => Object::Scratch,
         _ => Object::Record,
     }

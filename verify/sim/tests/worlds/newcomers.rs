@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leaselock::{Break, Lock, LockGuard};
+use futures::future::join;
+use leaselock::{Break, LockGuard};
 use leaselock_test_support::busy::BusyResult;
 
 use crate::network::{Fate, Object, Verb};
@@ -16,14 +17,21 @@ async fn dead_holder(world: &World) -> LockGuard {
     guard
 }
 
-/// The lock of a new process, under a session or with a lease of its own.
-async fn first_lock(world: &World, under_session: bool) -> Lock {
-    let store = world.process().await;
-    if under_session {
-        store.session().open().await.expect("opens").lock("x")
-    } else {
-        store.lock("x")
+/// Process 0 acquires the lock. To be `under_ticket`, it first waits for process 1, and its entry then
+/// stays under its ticket until its first renewal.
+async fn first_holder(world: &World, under_ticket: bool) -> LockGuard {
+    let (lock, other) = (world.process().await.lock("x"), world.process().await.lock("x"));
+    if !under_ticket {
+        return lock.acquire().await.expect("acquires");
     }
+    let (before, fair) = (other.acquire().await.expect("acquires"), lock.fair());
+    let releases = async {
+        world.pass(seconds(1)).await;
+        before.release().await.expect("releases");
+    };
+    let (guard, ()) = join(fair.acquire(), releases).await;
+    assert!(other.inspect().await.expect("reads").holders[0].ticket.is_some());
+    guard.expect("acquires")
 }
 
 /// The calls of a newcomer: `try_acquire`, with a limit, and without one.
@@ -44,16 +52,15 @@ async fn enters_at_once(world: &World, limit: Option<Duration>) -> Verdict {
 
 pub(crate) fn store_clock_that_is_set_ends_no_lease() -> Verdict {
     for (before, after) in [(0, 60), (0, -60), (60, 0), (-60, 0), (-3600, 3600)] {
-        for under_session in [false, true] {
+        for under_ticket in [false, true] {
             run(async |world| {
                 world.state().store_ahead = before;
-                let lock = first_lock(world, under_session).await;
-                let _held = lock.acquire().await.expect("acquires");
+                let _held = first_holder(world, under_ticket).await;
                 world.pass(seconds(4)).await;
                 world.state().store_ahead = after;
                 let second = world.process().await.lock("x").try_acquire().await;
                 assert!(
-                    before >= 0 || world.writers(Object::Scratch, "").contains(&1),
+                    before >= 0 || world.writers(Object::Scratch, "").contains(&2),
                     "did not ask"
                 );
                 let is_refused = second.is_busy();
@@ -132,10 +139,9 @@ pub(crate) fn waiter_hint_keeps_no_lease_young() -> Verdict {
 }
 
 pub(crate) fn break_keeps_no_lease_young() -> Verdict {
-    [false, true].into_iter().try_for_each(|under_session| {
+    [false, true].into_iter().try_for_each(|under_ticket| {
         run(async |world| {
-            let lock = first_lock(world, under_session).await;
-            let dead = lock.acquire().await.expect("acquires");
+            let dead = first_holder(world, under_ticket).await;
             world.kill(0);
             world.until(seconds(25)).await;
             let order = Break::expecting(dead.token());
@@ -144,7 +150,7 @@ pub(crate) fn break_keeps_no_lease_young() -> Verdict {
             world.until(seconds(37)).await;
             let attempt = world.process().await.lock("x").try_acquire().await;
             let enters = attempt.acquired().is_some();
-            promise(enters, format!("still held; under a session: {under_session}"))
+            promise(enters, format!("still held; under a ticket: {under_ticket}"))
         })
     })
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use futures::future::join;
 use leaselock::{ErrorKind, block_on, open};
 
 use crate::world::seconds;
@@ -13,16 +14,24 @@ fn entry(folder: &Path, part: &str) -> PathBuf {
     entries.find(|entry| entry.file_name().to_string_lossy().contains(part)).expect(part).path()
 }
 
-/// The listing of a session still names a version that is gone.
+/// The listing of a ticket still names a version that is gone.
 pub(crate) fn cached_view_of_a_share_is_no_corruption() -> Verdict {
     let folder = tempfile::tempdir().expect("is made");
     let url = format!("file://{}", folder.path().display());
     block_on(async {
         let store = open(&url).await.expect("opens");
-        let session = store.session().ttl(seconds(3600)).open().await.expect("opens");
-        let _held = session.lock("x").acquire().await.expect("acquires");
-        let session = entry(&folder.path().join(".leaselock/sessions"), ".session");
-        fs::remove_file(entry(&session, "v.")).expect("is removed");
+        let first = store.lock("x").acquire().await.expect("acquires");
+        let waiter = open(&url).await.expect("opens").lock("x").fair().ttl(seconds(60));
+        let releases = async {
+            while store.waiters("").await.expect("lists").is_empty() {}
+            first.release().await.expect("releases");
+        };
+        let (held, ()) = join(waiter.acquire(), releases).await;
+        let _held = held.expect("acquires");
+        assert!(waiter.inspect().await.expect("reads").holders[0].ticket.is_some());
+
+        let ticket = entry(&folder.path().join(".leaselock/queue/x.lock"), ".ticket");
+        fs::remove_file(entry(&ticket, "v.")).expect("is removed");
         let error = open(&url).await.expect("opens").lock("x").try_acquire().await.err();
         let is_corruption =
             error.as_ref().is_some_and(|error| error.kind() == ErrorKind::UnreadableRecord);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use leaselock::HolderId;
 use leaselock::clock::WallTime;
-use leaselock::internals::record::{EndReason, Kind, Record};
+use proto::record::{EndReason, Kind, Record};
 
 use super::history::Recording;
 use super::keys::TrackedWork;
@@ -17,8 +17,6 @@ pub(crate) struct TrackedLock {
     pub(crate) kind: Kind,
     pub(crate) key: String,
     pub(crate) record: Option<Record>,
-    /// When the last write of its record was applied.
-    pub(crate) written: Time,
     /// When a write last showed a sign of life: an acquisition, a renewal or a release.
     pub(crate) used: Time,
     /// Every acquisition that was ever in the record.
@@ -38,7 +36,7 @@ pub(crate) struct TrackedLock {
     /// Whether its history need not be that of a lock: several users may hold it, or its record was
     /// deleted or broken while held.
     pub(crate) history_unchecked: bool,
-    /// Whether the checker polls its guards, because they may follow a session.
+    /// Whether the checker polls its guards, because they may follow a ticket.
     pub(crate) is_polled: bool,
     /// The largest limit that its record has had.
     pub(crate) largest_limit: u32,
@@ -64,7 +62,6 @@ impl TrackedLock {
             kind,
             key,
             record: None,
-            written: Time::ZERO,
             used: Time::ZERO,
             acquisitions: BTreeMap::new(),
             highest: 0,
@@ -89,15 +86,13 @@ impl TrackedLock {
 pub(crate) struct Acquisition {
     pub(crate) sent: Time,
     pub(crate) applied: Time,
-    /// When the last write was sent that has created or renewed its entry.
-    pub(crate) renewed: Time,
     pub(crate) left: Option<Time>,
     /// How it ended, if the author of that write proves it.
     pub(crate) ended: Option<EndReason>,
     pub(crate) call: Option<usize>,
     pub(crate) token: u64,
-    /// The session or ticket that it is under, or was under when it left.
-    pub(crate) session: Option<HolderId>,
+    /// The ticket that it is under, or was under when it left.
+    pub(crate) ticket: Option<HolderId>,
     /// Whether others may have written it for a waiter, who learns of that by a poll.
     pub(crate) is_admitted: bool,
     /// Since this time its holder may be wrong about it, because its lease was broken or its record

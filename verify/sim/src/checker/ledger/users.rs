@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::inspect::Owner;
-use leaselock::internals::record::{self, HolderEntry};
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch};
+use proto::record::{self, HolderEntry};
 
 use super::keys::WorkCall;
 use crate::clock::Time;
@@ -26,8 +26,6 @@ pub(crate) struct TrackedCall {
     pub(crate) limited: bool,
     /// The group that it shares a lease with.
     pub(crate) group: Option<HandoffGroup>,
-    /// Whether it is a call of a `LeaseStore`, which ignores the queue and cannot clean up.
-    pub(crate) uses_lease_store: bool,
     /// Set if it asks for the work of a key.
     pub(crate) work: Option<WorkCall>,
     pub(crate) began: Time,
@@ -140,7 +138,7 @@ pub(crate) struct TrackedGuard {
 pub(crate) enum Observer {
     /// The library updates this watch, and the checker takes each change from it.
     Watch(LeaseWatch),
-    /// A guard under a session follows the session's lease, so the checker polls its status.
+    /// A guard under a ticket follows the ticket's lease, so the checker polls its status.
     Polled(Arc<LeaseWatch>),
 }
 
@@ -161,7 +159,7 @@ impl Writer {
     pub(crate) fn may_free(self, lease: &HolderEntry) -> bool {
         // The write by which a waiter leaves its ticket comes before its hold.
         let has_renewed = lease.renewals > lease.first_renewals.unwrap_or(0);
-        let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || has_renewed;
+        let is_renewed = lease.ticket.is_some() || lease.renews_at.is_some() || has_renewed;
         self.operator && (breaks_now(self.process) || !is_renewed)
     }
 }

@@ -1,23 +1,22 @@
-//! Checks sessions, and the locks that are held under them.
+//! Checks tickets, and the locks that are held under them.
 //!
-//! A session is one lease on which several locks depend, and each ticket is one too. The checker
-//! follows the writes of its record: only its owner may renew it, or delete it while it is open, and
-//! once ended it must never open again. After each event that could affect them, the guards under
-//! sessions are polled at the same instant. Those that are trusted must be in the record, have an
-//! open session, and be allowed to hold the lock together.
+//! A ticket is a lease of its own, on which entries can depend. The checker follows the writes of
+//! its record: only its owner may renew it, or delete it while it is open, and once ended it must
+//! never open again. After each event that could affect them, the guards that may be under tickets
+//! are polled at the same instant. Those that are trusted must be in the record, have an open ticket
+//! if they have one, and be allowed to hold the lock together.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::internals::record::{EndReason, Kind, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
+use proto::record::{EndReason, Kind, Mode, Record};
 
 use super::Checker;
 use super::guards::{NOTICING, is_overdue, trusts};
 use super::ledger::locks::Acquisition;
-use super::ledger::sessions::{Renewal, TrackedSession, TrackedTicket};
-use super::ledger::shards::ShardGroup;
+use super::ledger::tickets::Renewal;
 use super::ledger::users::{Claim, Observer, Writer};
 use super::queue::ticket_at;
 use crate::clock::Time;
@@ -25,8 +24,8 @@ use crate::events::Events;
 use crate::host::{Host, State};
 
 impl Checker {
-    /// A write of a session's record has been applied.
-    pub(super) fn session_applied(
+    /// A write of a ticket's record has been applied.
+    pub(super) fn ticket_applied(
         &mut self,
         now: Time,
         writer: Writer,
@@ -36,61 +35,40 @@ impl Checker {
         events: &mut Events,
     ) {
         let Some((lock, ticket)) = ticket_at(key) else {
-            if let Some(session) = session_of(key) {
-                self.judge_session_write(now, writer, session, body);
-            }
-            return;
+            return self.violate(now, "a record is that of a lock or a ticket", || key.to_owned());
         };
-        self.judge_session_write(now, writer, ticket.id, body);
-        if self.sessions.is_over(ticket.id)
-            && self.sessions.was_deleted(ticket.id)
-            && !self.sessions.is_copy(ticket.id)
-        {
-            self.counts.add("tickets closed by a write");
-        }
-        if lock == ShardGroup::KEY {
-            return;
-        }
         let Some(lock) = self.lock_of(&lock) else {
             return self.violate(now, "a ticket is in the queue of a lock", || key.to_owned());
         };
-        self.ticket_applied(now, lock, writer, ticket, events);
-        self.check_trust(now, lock, hosts);
-    }
-
-    fn judge_session_write(&mut self, now: Time, writer: Writer, session: HolderId, body: &Bytes) {
-        let Writer { process, operator, sent, .. } = writer;
-        let record = match Record::decode_of(Kind::Session, body) {
+        let record = match Record::decode_of(Kind::Ticket, body) {
             Ok(record) => record,
             Err(fault) => {
                 let promise = "every record that the library writes is readable";
-                return self.violate(now, promise, || format!("p{process}: {fault}"));
+                return self.violate(now, promise, || format!("p{}: {fault}", writer.process));
             }
         };
-        self.sessions.request_poll();
-        self.request_poll_of_shards();
-        self.sessions.note_marks(writer, &record);
+        self.tickets.request_poll();
+        self.tickets.note_marks(writer, &record);
+
+        let id = ticket.id;
+        if self.tickets.all.contains_key(&id) {
+            self.judge_later_write(now, writer, id, &record);
+        } else {
+            self.ticket_created(now, lock, writer, ticket, &record, events);
+        }
+        if self.tickets.is_over(id) && self.tickets.was_deleted(id) && !self.tickets.is_copy(id) {
+            self.counts.add("tickets closed by a write");
+        }
+        self.judge_ttl_of_ticket(now, id);
+        self.check_trust(now, lock, hosts);
+    }
+
+    /// Checks a write of a ticket that has been written before.
+    fn judge_later_write(&mut self, now: Time, writer: Writer, ticket: HolderId, record: &Record) {
+        let Writer { process, operator, sent, .. } = writer;
+        let Some(tracked) = self.tickets.all.get_mut(&ticket) else { return };
         let is_open = !record.holders.is_empty();
         let ttl = record.holders.first().map(|lease| lease.ttl).unwrap_or_default();
-        let Some(tracked) = self.sessions.all.get_mut(&session) else {
-            let tracked = TrackedSession {
-                process,
-                is_operators: operator,
-                opened: sent,
-                is_open,
-                lease: record.holders.first().cloned(),
-                ttl,
-                renewed: now,
-                last_renewal: Renewal { sent, applied: now },
-                named: false,
-                deleted: false,
-                is_copy: false,
-                ended_at: None,
-                has_expired: false,
-            };
-            self.sessions.all.insert(session, tracked);
-            return self.counts.add("sessions");
-        };
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, is_open), tracked.process);
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
         tracked.ttl = tracked.ttl.max(ttl);
@@ -118,41 +96,38 @@ impl Checker {
         match (was_open, is_open) {
             // An operator renews its priority ticket.
             (true, true) if operator && is_operators && owner == process => {}
-            (true, true) if operator && is_same => self.counts.add("sessions told of a break"),
-            (true, false) if !is_expiry && owner == process => self.counts.add("sessions released"),
-            (true, false) => self.counts.add("sessions ended by contenders"),
-            (true, true) if owner != process && is_same => {
-                self.counts.add("sessions with notifications");
-            }
+            (true, true) if operator && is_same => self.counts.add("tickets told of a break"),
+            (true, false) if !is_expiry && owner == process => self.counts.add("tickets released"),
+            (true, false) => self.counts.add("tickets ended by contenders"),
             (true, true) if operator || owner != process => {
-                self.violate(now, "only its owner renews a session", || {
-                    format!("p{process} wrote {session} of p{owner}")
+                self.violate(now, "only its owner renews a ticket", || {
+                    format!("p{process} wrote {ticket} of p{owner}")
                 });
             }
             // A write arrived late or twice: its creation, or an update on a store that takes that
             // for a creation. No guard may depend on it, and it expires.
-            (false, true) if is_copy => self.counts.add("sessions created again by a late write"),
+            (false, true) if is_copy => self.counts.add("tickets created again by a late write"),
             (false, true) if named => {
-                self.violate(now, "an ended session never opens again", || {
-                    format!("p{process} wrote {session}")
+                self.violate(now, "an ended ticket never opens again", || {
+                    format!("p{process} wrote {ticket}")
                 });
             }
             _ => {}
         }
     }
 
-    /// Checks the deletion of a session's record. Returns whether `key` is one. A session may only be
-    /// deleted after its end. The owner of a ticket may also end it in this way.
-    pub(crate) fn session_deleted(
+    /// Checks the deletion of a ticket's record. Returns whether `key` is one. Its owner may end a
+    /// ticket in this way, but others may only delete it after its end.
+    pub(crate) fn ticket_deleted(
         &mut self,
         now: Time,
         process: usize,
         key: &str,
         hosts: &[Host],
     ) -> bool {
-        let ticket = ticket_at(key).map(|(_, ticket)| ticket.id);
-        let Some(session) = ticket.or_else(|| session_of(key)) else { return false };
-        let Some(tracked) = self.sessions.all.get_mut(&session) else { return true };
+        let Some((_, ticket)) = ticket_at(key) else { return false };
+        let Some(tracked) = self.tickets.all.get_mut(&ticket.id) else { return true };
+        let lock = tracked.lock;
         let is_live = tracked.is_open && !tracked.is_copy;
         let is_own = tracked.process == process;
         let is_first = !tracked.deleted && !tracked.is_copy;
@@ -161,41 +136,30 @@ impl Checker {
         }
         tracked.is_open = false;
         tracked.deleted = true;
-        self.sessions.request_poll();
-        self.request_poll_of_shards();
-        self.counts.add("sessions deleted");
+        self.tickets.request_poll();
+        self.counts.add("tickets deleted");
 
-        let what = || format!("p{process} deleted {session}");
-        if ticket.is_none() {
-            if is_live {
-                self.violate(now, "only a session that has ended is deleted", what);
-            }
-            if is_first && !is_own {
-                self.counts.add("dead sessions deleted by others");
-            }
-            return true;
-        }
         if is_live && !is_own {
-            self.violate(now, "a live ticket is deleted only by its owner", what);
+            self.violate(now, "a live ticket is deleted only by its owner", || {
+                format!("p{process} deleted {}", ticket.id)
+            });
         }
         if is_first {
-            self.count_ticket_deletion(session, process);
+            self.count_ticket_deletion(ticket.id, process);
         }
-        if let Some(lock) = self.tickets.get(&session).map(TrackedTicket::lock) {
-            self.check_trust(now, lock, hosts);
-        }
+        self.check_trust(now, lock, hosts);
         true
     }
 
-    pub(super) fn is_session_over(&self, acquisition: Option<&Acquisition>) -> bool {
-        let session = acquisition.and_then(|acquisition| acquisition.session);
-        session.is_some_and(|session| self.sessions.is_over(session))
+    pub(super) fn is_ticket_over(&self, acquisition: Option<&Acquisition>) -> bool {
+        let ticket = acquisition.and_then(|acquisition| acquisition.ticket);
+        ticket.is_some_and(|ticket| self.tickets.is_over(ticket))
     }
 
     /// Sets the share of the lock that the holder relies on.
     pub(crate) fn guard_claims(&mut self, number: usize, claim: Claim) {
         self.guards[number].claim = claim;
-        self.sessions.request_poll();
+        self.tickets.request_poll();
     }
 
     /// Notes whether the holder waits for a result that would also report a loss.
@@ -217,28 +181,28 @@ impl Checker {
         }
     }
 
-    /// A holder has lost a lock under a session.
-    pub(crate) fn lost_under_session(
+    /// The holder of a polled guard has lost its lock.
+    pub(crate) fn polled_guard_lost(
         &mut self,
         now: Time,
         number: usize,
         reason: &LossReason,
-        closed: bool,
+        shut_down: bool,
     ) {
         let guard = &self.guards[number];
         let (id, process) = (guard.id, guard.process);
         let acquisition = self.locks[guard.lock].acquisitions.get(&id);
-        if acquisition.is_some_and(|acquisition| acquisition.session.is_some()) {
-            self.counts.add("sessions lost while holding");
+        if acquisition.is_some_and(|acquisition| acquisition.ticket.is_some()) {
+            self.counts.add("leases lost under a ticket");
         }
-        if *reason == LossReason::SessionClosed && !closed {
-            self.violate(now, "a session in use is not closed", || format!("p{process}'s {id}"));
+        if *reason == LossReason::TicketClosed && !shut_down {
+            self.violate(now, "a ticket in use is not closed", || format!("p{process}'s {id}"));
         }
     }
 
     /// The guards to poll, if an event may have affected one.
     pub(crate) fn guards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
-        if !std::mem::take(&mut self.sessions.poll_pending) {
+        if !std::mem::take(&mut self.tickets.poll_pending) {
             return Vec::new();
         }
         let guards = self.guards.iter().enumerate();
@@ -265,7 +229,7 @@ impl Checker {
             if is_overdue(&self.guards[number].status) {
                 self.judge_expiry(now, number, "it is overdue", hosts);
             } else {
-                self.check_session_loss_reported(now, number, hosts);
+                self.check_ticket_loss_reported(now, number, hosts);
             }
         }
         for lock in 0..self.locks.len() {
@@ -275,16 +239,16 @@ impl Checker {
         }
     }
 
-    /// Checks that a guard without an entry or session on the store was reported lost, if its
+    /// Checks that a guard without an entry or ticket on the store was reported lost, if its
     /// process runs.
-    fn check_session_loss_reported(&mut self, now: Time, number: usize, hosts: &[Host]) {
+    fn check_ticket_loss_reported(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let guard = &self.guards[number];
         let (id, process, host) = (guard.id, guard.process, &hosts[guard.process]);
         let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
         let acquisition = self.locks[guard.lock].acquisitions.get(&id);
         let gone = acquisition.is_some_and(|acquisition| acquisition.left.is_some());
         let excused = acquisition.is_some_and(|acquisition| acquisition.excused.is_some());
-        let over = gone || self.is_session_over(acquisition);
+        let over = gone || self.is_ticket_over(acquisition);
         if over && calm && !excused && !guard.releasing && !guard.busy && !host.shutting_down {
             self.violate(now, "lost() completes before another holder may acquire", || {
                 format!("p{process}'s {id}")
@@ -310,7 +274,7 @@ impl Checker {
                         format!("p{process}'s {id}")
                     });
                 }
-                self.counts.add("guards trusted after a break under a session");
+                self.counts.add("guards trusted after a break under a ticket");
                 continue;
             }
             if let Some(left) = acquisition.as_ref().and_then(|acquisition| acquisition.left) {
@@ -319,8 +283,8 @@ impl Checker {
                     format!("p{process} trusts {id}, which left the record at {left:.6} s")
                 });
             }
-            if self.is_session_over(acquisition.as_ref()) {
-                self.violate(now, "a guard is lost before its session may be ended", || {
+            if self.is_ticket_over(acquisition.as_ref()) {
+                self.violate(now, "a guard is lost before its ticket may be ended", || {
                     format!("p{process} trusts {id}")
                 });
             }
@@ -359,9 +323,4 @@ impl Checker {
             });
         }
     }
-}
-
-/// The session whose record has this key.
-fn session_of(key: &str) -> Option<HolderId> {
-    key.strip_prefix(".leaselock/sessions/")?.strip_suffix(".session")?.parse().ok()
 }
