@@ -63,7 +63,7 @@ pub(crate) const ALL: &[Mutant] = &[
                 "|record| record.nonce == nonce",
                 "|record| false && record.nonce == nonce",
             ),
-            edit("src/machine/leases/held.rs", "written.is_same_write(found)", "false && written.is_same_write(found)"),
+            edit("crates/proto/src/machine/leases/held.rs", "written.is_same_write(found)", "false && written.is_same_write(found)"),
         ],
     ),
     tested(
@@ -90,7 +90,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "deadline-from-response",
         "a lease starts at the response to its write",
         &[
-            edit("src/machine/mod.rs", "// Leases and acquisitions learn the outcome before", "let mut write = write;
+            edit("crates/proto/src/machine/mod.rs", "// Leases and acquisitions learn the outcome before", "let mut write = write;
         if write.source != WriteSource::Update { write.start.at = cx.now; }
         //"),
         ],
@@ -98,18 +98,18 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "no-contender-margin",
         "a contender waits no longer than the TTL",
-        &[edit("src/protocol/expiry/mod.rs", "ttl + ttl / 50 + Duration::from_millis(50)", "ttl")],
+        &[edit("crates/proto/src/protocol/expiry/mod.rs", "ttl + ttl / 50 + Duration::from_millis(50)", "ttl")],
     ),
     library(
         "no-holder-margin",
         "a holder trusts its lease for the whole TTL",
-        &[edit("src/protocol/expiry/mod.rs", "ttl / 10 * 9", "ttl")],
+        &[edit("crates/proto/src/protocol/expiry/mod.rs", "ttl / 10 * 9", "ttl")],
     ),
     library(
         "nonce-reused",
         "all writes of an acquisition have the same nonce",
         &[
-            edit("src/machine/mod.rs", "Nonce::from_random(cx.env.rng().bits())", "match batch.mutations.first() {
+            edit("crates/proto/src/machine/mod.rs", "Nonce::from_random(cx.env.rng().bits())", "match batch.mutations.first() {
                 Some((id, _)) => id.to_string().replace('-', \"\").parse().expect(\"is hexadecimal\"),
                 None => Nonce::from_random(cx.env.rng().bits()),
             }"),
@@ -119,7 +119,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "release-by-delete",
         "a release deletes the record",
         &[
-            edit("src/machine/mod.rs", "record.kind == Kind::Session && pending", "pending"),
+            edit("crates/proto/src/machine/mod.rs", "record.kind == Kind::Ticket && pending", "pending"),
         ],
     ),
     library(
@@ -127,13 +127,13 @@ pub(crate) const ALL: &[Mutant] = &[
         "a renewal creates a deleted record again",
         &[edit(
             "src/driver/execute.rs",
-            "if matches!(outcome, WriteOutcome::Applied(_)) {",
+            "if write.closes_ticket &&",
             "if matches!(&outcome, WriteOutcome::Conflict(read) if read.version.is_none())
                 && write.record.holders.iter().any(|lease| lease.renewals > 0)
             {
                 return store.compare_and_swap(key, None, &write.record, write.policy).await;
             }
-            if matches!(outcome, WriteOutcome::Applied(_)) {",
+            if write.closes_ticket &&",
         )],
     ),
     library(
@@ -151,7 +151,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "timer-not-reset",
         "a renewal does not restart a contender's timer",
         &[edit(
-            "src/protocol/expiry/mod.rs",
+            "crates/proto/src/protocol/expiry/mod.rs",
             "renewals: entry.renewals",
             "renewals: 0",
         )],
@@ -193,7 +193,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "unclear-write-ignored",
         "an abandoned acquisition does not undo its unclear write",
         &[
-            edit("src/machine/cleanup.rs", "is_in_record || in_flight.has_ambiguous_write()", "is_in_record"),
+            edit("crates/proto/src/machine/cleanup.rs", "is_in_record || in_flight.has_ambiguous_write()", "is_in_record"),
         ],
     ),
     tested(
@@ -245,7 +245,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "extended-without-response",
         "a renewal without a response extends the lease",
         &[
-            edit("src/machine/leases/mod.rs", "let Some(error) = error else { continue };", "if let WriteOutcome::Unknown(_) = outcome {
+            edit("crates/proto/src/machine/leases/mod.rs", "let Some(error) = error else { continue };", "if let WriteOutcome::Unknown(_) = outcome {
                 outbox.emit(Event::Renewed(lease.guard(), cx.now));
             }
             let Some(error) = error else { continue };"),
@@ -255,7 +255,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "first-write-forgotten",
         "a contender forgets the time of its first write when a later one is refused",
         &[
-            edit("src/machine/acquire/pending.rs", "if !self.may_be_in_record() {\n            self.presence", "if true {
+            edit("crates/proto/src/machine/acquire/pending.rs", "if !self.may_be_in_record() {\n            self.presence", "if true {
             self.presence"),
         ],
     ),
@@ -263,14 +263,14 @@ pub(crate) const ALL: &[Mutant] = &[
         "id-kept",
         "an acquisition keeps its id although it may have been removed from the record",
         &[
-            edit("src/machine/acquire/pending.rs", "self.request.id = self.id().next_incarnation(cx.env.rng().bits());", ""),
+            edit("crates/proto/src/machine/acquire/pending.rs", "self.request.id = self.id().next_incarnation(cx.env.rng().bits());", ""),
         ],
     ),
     library(
         "result-ignored",
         "work runs again although its result is on record",
         &[edit(
-            "src/protocol/lock.rs",
+            "crates/proto/src/protocol/lock.rs",
             "&& !is_result_expired(",
             "&& false && !is_result_expired(",
         )],
@@ -279,7 +279,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "result-of-another-run",
         "a run records its result after another run has taken over",
         "primitives::once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
-        &[edit("src/protocol/once.rs", "current.entry(id)?;", "current.holders.first()?;")],
+        &[edit("crates/proto/src/protocol/once.rs", "current.entry(id)?;", "current.holders.first()?;")],
     ),
     tested(
         "finished-work-runs-again",
@@ -292,7 +292,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a success that has lost its entry is recorded for whichever period has begun",
         &[
             edit(
-                "src/protocol/once.rs",
+                "crates/proto/src/protocol/once.rs",
                 "if current.period_start() != period {",
                 "if false && current.period_start() != period {",
             ),
@@ -324,13 +324,13 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "unbegun-periods-not-missed",
         "a period in which nobody has called does not count as missed",
-        &[edit("src/protocol/period.rs", "count_since(previous.end)", "if true { 0 } else { count_since(previous.end) }")],
+        &[edit("crates/proto/src/protocol/period.rs", "count_since(previous.end)", "if true { 0 } else { count_since(previous.end) }")],
     ),
     library(
         "plain-hold-is-attempt",
         "a plain hold of a key that goes wrong counts as an attempt",
         &[edit(
-            "src/record/document.rs",
+            "crates/proto/src/record/document.rs",
             "if hold.is_run && hold.ended.may_be_half_done()",
             "if (hold.is_run || true && self.kind == Kind::Once) && hold.ended.may_be_half_done()",
         )],
@@ -339,7 +339,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "plain-hold-prolongs-result",
         "a retention counts from the last write of a plain holder",
         &[edit(
-            "src/protocol/expiry/mod.rs",
+            "crates/proto/src/protocol/expiry/mod.rs",
             "done.written_by_store(store.last_modified)",
             "if true { store.last_modified } else { done.written_by_store(store.last_modified) }",
         )],
@@ -348,7 +348,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "no-retention-margin",
         "a result expires without a margin for the store's clock",
         &[edit(
-            "src/protocol/expiry/mod.rs",
+            "crates/proto/src/protocol/expiry/mod.rs",
             "when_older_than(retention,",
             "when_older_than(retention.saturating_sub(store.margin),",
         )],
@@ -357,38 +357,6 @@ pub(crate) const ALL: &[Mutant] = &[
         "several-locks-need-one",
         "a guard of several locks is held while one of them is held",
         &[edit("src/primitives/lock_all.rs", "self.guards.iter().all(", "self.guards.iter().any(")],
-    ),
-    library(
-        "member-counted-twice",
-        "a member counts itself beside its own object",
-        &[edit("src/primitives/latch.rs", "count.members.entry(member.clone())", "count.members.entry(format!(\"{member} again\"))")],
-    ),
-    library(
-        "refused-arrival-believed",
-        "a member believes that its arrival counts although it got no clear answer",
-        &[edit("src/storage/arrivals.rs", "Err(error.into_error(&key))", "Ok(())")],
-    ),
-    library(
-        "arrivals-deleted-early",
-        "a member deletes its object although the latch is closed",
-        &[edit("src/primitives/latch.rs", "if info.is_open && !has_listed_all {", "if !has_listed_all {")],
-    ),
-    tested(
-        "arrivals-outlive-their-latch",
-        "all records of a latch use one folder for their arrivals",
-        "primitives::latch::leftover_arrivals_do_not_count_when_the_name_is_used_again",
-        &[edit("src/record/key.rs", ".join(nonce.to_string())", ".join(nonce.to_string().len().to_string())")],
-    ),
-    tested(
-        "waiters-never-count",
-        "a latch stays closed if its last member dies before it has counted",
-        "primitives::latch::waiter_opens_the_latch_if_the_last_member_could_not",
-        &[edit("src/primitives/latch.rs", "if is_last || now >= next_count", "if is_last && now >= next_count")],
-    ),
-    library(
-        "arrivals-carried-over",
-        "all rounds of a barrier use one latch",
-        &[edit("src/primitives/latch.rs", "self.round(round).arrive_and_wait", "self.round(round.min(0)).arrive_and_wait")],
     ),
     library(
         "claim-skipped",
@@ -414,16 +382,16 @@ pub(crate) const ALL: &[Mutant] = &[
         "a write that landed and was overwritten counts as refused",
         "primitives::fencing::put_before_a_later_claim_succeeds_only_if_it_was_applied",
         &[edit(
-            "src/protocol/fencing.rs",
+            "crates/proto/src/protocol/fencing.rs",
             "if listed.contains(&write_id) {",
             "if false && listed.contains(&write_id) {",
         )],
     ),
     library(
-        "session-not-ended",
-        "a contender takes over a lease under an expired session without ending the session",
+        "ticket-not-ended",
+        "a contender takes over a lease under an expired ticket without ending the ticket",
         &[edit(
-            "src/driver/sessions.rs",
+            "src/driver/ticket_probe.rs",
             "record.replace(&snapshot, ended, update)",
             "true || record.replace(&snapshot, ended, update)",
         )],
@@ -433,33 +401,33 @@ pub(crate) const ALL: &[Mutant] = &[
         "a waiter that has lost its ticket takes no new one",
         "primitives::contention::waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place",
         &[edit(
-            "src/machine/acquire/pending.rs",
+            "crates/proto/src/machine/acquire/pending.rs",
             "is_lost(ticket) || does_without",
             "does_without",
         )],
     ),
     library(
-        "lease-under-session-by-time",
-        "a lease under a session expires by the time since its acquisition",
+        "lease-under-ticket-by-time",
+        "a lease under a ticket expires by the time since its acquisition",
         &[edit(
-            "src/protocol/admission/mod.rs",
+            "crates/proto/src/protocol/admission/mod.rs",
             "if entry.own_ttl().is_some() {",
             "if true {",
         )],
     ),
     library(
-        "break-without-session",
-        "a break of a lease under a session does not tell the session",
+        "break-without-ticket",
+        "a break of a lease under a ticket does not tell the ticket",
         &[edit(
             "src/admin/break_lease/breaker.rs",
-            "session::add_breaks(open, breaks)",
-            "session::add_breaks(open, &breaks[..0])",
+            "ticket::add_breaks(open, breaks)",
+            "ticket::add_breaks(open, &breaks[..0])",
         )],
     ),
     tested(
-        "session-loss-unreported",
-        "a guard does not report the loss of its session",
-        "faults::regressions::guard_is_lost_with_its_session_before_the_deadline",
+        "ticket-loss-unreported",
+        "a guard does not report the loss of its ticket",
+        "faults::regressions::guard_is_lost_with_its_ticket_before_the_deadline",
         &[edit(
             "src/lease/state/lease_state.rs",
             "LeasePhase::Lost(reason) => Some(reason.clone()),",
@@ -467,9 +435,9 @@ pub(crate) const ALL: &[Mutant] = &[
         )],
     ),
     tested(
-        "session-loss-hidden-by-change",
-        "a watcher misses the loss of the session just before another change",
-        "faults::regressions::watch_of_a_lock_reports_the_loss_of_its_session",
+        "ticket-loss-hidden-by-change",
+        "a watcher misses the loss of the ticket just before another change",
+        "faults::regressions::watch_of_a_lock_reports_the_loss_of_its_ticket",
         &[edit(
             "src/lease/state/watch.rs",
             "state.refresh();
@@ -480,13 +448,13 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "token-not-advanced-by-handoff",
         "a hand-off inside a process keeps the token",
-        &[edit("src/protocol/admission/handoff.rs", "        self.last_token = self.last_token.next();\n", "")],
+        &[edit("crates/proto/src/protocol/admission/handoff.rs", "        self.last_token = self.last_token.next();\n", "")],
     ),
     library(
         "tokens-not-reserved",
         "a hand-off uses a token that no write has reserved",
         &[edit(
-            "src/protocol/admission/handoff.rs",
+            "crates/proto/src/protocol/admission/handoff.rs",
             "        if self.last_token >= self.reserved {",
             "        if false && self.last_token >= self.reserved {",
         )],
@@ -495,20 +463,20 @@ pub(crate) const ALL: &[Mutant] = &[
         "failed-reservation-believed",
         "a hand-off uses tokens although the write that reserves them has failed",
         &[
-            edit("src/machine/leases/mod.rs", "lease.on_write_failed(mutation, error, cx.now.boot, outbox);", "if let Mutation::ReserveTokens { .. } = mutation {
+            edit("crates/proto/src/machine/leases/mod.rs", "lease.on_write_failed(mutation, error, cx.now.boot, outbox);", "if let Mutation::ReserveTokens { .. } = mutation {
                     lease.on_tokens_reserved(&write.record);
                     continue;
                 }
                 lease.on_write_failed(mutation, error, cx.now.boot, outbox);"),
-            edit("src/machine/leases/held.rs", "    fn on_tokens_reserved(", "    pub(super) fn on_tokens_reserved("),
-            edit("src/machine/leases/held.rs", "!self.entry.has_ambiguous_renewal;", "true;"),
+            edit("crates/proto/src/machine/leases/held.rs", "    fn on_tokens_reserved(", "    pub(super) fn on_tokens_reserved("),
+            edit("crates/proto/src/machine/leases/held.rs", "!self.entry.has_ambiguous_renewal;", "true;"),
         ],
     ),
     library(
         "endless-handoffs",
         "a process does not release a lock while it has waiters of its own",
         &[edit(
-            "src/protocol/admission/handoff.rs",
+            "crates/proto/src/protocol/admission/handoff.rs",
             ">= batch_time;",
             ">= batch_time * 1000;",
         )],
@@ -517,12 +485,12 @@ pub(crate) const ALL: &[Mutant] = &[
         "handoff-after-loss",
         "a process hands off a lost lease",
         &[
-            edit("src/machine/leases/mod.rs", "Some(reason) => {", "Some(_) if lease.hands_off_to(lease.config()) && !lease.is_releasing() => {
+            edit("crates/proto/src/machine/leases/mod.rs", "Some(reason) => {", "Some(_) if lease.hands_off_to(lease.config()) && !lease.is_releasing() => {
                     lease.begin_release(outbox.next_op(), ReleaseKind::Release);
                     return None;
                 }
                 Some(reason) => {"),
-            edit("src/machine/leases/held.rs", " && self.is_healthy(cx)", ""),
+            edit("crates/proto/src/machine/leases/held.rs", " && self.is_healthy(cx)", ""),
         ],
     ),
     tested(
@@ -530,9 +498,9 @@ pub(crate) const ALL: &[Mutant] = &[
         "a hand-off restarts the lease",
         "primitives::handoff::handoff_keeps_the_deadline",
         &[
-            edit("src/machine/mod.rs", "self.outbox.emit(Event::Ended(lease.guard()));", "self.outbox.emit(Event::Ended(lease.guard()));
+            edit("crates/proto/src/machine/mod.rs", "self.outbox.emit(Event::Ended(lease.guard()));", "self.outbox.emit(Event::Ended(lease.guard()));
                 lease.valid_from = cx.now;"),
-            edit("src/machine/leases/held.rs", "    valid_from: ClockReading,\n    ///", "    pub(crate) valid_from: ClockReading,
+            edit("crates/proto/src/machine/leases/held.rs", "    valid_from: ClockReading,\n    ///", "    pub(crate) valid_from: ClockReading,
     ///"),
         ],
     ),
@@ -540,18 +508,17 @@ pub(crate) const ALL: &[Mutant] = &[
         "queue-misses-loss",
         "the waiters in a process do not learn that their shared lease is lost",
         &[
-            edit("src/machine/mod.rs", "let cleanup = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
+            edit("crates/proto/src/machine/mod.rs", "let cleanup = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
                 let cleanup = self.leases.advance("),
-            edit("src/machine/leases/mod.rs", "leases: Vec<HeldLease>,", "leases: Vec<HeldLease>, pub(super) ignores_losses: bool,"),
-            edit("src/machine/leases/mod.rs", "let Self { leases, ticket_ends }", "let Self { leases, ticket_ends, .. }"),
-            edit("src/machine/leases/mod.rs", ".loss(lease.guard())", ".loss(lease.guard()).filter(|_| !self.ignores_losses)"),
+            edit("crates/proto/src/machine/leases/mod.rs", "leases: Vec<HeldLease>,", "leases: Vec<HeldLease>, pub(super) ignores_losses: bool,"),
+            edit("crates/proto/src/machine/leases/mod.rs", ".loss(lease.guard())", ".loss(lease.guard()).filter(|_| !self.ignores_losses)"),
         ],
     ),
     library(
         "release-without-token",
         "a release grants the lock to the next waiter under the old token",
         &[edit(
-            "src/protocol/admission/queue.rs",
+            "crates/proto/src/protocol/admission/queue.rs",
             "record.token = record.token.next();",
             "",
         )],
@@ -560,7 +527,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "readers-pass-writers",
         "readers overtake waiting writers",
         &[edit(
-            "src/machine/acquire/decide/turn.rs",
+            "crates/proto/src/machine/acquire/decide/turn.rs",
             "self.acquire.request().access.queue || self.queue.is_usable(cx.now.boot)",
             "let request = self.acquire.request();
             let is_reader = request.kind == Kind::RwLock && request.access.mode == Mode::Shared;
@@ -571,7 +538,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "permits-not-counted",
         "a semaphore does not count its permits",
         &[edit(
-            "src/record/document.rs",
+            "crates/proto/src/record/document.rs",
             "u64::from(permits) <= u64::from(self.limit)",
             "u64::from(permits) > 0",
         )],
@@ -580,7 +547,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "writers-beside-readers",
         "a writer enters while readers hold the lock",
         &[edit(
-            "src/record/document.rs",
+            "crates/proto/src/record/document.rs",
             "Mode::Exclusive => self.holders.is_empty(),",
             "Mode::Exclusive => self.holders.iter().all(|entry| entry.mode == Mode::Shared),",
         )],
@@ -591,14 +558,14 @@ pub(crate) const ALL: &[Mutant] = &[
         "primitives::crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
         &[
             edit(
-                "src/protocol/admission/queue.rs",
+                "crates/proto/src/protocol/admission/queue.rs",
                 "self.time_left() == Some(Duration::ZERO)",
                 "false",
             ),
             edit(
-                "src/machine/mod.rs",
-                "SessionState::Ended => self.queue.on_dead_ticket(ticket),",
-                "SessionState::Ended => {}",
+                "crates/proto/src/machine/mod.rs",
+                "TicketState::Ended => self.queue.on_dead_ticket(ticket),",
+                "TicketState::Ended => {}",
             ),
         ],
     ),
@@ -607,7 +574,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a cancelled waiter leaves its ticket in the queue",
         "primitives::crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
         &[edit(
-            "src/machine/queueing/tickets.rs",
+            "crates/proto/src/machine/queueing/tickets.rs",
             "must_expire: false,",
             "must_expire: true,",
         )],
@@ -617,7 +584,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "an admitted waiter counts its lease from the read that showed its entry",
         "primitives::contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
         &[edit(
-            "src/machine/acquire/pending.rs",
+            "crates/proto/src/machine/acquire/pending.rs",
             "if is_older { renewed } else { self.snapshot_requested }",
             "cx.now",
         )],
@@ -627,8 +594,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "the first renewal leaves an entry under its ticket",
         "primitives::contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
         &[edit(
-            "src/machine/leases/held.rs",
-            "renewal.leaves_session = true;",
+            "crates/proto/src/machine/leases/held.rs",
+            "renewal.leaves_ticket = true;",
             "",
         )],
     ),
@@ -638,7 +605,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "primitives::crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
         &[edit(
             "src/driver/tickets.rs",
-            "store.delete_ended_session(record.key(), version, timeout).await",
+            "store.delete_ended_ticket(record.key(), version, timeout).await",
             "let _ = version; Ok(())",
         )],
     ),
@@ -647,7 +614,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a holder whose ticket a listing does not show counts as gone, without a read",
         &[
             edit(
-                "src/machine/acquire/decide/turn.rs",
+                "crates/proto/src/machine/acquire/decide/turn.rs",
                 "// In a crowd, one listing saves us",
                 "if let Some(listing) = self.queue.listing() {
                     for ticket in record.holders.iter().filter_map(HolderEntry::ticket_id) {
@@ -659,14 +626,14 @@ pub(crate) const ALL: &[Mutant] = &[
                 //",
             ),
             edit(
-                "src/machine/acquire/decide/turn.rs",
+                "crates/proto/src/machine/acquire/decide/turn.rs",
                 "let mut assume_alive =",
                 "let mut assume_gone = Vec::new(); let mut assume_alive =",
             ),
             edit(
-                "src/machine/acquire/decide/turn.rs",
+                "crates/proto/src/machine/acquire/decide/turn.rs",
                 "        statuses\n    }",
-                "for id in assume_gone { statuses.entry(id).or_insert(SessionStatus::Closed); } statuses }",
+                "for id in assume_gone { statuses.entry(id).or_insert(TicketStatus::Closed); } statuses }",
             ),
         ],
     ),
@@ -674,7 +641,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "shared-ticket-deleted-early",
         "a task releases by deleting a ticket under which other tasks still work",
         &[edit(
-            "src/machine/leases/mod.rs",
+            "crates/proto/src/machine/leases/mod.rs",
             "!are_all_ready || ",
             "",
         )],
@@ -684,7 +651,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a broken holder deletes its ticket before its work has stopped",
         "primitives::crowds::next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_stopped",
         &[edit(
-            "src/machine/queueing/tickets.rs",
+            "crates/proto/src/machine/queueing/tickets.rs",
             "TicketEnd::Lost => own.must_expire = true,",
             "TicketEnd::Lost => {}",
         )],
@@ -694,9 +661,9 @@ pub(crate) const ALL: &[Mutant] = &[
         "the entry of a waiter that had left is recorded as a released hold",
         "primitives::crowds::queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left",
         &[edit(
-            "src/protocol/admission/mod.rs",
-            "Some(_) => EndReason::Abandoned,",
-            "Some(_) => EndReason::Released,",
+            "crates/proto/src/protocol/admission/mod.rs",
+            "else { EndReason::Abandoned }",
+            "else { EndReason::Released }",
         )],
     ),
     tested(
@@ -704,7 +671,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a lease whose work has failed is handed off, so that nobody learns of the failure",
         "primitives::outcomes::failure_is_not_lost_in_a_hand_off",
         &[edit(
-            "src/machine/leases/held.rs",
+            "crates/proto/src/machine/leases/held.rs",
             "ReleaseKind::Explained(_) => false,",
             "ReleaseKind::Explained(_) => true,",
         )],
@@ -713,7 +680,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "waiters-admitted-without-room",
         "a write admits all shared waiters, even beyond a semaphore's limit",
         &[edit(
-            "src/protocol/admission/queue.rs",
+            "crates/proto/src/protocol/admission/queue.rs",
             "let must_wait = !record.has_room(ticket.mode, ticket.permits)",
             "let must_wait = !record.has_room(ticket.mode, ticket.permits) && (record.kind != Kind::Semaphore)",
         )],
@@ -723,7 +690,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "waiters are admitted in the reverse order of their arrival",
         "primitives::crowds::crowd_gets_a_plain_lock_in_the_order_of_arrival",
         &[edit(
-            "src/protocol/admission/queue.rs",
+            "crates/proto/src/protocol/admission/queue.rs",
             "in listing.waiting() {",
             "in listing.waiting().iter().rev() {",
         )],
@@ -739,7 +706,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "nobody looks for a waiter that is too slow to leave its sign",
         "faults::distances::distant_waiter_is_served_beside_a_busy_neighbour",
         &[edit(
-            "src/machine/acquire/decide/turn.rs",
+            "crates/proto/src/machine/acquire/decide/turn.rs",
             "|turns| turns >= MAX_UNLISTED_TURNS",
             "|turns| turns > MAX_UNLISTED_TURNS",
         )],
@@ -749,7 +716,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a holder that keeps losing races asks nobody to pause",
         "faults::distances::distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_its_turns",
         &[edit(
-            "src/machine/queueing/priority.rs",
+            "crates/proto/src/machine/queueing/priority.rs",
             "|| !has_tried_enough {",
             "|| !has_tried_enough || true {",
         )],
@@ -759,7 +726,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a call whose wait is over writes again after each lost race",
         "faults::distances::call_whose_wait_is_over_returns_after_a_few_round_trips",
         &[edit(
-            "src/machine/acquire/pending.rs",
+            "crates/proto/src/machine/acquire/pending.rs",
             "self.is_beaten = true;",
             "self.is_beaten = false;",
         )],
@@ -769,7 +736,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a waiter that is not the first leaves an expired entry alone",
         "faults::distances::dead_holder_is_removed_although_newcomers_keep_going_first",
         &[edit(
-            "src/machine/acquire/decide/watch.rs",
+            "crates/proto/src/machine/acquire/decide/watch.rs",
             "in_its_way.and_then(",
             "in_its_way.filter(|_| false).and_then(",
         )],
@@ -779,7 +746,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a waiter times only the ticket before its own, although listings have no times",
         "faults::distances::dead_waiters_expire_side_by_side_where_listings_have_no_times",
         &[edit(
-            "src/machine/acquire/decide/watch.rs",
+            "crates/proto/src/machine/acquire/decide/watch.rs",
             "predecessor.age.is_none()",
             "false && predecessor.age.is_none()",
         )],
@@ -789,7 +756,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a fair waiter leaves a lock free until a listing has succeeded",
         "faults::distances::fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings",
         &[edit(
-            "src/machine/acquire/decide/turn.rs",
+            "crates/proto/src/machine/acquire/decide/turn.rs",
             "if self.queue.poll_is_overdue(cx) { None }",
             "if false && self.queue.poll_is_overdue(cx) { None }",
         )],
@@ -800,12 +767,12 @@ pub(crate) const ALL: &[Mutant] = &[
         "faults::distances::listings_start_behind_old_tickets_and_a_waiter_from_before_that_is_still_served",
         &[
             edit(
-                "src/machine/queueing/waiter.rs",
+                "crates/proto/src/machine/queueing/waiter.rs",
                 "|start| since.max(start)",
                 "|_| since",
             ),
             edit(
-                "src/machine/acquire/pending.rs",
+                "crates/proto/src/machine/acquire/pending.rs",
                 "&& is_below_start(ticket, record)",
                 "&& false && is_below_start(ticket, record)",
             ),
@@ -816,7 +783,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "a holder in a crowd relies on the short TTL of a waiting ticket",
         "faults::dead_tickets::no_guard_is_made_before_the_extension_is_acknowledged",
         &[edit(
-            "src/machine/queueing/tickets.rs",
+            "crates/proto/src/machine/queueing/tickets.rs",
             "has_full_ttl: ticket.waiting_ttl() == ticket.ttl,",
             "has_full_ttl: true,",
         )],
@@ -825,7 +792,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "extension-not-written",
         "the owner of a ticket goes by a longer TTL than the ticket states",
         "faults::dead_tickets::crowd_has_its_whole_ttl_without_writing_the_record",
-        &[edit("src/protocol/lock.rs", "entry.ttl = entry.ttl.max(ttl);", "let _ = ttl;")],
+        &[edit("crates/proto/src/protocol/lock.rs", "entry.ttl = entry.ttl.max(ttl);", "let _ = ttl;")],
     ),
     tested(
         "hedge-refusal-believed",
@@ -840,7 +807,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "ticket-hedged",
         "a slow write of a ticket gets a copy, which can bring the deleted ticket back",
-        "faults::hedging::h71_tickets_and_sessions_are_not_written_twice",
+        "faults::hedging::h71_tickets_are_not_written_twice",
         &[edit(
             "src/storage/hedged_write.rs",
             "return Some(Hedge::Read);",
@@ -848,16 +815,16 @@ pub(crate) const ALL: &[Mutant] = &[
         )],
     ),
     tested(
-        "limit-under-session-ignored",
-        "a lease under a session stays on record after its own time limit",
-        "faults::regressions::lock_under_a_session_is_released_at_its_maximum_hold",
-        &[edit("src/lease/state/lease_state.rs", "|| has_work_limit)", ")")],
+        "limit-under-ticket-ignored",
+        "a lease under a ticket stays on record after its own time limit",
+        "faults::regressions::lock_under_a_ticket_is_released_at_its_maximum_hold",
+        &[edit("src/lease/state/lease_state.rs", " || self.config.max_hold.is_some())", ")")],
     ),
     library(
         "downgrade-not-recorded",
         "a downgraded writer stays a writer on record",
         &[edit(
-            "src/protocol/lock.rs",
+            "crates/proto/src/protocol/lock.rs",
             "entry.mode = Mode::Shared;",
             "let _ = &mut entry.mode;",
         )],
@@ -875,9 +842,9 @@ pub(crate) const ALL: &[Mutant] = &[
         "quorum-votes-for-any-token",
         "a member votes for a token although it has issued that one or a larger one",
         &[
-            edit("src/machine/acquire/decide/mod.rs", "Role::Join(token) =>", "Role::Vote(token) => join(current, &evidence, &params, token.next()),
+            edit("crates/proto/src/machine/acquire/decide/mod.rs", "Role::Join(token) =>", "Role::Vote(token) => join(current, &evidence, &params, token.next()),
                 Role::Join(token) =>"),
-            edit("src/machine/acquire/decide/mod.rs", "!is_vote(&record, proposed)", "false && !is_vote(&record, proposed)"),
+            edit("crates/proto/src/machine/acquire/decide/mod.rs", "!is_vote(&record, proposed)", "false && !is_vote(&record, proposed)"),
         ],
     ),
     library(
@@ -910,14 +877,14 @@ pub(crate) const ALL: &[Mutant] = &[
         "confirm-believes-itself",
         "a holder confirms its lock although the record has another holder or none",
         &[
-            edit("src/machine/leases/held.rs", "LeaseOp::Confirm => snapshot.was_requested_after(pending.id),", "LeaseOp::Confirm => true,"),
+            edit("crates/proto/src/machine/leases/held.rs", "LeaseOp::Confirm => snapshot.was_requested_after(pending.id),", "LeaseOp::Confirm => true,"),
         ],
     ),
     library(
         "previous-is-the-first",
         "a holder takes the oldest hold on record for the last one",
         &[edit(
-            "src/record/document.rs",
+            "crates/proto/src/record/document.rs",
             ".rfind(|hold| hold.concerns_next_holder())",
             ".find(|hold| hold.concerns_next_holder())",
         )],
@@ -925,73 +892,17 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "wanted-forever",
         "a waiter of the last holder counts as one of the next holder",
-        &[edit("src/protocol/admission/queue.rs", "    record.wanted_since = None;\n", "")],
+        &[edit("crates/proto/src/protocol/admission/queue.rs", "    record.wanted_since = None;\n", "")],
     ),
     tested(
         "wanted-by-itself",
         "a run of `once` mistakes its own earlier wait for another waiter",
         "primitives::holder_knowledge::run_of_once_is_not_wanted_because_of_its_own_wait",
         &[edit(
-            "src/record/document.rs",
-            "self.wanted_since = None;",
+            "crates/proto/src/machine/acquire/decide/mod.rs",
+            "record.wanted_since = None;",
             "",
         )],
-    ),
-    library(
-        "silent-member-is-dead",
-        "the others take the shards of a member that has missed a renewal",
-        &[edit("src/primitives/shards/liveness.rs", "findings.silent.push(id)", "findings.dead.push(id)")],
-    ),
-    library(
-        "surplus-moves-at-once",
-        "a member gives shards up before their guards have ended",
-        &[edit(
-            "src/protocol/shards.rs",
-            "grant.shards.retain(|shard| !changes.finished.contains(shard));",
-            "grant.shards.truncate(self.count as usize / members.len());",
-        )],
-    ),
-    library(
-        "last-member-watches-none",
-        "the last member of a group does not watch the first one",
-        &[edit(
-            "src/primitives/shards/liveness.rs",
-            "self.others.range(own..).chain(&self.others)",
-            "self.others.range(own..)",
-        )],
-    ),
-    library(
-        "grant-from-response",
-        "the lease of a lease store starts at the response to its write",
-        &[edit(
-            "src/lease_store/mod.rs",
-            "LeaseGrant::new(name.clone(), entry, now)",
-            "LeaseGrant::new(name.clone(), entry, self.now())",
-        )],
-    ),
-    library(
-        "grant-renewed-from-response",
-        "a lease store measures a renewal from its response",
-        &[edit(
-            "src/lease_store/mod.rs",
-            "lease.on_write_applied(renewals, now, self.now())",
-            "lease.on_write_applied(renewals, self.now(), self.now())",
-        )],
-    ),
-    library(
-        "granted-id-is-used-again",
-        "the next call of a lease store adopts the entry of a lease that is in use",
-        &[edit(
-            "src/lease_store/mod.rs",
-            "id.retire();\n                    return Ok(grant);",
-            "return Ok(grant);",
-        )],
-    ),
-    tested(
-        "grant-after-its-ttl",
-        "a lease store grants a lease that has run out while the answer was on its way",
-        "primitives::lease_store::acquisition_whose_answer_comes_after_the_ttl_grants_nothing",
-        &[edit("src/lease_store/mod.rs", "if grant.remaining(self.now()).is_zero() {", "if false {")],
     ),
     tested(
         "throttled-delete-has-lost",

@@ -30,14 +30,20 @@ const COPIED: &[&str] = &[
     "src",
     "tests",
     "examples",
-    "fuzz/src",
+    "verify/fuzz/src",
 ];
 /// The members of the workspace to copy. The copied manifest has no others.
-const MEMBERS: &[&str] =
-    &["crates/check", "crates/directory", "tests/support", "verify/history", "verify/sim"];
+const MEMBERS: &[&str] = &[
+    "crates/check",
+    "crates/directory",
+    "crates/proto",
+    "tests/support",
+    "verify/history",
+    "verify/sim",
+];
 /// The packages that each mutant builds again. They are built with few optimisations, because most
 /// mutants are detected soon.
-const REBUILT: &[&str] = &["leaselock", "leaselock-sim"];
+const REBUILT: &[&str] = &["leaselock", "leaselock-proto", "leaselock-sim"];
 
 fn main() -> ExitCode {
     match run() {
