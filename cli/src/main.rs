@@ -20,8 +20,8 @@ use clap::error::ErrorKind;
 
 use crate::args::Command;
 use crate::commands::{
-    break_lock, check, doctor, escape, forget, handle, history, hold, init, latch, ls, manual,
-    prune, resize, show,
+    break_lock, check, doctor, escape, forget, handle, history, hold, init, ls, manual, prune,
+    resize, show,
 };
 #[cfg(unix)]
 use crate::commands::{each, run};
@@ -84,8 +84,6 @@ fn main() -> ExitCode {
         Command::Resize(args) => block_on(resize::resize(global, &args)),
         Command::Prune(args) => block_on(prune::prune(global, &args)),
         Command::Escape(args) => escape::escape(&args),
-        Command::Latch(command) => block_on(latch::latch(global, &command)),
-        Command::Barrier(command) => block_on(latch::barrier(global, &command)),
         Command::Init => block_on(init::init(global)),
         Command::Doctor(args) => block_on(doctor::doctor(global, &args)),
         Command::Config => commands::config::show_config(global, &settings),

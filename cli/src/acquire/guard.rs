@@ -12,12 +12,11 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use leaselock::inspect::PastHolder;
 use leaselock::once::Run;
 use leaselock::schedule::Period;
-use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
+use leaselock::{FencingToken, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
-use crate::acquire::shards::ShardSet;
 use crate::acquire::work_end::WorkEnd;
 
-/// What an acquisition has returned. Dropping it releases the lock, except for shards.
+/// What an acquisition has returned. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) enum AnyGuard {
     /// A single lock of any kind: plain, read-write, semaphore or quorum.
@@ -26,8 +25,6 @@ pub(crate) enum AnyGuard {
     Locks(MultiLockGuard),
     /// The right to run the work of a key of `--once`.
     Run(Run),
-    /// The current shards of a worker. Their guards stay with its group.
-    Shards(ShardSet),
 }
 
 /// The fencing tokens of a guard, and the id by which the record knows its holder.
@@ -35,18 +32,17 @@ pub(crate) enum AnyGuard {
 pub(crate) struct Tokens {
     /// Each lock has its own token.
     by_name: Vec<(String, FencingToken)>,
-    /// `None` for several locks and for shards, which have no single id.
+    /// `None` for several locks, which have no single id.
     pub(crate) holder: Option<String>,
 }
 
 impl AnyGuard {
-    /// The library's guards: one for each lock, and one that stands for all shards.
+    /// The library's guards, one for each lock.
     fn guards(&self) -> &[LockGuard] {
         match self {
             Self::Lock(guard) => slice::from_ref(guard),
             Self::Locks(guard) => guard.guards(),
             Self::Run(run) => slice::from_ref(run.guard()),
-            Self::Shards(set) => slice::from_ref(set.first_guard()),
         }
     }
 
@@ -61,21 +57,15 @@ impl AnyGuard {
             Self::Lock(guard) => guard.watch(),
             Self::Locks(guard) => guard.watch(),
             Self::Run(run) => run.guard().watch(),
-            Self::Shards(set) => set.watch().clone(),
         }
     }
 
-    /// The fencing token of each lock, to be passed on to the work. `name` is that of the lock, or
-    /// of the group of shards, whose shard 3 is called `name/3`. Several locks know their own
-    /// names.
+    /// The fencing token of each lock, to be passed on to the work. `name` is that of a single
+    /// lock. Several locks know their own names.
     pub(crate) fn tokens(&self, name: &str) -> Tokens {
         let guard = match self {
             Self::Lock(guard) => guard,
             Self::Run(run) => run.guard(),
-            Self::Shards(set) => {
-                let named = |(number, token): &(u32, _)| (format!("{name}/{number}"), *token);
-                return Tokens { by_name: set.tokens().iter().map(named).collect(), holder: None };
-            }
             Self::Locks(guard) => {
                 let tokens = guard.tokens().into_iter();
                 let by_name = tokens.map(|(name, token)| (name.to_owned(), token)).collect();
@@ -87,14 +77,13 @@ impl AnyGuard {
     }
 
     /// The history entry of the previous holder, which tells whether the work may have to clean up
-    /// after it. Of several locks or shards, one whose work may be half done wins. `None` for the
-    /// first holder of a lock.
+    /// after it. Of several locks, one whose work may be half done wins. `None` for the first
+    /// holder of a lock.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
             Self::Locks(guard) => guard.previous(),
             Self::Run(run) => run.guard().previous(),
-            Self::Shards(set) => set.previous(),
         }
     }
 
@@ -102,7 +91,7 @@ impl AnyGuard {
     pub(crate) fn attempt(&self) -> Option<u32> {
         match self {
             Self::Run(run) => Some(run.attempt()),
-            Self::Lock(_) | Self::Locks(_) | Self::Shards(_) => None,
+            Self::Lock(_) | Self::Locks(_) => None,
         }
     }
 
@@ -112,15 +101,12 @@ impl AnyGuard {
         Some((run.guard().period()?, run.guard().missed_periods()))
     }
 
-    /// Completes when the work should make way. For locks, that is when another process waits for
-    /// one of them. For a worker, nobody need be waiting: it completes when a shard is new or
-    /// revoked, or when the worker has left its group, since the child then has the wrong shards.
+    /// Completes when another process waits for one of the locks.
     pub(crate) fn wanted(&self) -> BoxFuture<'static, ()> {
         match self {
             Self::Lock(guard) => Box::pin(guard.wanted().map(drop)),
             Self::Locks(guard) => Box::pin(guard.wanted().map(drop)),
             Self::Run(run) => Box::pin(run.guard().wanted().map(drop)),
-            Self::Shards(set) => set.changed(),
         }
     }
 
@@ -132,19 +118,11 @@ impl AnyGuard {
         Ok(())
     }
 
-    /// Runs [`LockGuard::confirm_at_each_renewal`] until dropped, so that one of many readers or a
-    /// worker notices the deletion of its record. The loss appears in [`watch`](Self::watch).
+    /// Runs [`LockGuard::confirm_at_each_renewal`] until dropped, so that one of many readers
+    /// notices the deletion of its record. The loss appears in [`watch`](Self::watch).
     pub(crate) async fn confirm_at_each_renewal(&self) -> Infallible {
         join_all(self.guards().iter().map(LockGuard::confirm_at_each_renewal)).await;
         std::future::pending().await
-    }
-
-    /// The numbers of the shards, one a line, for the child's `LEASELOCK_SHARDS`. `None` for other
-    /// kinds of guard.
-    pub(crate) fn shards(&self) -> Option<String> {
-        let Self::Shards(set) = self else { return None };
-        let numbers: Vec<_> = set.tokens().iter().map(|(number, _)| number.to_string()).collect();
-        Some(numbers.join("\n"))
     }
 
     /// Releases the lock, and notes in its history how the work has ended. A run of `--once` never
@@ -167,24 +145,13 @@ impl AnyGuard {
                 end.mark(run.guard());
                 run.abandon().await
             }
-            // We release nothing, because the next child may get the same shards. The worker leaves
-            // its group when this program ends. The caller still needs to know of a loss, because
-            // another worker may then have had these shards while the child ran.
-            (Self::Shards(set), end) => {
-                set.on_child_ended(end);
-                match set.watch().status().phase {
-                    LeasePhase::Lost(reason) => Err(reason.into()),
-                    LeasePhase::Overdue => Err(leaselock::LossReason::Expired.into()),
-                    _ => Ok(ReleaseOutcome::Released),
-                }
-            }
         }
     }
 }
 
 impl Tokens {
-    /// The token, if there is exactly one lock or shard. Several have a token each, so work that
-    /// took one of them for all would fence with the wrong number.
+    /// The token, if there is exactly one lock. Several have a token each, so work that took one
+    /// of them for all would fence with the wrong number.
     pub(crate) fn one(&self) -> Option<FencingToken> {
         match self.by_name.as_slice() {
             [(_, token)] => Some(*token),
@@ -198,8 +165,8 @@ impl Tokens {
         self.by_name.iter().map(|(name, token)| format!("{name}={token}")).collect()
     }
 
-    /// An object of the tokens by name. `None` unless there are several locks or shards, because a
-    /// single token is reported by [`one`](Self::one) instead.
+    /// An object of the tokens by name. `None` unless there are several locks, because a single
+    /// token is reported by [`one`](Self::one) instead.
     pub(crate) fn to_json(&self) -> Option<serde_json::Value> {
         let pair = |(name, token): &(String, FencingToken)| (name.clone(), token.get().into());
         let all = || self.by_name.iter().map(pair).collect::<serde_json::Map<_, _>>();

@@ -10,11 +10,8 @@
 #[cfg(unix)]
 pub(crate) mod dead_if;
 pub(crate) mod guard;
-#[cfg(unix)]
-pub(crate) mod identity;
 pub(crate) mod nested;
 pub(crate) mod recording;
 pub(crate) mod request;
-pub(crate) mod shards;
 pub(crate) mod wait;
 pub(crate) mod work_end;

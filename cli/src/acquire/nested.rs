@@ -16,8 +16,8 @@ use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use leaselock::HeldLock;
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
-use leaselock::waits::HeldLock;
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records, Share};
@@ -133,8 +133,10 @@ impl SelfDeadlock {
 /// The values of `variable` that outer commands have given to their children, read from `/proc`. The
 /// nearest command comes first.
 ///
-/// Our own environment is not enough, because `sudo` and `env -i` remove the variable. That of the
-/// outer command's child still has it, unless that very process has replaced it, as `env -i` does.
+/// Our own environment is not enough, because `sudo` and `env -i` remove the variable. So we read
+/// the environment of each process that an outer command has started as its child. That process
+/// still has the variable, unless it has itself executed a program with a new environment, as in
+/// `leaselock run a -- env -i …`.
 #[cfg(unix)]
 fn given_by_ancestors(variable: &str) -> Vec<String> {
     use nix::unistd::getppid;
@@ -223,8 +225,7 @@ fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) ->
             }
         }
         // These need the lock for themselves: a plain or fair lock, a writer, a key of `--once`,
-        // several locks, or a quorum. A worker under another worker of its group has returned
-        // above, because the outer one lists its shards and not the group.
+        // several locks, or a quorum.
         _ => Some(Blocker::Holder),
     }
 }

@@ -19,7 +19,6 @@ use leaselock::{ErrorKind, Lock, LockOptions, MultiLock, Store};
 #[cfg(unix)]
 use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
-use crate::acquire::shards::ShardGroup;
 use crate::args::{OwnerArgs, RunArgs};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -30,8 +29,6 @@ pub(crate) enum AcquireRequest {
     Lock(Lock, Share),
     /// The right to run the work of a key, unless it has succeeded before.
     Once(Once),
-    /// Whichever shards of a group fall to this worker.
-    Shards(Box<ShardGroup>),
     /// Several locks, all or none. The single locks are only used to inspect their records.
     Locks(MultiLock, Vec<Lock>),
     /// One lock on several stores.
@@ -115,10 +112,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         (args.shared, "--shared"),
         (args.exclusive, "--exclusive"),
         (args.limit.is_some(), "--limit"),
-        (args.shards.is_some(), "--shards"),
         (is_scheduled, "--once-per"),
         (args.once, "--once"),
-        (args.identity.is_some(), "--identity"),
     ] {
         if given {
             return Err(usage(format!("{option} works with {single} only")));
@@ -141,12 +136,10 @@ pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
 /// The options of the command, as the library takes them for every primitive.
 fn lock_options(args: &RunArgs) -> LockOptions {
     let mut options = owner_options(&args.owner).ttl(args.ttl);
-    // A note does not fit into a ticket, so it would cost each worker of a group a write.
-    if options.note.is_none() && args.shards.is_none() {
+    if options.note.is_none() {
         options.note = program_name(args);
     }
     options.max_hold = args.max_hold;
-    options.identity = args.identity.clone();
     options.fair = args.fair;
     options
 }
@@ -172,10 +165,6 @@ impl AcquireRequest {
     /// Chooses and configures the primitive. `locks` are the names from [`lock_names`], and the
     /// options must have passed [`check`].
     ///
-    /// The request has the identity of `args`, so it may only be acquired while the caller has the
-    /// [`IdentityLock`](crate::acquire::identity::IdentityLock). Until then, use
-    /// [`without_identity`](Self::without_identity).
-    ///
     /// # Errors
     /// The stores do not form a valid quorum.
     pub(crate) fn new(
@@ -183,26 +172,8 @@ impl AcquireRequest {
         locks: &[String],
         stores: &[Store],
     ) -> Result<Self, CliError> {
-        Self::with_options(args, lock_options(args), locks, stores)
-    }
+        let options = lock_options(args);
 
-    /// As [`new`](Self::new), for a request that never replaces a holder with the same identity.
-    pub(crate) fn without_identity(
-        args: &RunArgs,
-        locks: &[String],
-        stores: &[Store],
-    ) -> Result<Self, CliError> {
-        let mut options = lock_options(args);
-        options.identity = None;
-        Self::with_options(args, options, locks, stores)
-    }
-
-    fn with_options(
-        args: &RunArgs,
-        options: LockOptions,
-        locks: &[String],
-        stores: &[Store],
-    ) -> Result<Self, CliError> {
         // Several locks or several stores decide the primitive by themselves. With several stores,
         // `check` has made sure that there is only one name. `concat` is therefore that name.
         let (store, name) = match (stores, locks) {
@@ -217,8 +188,8 @@ impl AcquireRequest {
             }
         };
 
-        // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`,
-        // so the order of these tests does not matter.
+        // clap allows at most one of `--once`, `--limit`, `--shared` and `--exclusive`, so the
+        // order of these tests does not matter.
         if args.once {
             let once = match args.schedule.parse()? {
                 Some(schedule) => store.once_per(name, schedule),
@@ -236,11 +207,6 @@ impl AcquireRequest {
                 once = once.max_attempts(limit);
             }
             return Ok(Self::Once(once.retry_after(args.retry_after.unwrap_or_default())));
-        }
-        if let Some(count) = args.shards {
-            let shards = store.shards(name, count).options(options);
-            // A group's record has the key of a lock, which is all that reading it needs.
-            return Ok(Self::Shards(Box::new(ShardGroup::new(shards, store.lock(name)))));
         }
 
         let (lock, share) = if let Some(limit) = args.limit {
@@ -260,12 +226,11 @@ impl AcquireRequest {
     }
 
     /// The names of what we acquire, for messages and to recognise the locks of an outer command.
-    /// For `--once` that is the key. For a worker it is the group, and not its shards.
+    /// For `--once` that is the key.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Self::Lock(lock, _) => vec![lock.name()],
             Self::Once(once) => vec![once.key()],
-            Self::Shards(group) => vec![group.name()],
             Self::Locks(locks, _) => locks.names().collect(),
             Self::Quorum(lock) => vec![lock.name()],
         }
@@ -277,7 +242,6 @@ impl AcquireRequest {
         let record = match self {
             Self::Lock(lock, _) => lock.inspect().await?,
             Self::Once(once) => once.inspect().await?,
-            Self::Shards(group) => group.inspect().await?,
             Self::Locks(_, each) => {
                 let records = try_join_all(each.iter().map(Lock::inspect)).await?;
                 return Ok(Records { records, needed_to_block: 1 });
@@ -313,8 +277,8 @@ impl AcquireRequest {
             }
             // A call that has given up at the end of its period may still have a write in flight.
             Self::Once(once) => once.flush().await,
-            // Quorums have no queue, and a worker waits for shards as a member of its group.
-            Self::Shards(_) | Self::Quorum(_) => {}
+            // Quorums have no queue.
+            Self::Quorum(_) => {}
         }
     }
 
@@ -351,12 +315,6 @@ impl AcquireRequest {
                 // The work has succeeded before, perhaps while we waited, and must not run again.
                 Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
             },
-            Self::Shards(group) => match group.next_set(timeout).await? {
-                Some(set) => AnyGuard::Shards(set),
-                // No shard came in time. That is no error of the library, so we have to read the
-                // record for the message ourselves.
-                None => return Ok(AcquireOutcome::Busy(Box::new(group.inspect().await?))),
-            },
         };
         Ok(AcquireOutcome::Acquired(guard))
     }
@@ -386,7 +344,7 @@ impl AcquireRequest {
                 let held: u32 = info.holders.iter().map(|holder| holder.permits).sum();
                 info.limit.is_some_and(|limit| held.saturating_add(*wanted) <= limit)
             }
-            Self::Once(_) | Self::Shards(_) | Self::Quorum(_) => false,
+            Self::Once(_) | Self::Quorum(_) => false,
         }
     }
 

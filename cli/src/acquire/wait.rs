@@ -12,9 +12,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
-use leaselock::Store;
 use leaselock::inspect::LockInfo;
-use leaselock::waits::Holding;
+use leaselock::{Holding, Store};
 
 use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
@@ -171,8 +170,7 @@ async fn acquire_unless_deadlocked(
     Ok(Holding::new().inherited(held).scope(Box::pin(request.acquire(timeout))).await?)
 }
 
-/// Releases what is still held, undoes acquisitions that are in flight, and deletes our tickets and
-/// sessions.
+/// Releases what is still held, undoes acquisitions that are in flight, and deletes our tickets.
 ///
 /// All of that would also expire by itself, so we stop after `timeout`, or at a termination signal.
 /// That may be the first one that we get. But one within a second of an earlier one counts as its
@@ -183,7 +181,7 @@ pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: 
 }
 
 /// Waits for `cleanup`, but only until `timeout` is over or a termination signal asks us to skip it.
-pub(crate) async fn clean_up(cleanup: impl Future, signals: &mut Signals, timeout: Duration) {
+async fn clean_up(cleanup: impl Future, signals: &mut Signals, timeout: Duration) {
     tokio::select! {
         biased;
         _ = signals.repeated_termination_signal() => {}

@@ -69,11 +69,11 @@ pub(crate) struct OwnerArgs {
 
     /// Free a busy lock at once if this shell command says that its holder is dead
     ///
-    /// CHECK gets the holder as JSON on stdin, with the fields owner.label, owner.host, owner.note,
-    /// identity and token, which is 0 for a waiter ahead of you. It frees the lock by printing
-    /// `gone` and exiting with 0, so it must be sure: a living holder would work on beside the next
-    /// one. It runs after 0.25s of waiting, then with pauses that double up to 30s, and is killed
-    /// after 30s. With --no-wait it runs once. For example:
+    /// CHECK gets the holder as JSON on stdin, with the fields owner.label, owner.host, owner.note
+    /// and token, which is 0 for a waiter ahead of you. It frees the lock by printing `gone` and
+    /// exiting with 0, so it must be sure: a living holder would work on beside the next one. It
+    /// runs after 0.25s of waiting, then with pauses that double up to 30s, and is killed after
+    /// 30s. With --no-wait it runs once. For example:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
@@ -146,7 +146,7 @@ impl ScheduleArgs {
 }
 
 #[derive(Args, Debug, Default)]
-#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "shards", "once"]))]
+#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
@@ -194,14 +194,6 @@ pub(crate) struct RunArgs {
     #[arg(help_heading = help::KINDS, hide_short_help = true)]
     pub(crate) permits: Option<u32>,
 
-    /// Spread N numbered parts of the work over all commands that use LOCK
-    ///
-    /// N is 1 to 4096. CMD finds its parts in LEASELOCK_SHARDS. If they change, because a worker
-    /// joins or leaves, leaselock stops CMD and starts it again.
-    #[arg(long, value_name = "N", conflicts_with = "yield_after")]
-    #[arg(help_heading = help::KINDS, hide_short_help = true)]
-    pub(crate) shards: Option<u32>,
-
     /// Skip CMD if it has succeeded before, on any host
     ///
     /// LOCK is then a key, which names one piece of work, such as payments/42. A plain `run` or
@@ -248,23 +240,6 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
-
-    /// After a crash, take the lock back at once from a holder with the same ID
-    ///
-    /// ID must belong to only one running process at a time, like the name of a Kubernetes pod, or
-    /// two would hold the lock.
-    #[arg(long, value_name = "ID")]
-    #[arg(help_heading = help::DEAD, hide_short_help = true)]
-    // The library only sees it once we have the local lock of that identity, too late to refuse it.
-    #[arg(conflicts_with = "kind")]
-    pub(crate) identity: Option<String>,
-
-    /// Once CMD has run this long, send it SIGTERM if another process waits for the lock
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    #[arg(help_heading = help::STOP, hide_short_help = true)]
-    // Whoever waits for a key wants the same work, so yielding would only start it again.
-    #[arg(conflicts_with_all = ["once", "once_per"])]
-    pub(crate) yield_after: Option<Duration>,
 
     #[command(flatten)]
     pub(crate) stop: StopArgs,
@@ -488,14 +463,6 @@ pub(crate) struct ElectArgs {
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
-
-    /// After a crash, take over at once from a leader with the same ID
-    ///
-    /// Each running `elect` needs an ID of its own that it keeps after a restart, like the name of
-    /// a Kubernetes pod. Two with the same ID would both lead.
-    #[arg(long, value_name = "ID")]
-    #[arg(help_heading = help::DEAD, hide_short_help = true)]
-    pub(crate) identity: Option<String>,
 
     /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
     #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]

@@ -60,8 +60,8 @@ mod tests {
     use std::path::Path;
     use std::{fs, mem};
 
+    use clap::CommandFactory;
     use clap::error::ErrorKind;
-    use clap::{Command, CommandFactory};
 
     use super::*;
     use crate::args::{Cli, check_dependencies};
@@ -71,17 +71,13 @@ mod tests {
     /// A width at which clap wraps nothing.
     const UNLIMITED: usize = 0;
 
-    /// `leaselock`, `leaselock run`, `leaselock latch wait` and so on.
+    /// `leaselock`, `leaselock run` and so on.
     fn all_commands() -> Vec<String> {
-        fn with_subcommands(line: &str, command: &Command) -> Vec<String> {
-            let mut lines = vec![line.to_owned()];
-            for subcommand in command.get_subcommands() {
-                let line = format!("{line} {}", subcommand.get_name());
-                lines.extend(with_subcommands(&line, subcommand));
-            }
-            lines
+        let mut lines = vec!["leaselock".to_owned()];
+        for subcommand in Cli::command().get_subcommands() {
+            lines.push(format!("leaselock {}", subcommand.get_name()));
         }
-        with_subcommands("leaselock", &Cli::command())
+        lines
     }
 
     fn help(command: &str, flag: &str, columns: usize) -> String {

@@ -15,7 +15,7 @@ pub(crate) struct LsArgs {
     /// List only the names that begin with this text, such as etl/
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Also list free locks, latches and idle keys
+    /// Also list free locks and idle keys
     #[arg(short, long)]
     pub(crate) all: bool,
     /// List only the keys of `run --once`, finished ones too
@@ -33,8 +33,8 @@ pub(crate) struct LsArgs {
     /// List all that was used within DUR, such as 1d (fast)
     ///
     /// Free locks and finished keys are listed too, each with its last failure in that time, and no
-    /// others are read. This can miss a lock that is held with a long TTL, under a session, or by
-    /// more than four holders, because its record is then rarely written.
+    /// others are read. This can miss a lock that is held with a long TTL, or by more than four
+    /// holders, because its record is then rarely written.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
@@ -42,17 +42,17 @@ pub(crate) struct LsArgs {
     /// This reads no lock, and one request yields about 1,000 names.
     #[arg(long, conflicts_with_all = ["once", "stale", "holder", "watch"])]
     pub(crate) names: bool,
-    /// List who waits for whom, and name deadlocks
+    /// List who waits in a queue, and for whom
     ///
-    /// The column HOLDS has the locks that a waiter holds meanwhile. Such a waiter appears after 3
-    /// seconds, and others may take 15 seconds or half of their TTL. Standbys of `elect`, and
-    /// waiters for a lock on several stores, do not appear.
+    /// Without --fair, a waiter for a plain lock may take half of its TTL to join the queue.
+    /// Waiters for a key of --once or for a lock on several stores, and standbys of `elect`, do not
+    /// appear.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "stale", "holder", "since", "names", "watch"])]
     pub(crate) waiters: bool,
     /// Print a line of JSON for each lock, free ones too
     ///
     /// Keys are included while their work is running. With --names, a line has only the fields
-    /// name and last_modified. With --waiters, the output is one object.
+    /// name and last_modified. With --waiters, only the locks that have waiters are printed.
     #[arg(long)]
     pub(crate) json: bool,
     /// Refresh the table until you press Ctrl-C
@@ -203,7 +203,7 @@ pub(crate) struct CompletionsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ManualArgs {
-    /// Such as `run` or `latch wait` [default: leaselock itself]
+    /// Such as `run` [default: leaselock itself]
     #[arg(value_name = "COMMAND")]
-    pub(crate) command: Vec<String>,
+    pub(crate) command: Option<String>,
 }

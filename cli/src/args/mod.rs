@@ -21,7 +21,6 @@ mod each;
 mod flock;
 mod help;
 mod inspect;
-mod latch;
 mod prune;
 pub(crate) mod store;
 mod values;
@@ -35,7 +34,6 @@ pub(crate) use inspect::{
     BreakArgs, CheckArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
     ManualArgs, ResizeArgs, ShowArgs,
 };
-pub(crate) use latch::{BarrierCommand, LatchCommand};
 pub(crate) use prune::{Also, PruneArgs};
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
@@ -367,14 +365,6 @@ pub(crate) enum Command {
     /// give the same result, and the libraries escape in the same way.
     #[command(after_help = help::short!("escape"), after_long_help = help::long!("escape"))]
     Escape(EscapeArgs),
-    /// Wait until a number of jobs have reported that they are done
-    #[command(subcommand)]
-    #[command(after_help = help::short!("latch"), after_long_help = help::long!("latch"))]
-    Latch(LatchCommand),
-    /// Let a number of jobs wait for each other, round after round
-    #[command(subcommand)]
-    #[command(after_help = help::short!("barrier"), after_long_help = help::long!("barrier"))]
-    Barrier(BarrierCommand),
     /// Create the directory of a file:// store
     ///
     /// Other commands do not create it, because it may belong to a network share that is not

@@ -38,8 +38,6 @@ pub(crate) enum Also {
     /// Locks and keys whose last holder crashed, failed or was stopped. The next holder is not told
     /// that work may be half done, and a key that was given up runs again
     Crashes,
-    /// Latches and the rounds of barriers. A deleted latch is closed again, and has no arrivals
-    Latches,
 }
 
 /// Parses `--older-than`. The library would refuse a short age too, but could not name the option.

@@ -91,8 +91,8 @@ impl Skew {
 
 /// The clock to give to the library, or `None` if the variable is not set.
 ///
-/// We do not return a clock without skew in that case. The library wakes the waiters of other
-/// processes only if it uses the system's clock, so tests could not cover that.
+/// We do not return a clock without skew in that case, or no test of the command would cover the
+/// clock that users get.
 pub(crate) fn library_clock() -> Option<Arc<dyn Clock>> {
     std::env::var_os(VARIABLE)?;
     Some(Arc::new(CLOCK))

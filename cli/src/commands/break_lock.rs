@@ -184,7 +184,7 @@ fn describe_outcome(
     };
     // The lock's own record has named a holder, so it was not the unreadable one.
     let repaired =
-        if outcome.repaired { ", and the unreadable record of a session was replaced" } else { "" };
+        if outcome.repaired { ", and the unreadable record of a ticket was replaced" } else { "" };
 
     // If the break is pending, the entry is still in the record, so `state` would only name this
     // holder again. Otherwise it was removed at once. For a holder that renews, the user has asked

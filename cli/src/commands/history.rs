@@ -161,7 +161,7 @@ fn describe_gap(gap: &Gap) -> String {
 fn past_holder(past: &PastHolder, kind: Kind) -> String {
     let plain = format::plain_hold(kind, past.is_run);
     let by = past.by.as_ref().map(|by| format!("by {by}"));
-    holder(&past.owner, &[plain, format::shards(past), by, past.reason.clone()])
+    holder(&past.owner, &[plain, by, past.reason.clone()])
 }
 
 /// The last column for a hold that goes on.

@@ -19,14 +19,14 @@ pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, CliError> {
     Ok(0)
 }
 
-/// Prints the manual page of `leaselock`, or of a subcommand such as `latch wait`, as roff.
+/// Prints the manual page of `leaselock`, or of a subcommand such as `run`, as roff.
 pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
     let mut page = Cli::command();
     // Adds the global options and the full name to each subcommand.
     page.build();
-    for word in &args.command {
-        page = page.find_subcommand(word).cloned().ok_or_else(|| {
-            let message = format!("there is no command {:?}", args.command.join(" "));
+    if let Some(name) = &args.command {
+        page = page.find_subcommand(name).cloned().ok_or_else(|| {
+            let message = format!("there is no command {name:?}");
             CliError::new(exit::USAGE, message).hint("`leaselock --help` lists all commands")
         })?;
     }

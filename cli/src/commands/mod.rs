@@ -15,7 +15,6 @@ pub(crate) mod handle;
 pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod init;
-pub(crate) mod latch;
 pub(crate) mod ls;
 pub(crate) mod manual;
 pub(crate) mod prune;

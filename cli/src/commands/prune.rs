@@ -32,7 +32,6 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
         .older_than(args.older_than)
         .payloads(args.also.contains(&Also::Payloads))
         .crashes(args.also.contains(&Also::Crashes))
-        .latches(args.also.contains(&Also::Latches))
         .dry_run(args.dry_run);
 
     // A signal simply drops the run. That is safe, because each delete in flight has its condition.
@@ -128,9 +127,6 @@ fn kind_text(kind: PrunedKind) -> &'static str {
     match kind {
         PrunedKind::Lock => "locks",
         PrunedKind::Once => "keys of --once",
-        PrunedKind::Latch => "latches",
-        PrunedKind::Arrival => "arrivals at latches",
-        PrunedKind::Session => "ended sessions",
         PrunedKind::Ticket => "tickets of dead waiters",
         PrunedKind::Scratch => "scratch objects",
         // A kind of a later version of the library.
@@ -149,7 +145,6 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::ResultForever => "done, without a retention (see `leaselock forget`)",
         KeptReason::Payload => "with a payload (see --also payloads)",
         KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
-        KeptReason::Latch => "latches (see --also latches)",
         KeptReason::Resized => "semaphores whose limit `leaselock resize` has changed",
         KeptReason::TokenAhead => "fencing token too close to the store's time (try again later)",
         KeptReason::NoTime => "age unknown, because the store's times are missing or inconsistent",

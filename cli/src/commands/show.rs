@@ -122,10 +122,10 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines.push(field("  acquired", &time_and_age(holder.acquired_at)));
 
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
-    if let Some(session) = holder.session {
-        // It is the session that is renewed, in a record that we have not read. The times in this
+    if let Some(ticket) = holder.ticket {
+        // It is the ticket that is renewed, in a record that we have not read. The times in this
         // entry are those of the acquisition, so a healthy holder would seem to have no time left.
-        lines.extend([field("  session", &session.to_string()), ttl]);
+        lines.extend([field("  ticket", &ticket.to_string()), ttl]);
         return lines;
     }
     let renewed = format!("{}, {} times", time_and_age(holder.renewed_at), holder.renewals);
@@ -189,9 +189,6 @@ fn past_holder_line(past: &PastHolder, kind: Kind) -> String {
     );
     if let Some(plain) = format::plain_hold(kind, past.is_run) {
         text.push_str(&format!(" ({plain})"));
-    }
-    if let Some(shards) = format::shards(past) {
-        text.push_str(&format!(" on {shards}"));
     }
     if let Some(by) = &past.by {
         text.push_str(&format!(" by {}", format::printable(by)));

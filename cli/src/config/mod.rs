@@ -203,9 +203,7 @@ impl Settings {
                 self.apply_wait(&mut args.busy);
             }
             Command::Renew(args) => args.owner = owner,
-            // The other commands have none of these settings. `latch` and `barrier` do have a
-            // `--wait`, but they wait for work, and a timeout that was meant for locks would cut
-            // that short.
+            // The other commands have none of these settings.
             _ => {}
         }
     }

@@ -119,8 +119,8 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
             (REFUSED, Some("`leaselock show LOCK` shows the current holder"))
         }
-        // The name is in use by another primitive, or with another `--limit`, `--needed` or
-        // `--parties`. The way out depends on the primitive, so the library names it.
+        // The name is in use by another primitive, or with another `--limit`. The way out depends
+        // on the primitive, so the library names it.
         ErrorKind::WrongKind | ErrorKind::LimitMismatch { .. } => (USAGE, None),
         // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use leaselock::inspect::{
     EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo,
+    this_host,
 };
 use leaselock::quorum::QuorumInfo;
 #[cfg(unix)]
@@ -135,8 +136,8 @@ fn holders_summary(info: &LockInfo) -> String {
                 // An operator has ended this lease, and the entry stays until its holder has
                 // stopped or has expired. "Unless renewed" would be wrong.
                 format!("{name} is held by {who} for {age}, broken: waiting for it to stop")
-            } else if holder.session.is_some() {
-                // This lease ends with its session, whose record we have not read.
+            } else if holder.ticket.is_some() {
+                // This lease ends with its ticket, whose record we have not read.
                 format!("{name} is held by {who} for {age}")
             } else {
                 let left = duration(time_left(holder));
@@ -224,7 +225,7 @@ fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
 /// Whether `owner` has our pid and host name. That is good enough for display, but it proves
 /// nothing: two containers can have both in common.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
-    owner.pid == Some(std::process::id()) && owner.host == Owner::this_host()
+    owner.pid == Some(std::process::id()) && owner.host == this_host()
 }
 
 /// Replaces control characters. Any client of the store can write labels and notes, and their
@@ -352,7 +353,7 @@ fn account_name() -> String {
 /// `user@host`, or `user` if the host is unknown. `break` and `forget` write it into the history,
 /// to show who did it.
 pub(crate) fn user_at_host() -> String {
-    match Owner::this_host() {
+    match this_host() {
         "" => user(),
         host => format!("{}@{host}", user()),
     }
@@ -363,18 +364,6 @@ pub(crate) fn ending(past: &PastHolder) -> String {
     match &past.reason {
         Some(reason) => printable(&format!("{}: {reason}", past.ended)),
         None => printable(past.ended.as_str()),
-    }
-}
-
-/// The shards that a line of a group's history is about, as in `shards 0, 3`. `None` for a lock.
-pub(crate) fn shards(past: &PastHolder) -> Option<String> {
-    const MAX_LISTED: usize = 8;
-    let numbers: Vec<_> = past.shards.iter().map(u32::to_string).collect();
-    match numbers.len() {
-        0 => None,
-        1 => Some(format!("shard {}", numbers[0])),
-        2..=MAX_LISTED => Some(format!("shards {}", numbers.join(", "))),
-        count => Some(format!("{count} shards")),
     }
 }
 

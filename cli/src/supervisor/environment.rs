@@ -24,11 +24,10 @@ pub(super) struct ChildEnvironment {
 }
 
 impl ChildEnvironment {
-    /// Names the locks and their fencing tokens. A single lock or shard gets `LEASELOCK_TOKEN`, and
-    /// several get lines of `NAME=TOKEN` in `LEASELOCK_TOKENS`. Each lock counts its own tokens, so
-    /// a child that used one token for all of them would fence with the wrong number. For the same
-    /// reason `LEASELOCK_HOLDER`, the id of our entry, is set only for a single lock, and never for
-    /// shards.
+    /// Names the locks and their fencing tokens. A single lock gets `LEASELOCK_TOKEN`, and several
+    /// get lines of `NAME=TOKEN` in `LEASELOCK_TOKENS`. Each lock counts its own tokens, so a child
+    /// that used one token for all of them would fence with the wrong number. For the same reason
+    /// `LEASELOCK_HOLDER`, the id of our entry, is set only for a single lock.
     pub(super) fn set_locks(&mut self, locks: &[String], tokens: &Tokens) {
         let only_token = tokens.one().map(|token| token.to_string());
         let all_tokens = match only_token {
@@ -117,22 +116,11 @@ impl ChildEnvironment {
     /// work that failed or was cut short. It is `none` if the lock's history has no such hold.
     pub(super) fn set_previous_holder(&mut self, guard: &AnyGuard) {
         let previous = guard.previous();
-        let mut previous = previous.as_ref();
-        let mut ended = previous.map_or("none", |past| past.ended.as_str()).to_owned();
-        let mut reason = previous.and_then(|past| past.reason.clone());
+        let previous = previous.as_ref();
 
-        // A worker keeps most shards when it restarts its child, so no record tells of that child.
-        if let AnyGuard::Shards(set) = guard
-            && let Some((last_ended, last_reason)) = set.last_end().trouble()
-        {
-            previous = None;
-            ended = last_ended.to_string();
-            reason = Some(last_reason.to_owned());
-        }
-
-        self.set("LEASELOCK_PREVIOUS", ended);
+        self.set("LEASELOCK_PREVIOUS", previous.map_or("none", |past| past.ended.as_str()));
         // Any client of the store can write a reason, and a variable cannot hold a NUL.
-        let reason = reason.map(|reason| format::printable(&reason));
+        let reason = previous.and_then(|past| past.reason.as_deref()).map(format::printable);
         self.set_or_remove("LEASELOCK_PREVIOUS_REASON", reason);
         self.set_or_remove("LEASELOCK_PREVIOUS_TOKEN", previous.map(|past| past.token.to_string()));
         let owner = previous.map(|past| format::owner(&past.owner));
@@ -151,12 +139,6 @@ impl ChildEnvironment {
         self.set("LEASELOCK_PERIOD", period.start_text());
         self.set("LEASELOCK_PERIOD_END", period.end_text());
         self.set("LEASELOCK_MISSED_PERIODS", missed.to_string());
-    }
-
-    /// Tells the child of a shard worker which shards to work on, one number a line. For any other
-    /// guard the variable is removed.
-    pub(super) fn set_shards(&mut self, guard: &AnyGuard) {
-        self.set_or_remove("LEASELOCK_SHARDS", guard.shards());
     }
 
     pub(super) fn into_changes(self) -> Environment {

@@ -5,9 +5,7 @@
 //! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
 //! of the two survives the other uses it to free the lock.
 
-use std::time::Duration;
-
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use leaselock::{HolderId, LeaseStatus, Store};
 
 use crate::acquire::guard::{AnyGuard, Tokens};
@@ -145,42 +143,19 @@ impl Job<'_> {
             name: &self.name,
             policy: self.policy,
             max_hold: self.args.max_hold,
-            is_shard_worker: self.args.shards.is_some(),
             is_under_once: self.is_under_once(),
             quiet: self.global.quiet,
         };
-        let trigger = self.yield_trigger(guard);
-        let supervisor =
-            Supervisor::new(config, watchdog, signals, lease, deadlines, trigger, status_file);
+        let supervisor = Supervisor::new(config, watchdog, signals, lease, deadlines, status_file);
 
         tokio::select! {
             biased;
             outcome = supervisor.run(environment) => outcome,
-            // Under a ticket or a session, renewals do not touch the lock's own record. Without
-            // these reads, the child would work on after that record was deleted or replaced. This
-            // never completes: a loss that it finds reaches the supervisor through `lease`.
+            // Under a ticket, renewals do not touch the lock's own record. Without these reads, the
+            // child would work on after that record was deleted or replaced. This never completes:
+            // a loss that it finds reaches the supervisor through `lease`.
             never = guard.confirm_at_each_renewal() => match never {},
         }
-    }
-
-    /// Returns a future on whose completion the supervisor sends the child TERM, or `None` if the
-    /// child may keep the lock for as long as it likes. With `--yield-after`, it completes once
-    /// that time is over and another process waits. For a shard worker, it completes when a shard
-    /// is new or revoked or the worker has left its group, whether or not anyone waits.
-    fn yield_trigger(&self, guard: &AnyGuard) -> Option<BoxFuture<'static, ()>> {
-        let delay = match self.args.yield_after {
-            Some(delay) => delay,
-            // A child learns its shards only at its start, so a worker restarts it at every change.
-            // Otherwise nobody would work on a new shard, and a revoked one would never reach the
-            // worker that should get it.
-            None if self.args.shards.is_some() => Duration::ZERO,
-            None => return None,
-        };
-        let wanted = guard.wanted();
-        Some(Box::pin(async move {
-            clock::sleep(delay).await;
-            wanted.await;
-        }))
     }
 
     /// Writes the file in which the child can read the state of its lease, or returns `None` if no
@@ -234,7 +209,6 @@ impl Job<'_> {
         environment.set_previous_holder(guard);
         environment.set_attempt(guard);
         environment.set_period(guard);
-        environment.set_shards(guard);
         environment.into_changes()
     }
 

@@ -12,15 +12,14 @@
 
 use std::time::Duration;
 
-use futures::future::{BoxFuture, OptionFuture};
 use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason};
-use nix::libc::{SIGCONT, SIGTERM};
+use nix::libc::SIGCONT;
 use nix::unistd::{Pid, getpid};
 
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
-use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome, StopReason};
+use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome};
 use crate::supervisor::status_file::StatusFile;
 use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
 use crate::sys::process::{ChildStatus, Environment};
@@ -47,7 +46,6 @@ struct SupervisorConfig<'a> {
     name: &'a str,
     policy: StopPolicy,
     max_hold: Option<Duration>,
-    is_shard_worker: bool,
     /// Whether a `--once`, ours or that of an outer run, may record the child's success.
     is_under_once: bool,
     quiet: bool,
@@ -76,16 +74,12 @@ struct Supervisor<'a> {
     deadlines: SignalDeadlines,
     /// The holders that the watchdog would free if we died now.
     holders_at_watchdog: Vec<HolderId>,
-    /// Completes when the child should *yield*, that is, end although the lease is healthy: another
-    /// process waits (`--yield-after`), or the shards of this worker have changed. It is `None` if
-    /// the child never yields, or has been asked to already.
-    yield_trigger: Option<BoxFuture<'static, ()>>,
     status_file: Option<StatusFile>,
 
     /// The pid of the child, once it has been forked.
     child: Option<Pid>,
-    /// Why the child was told to end, if that was our decision.
-    stop_reason: Option<StopReason>,
+    /// Whether the watchdog has begun to end the child, because the lease is lost or about to end.
+    was_stopped_for_lease: bool,
     /// The last signal from outside that has asked the child to stop.
     stop_signal: Option<i32>,
     /// Whether the child has ended and left processes in its session.
@@ -104,7 +98,6 @@ impl<'a> Supervisor<'a> {
         signals: &'a mut Signals,
         lease: LeaseWatch,
         deadlines: SignalDeadlines,
-        yield_trigger: Option<BoxFuture<'static, ()>>,
         status_file: Option<StatusFile>,
     ) -> Self {
         Self {
@@ -118,10 +111,9 @@ impl<'a> Supervisor<'a> {
             lease_view: LeaseView::Held,
             deadlines,
             holders_at_watchdog: Vec::new(),
-            yield_trigger,
             status_file,
             child: None,
-            stop_reason: None,
+            was_stopped_for_lease: false,
             stop_signal: None,
             left_work_behind: false,
             lease_end_cause: None,
@@ -156,9 +148,8 @@ impl<'a> Supervisor<'a> {
         });
 
         let outcome = loop {
-            // Once the lease has ended, a yield would name the wrong reason for the child's end,
-            // and would send TERM even with `--on-lost warn`. The watch never completes again then,
-            // so its condition is only defensive.
+            // The watch never completes again once the lease has ended, so this condition is only
+            // defensive.
             let lease_is_live = self.lease_view != LeaseView::Ended;
             tokio::select! {
                 biased;
@@ -181,9 +172,6 @@ impl<'a> Supervisor<'a> {
                 },
                 event = self.signals.next() => self.on_signal(event),
                 status = self.lease.changed(), if lease_is_live => self.on_lease_changed(&status),
-                Some(()) = OptionFuture::from(self.yield_trigger.as_mut()), if lease_is_live => {
-                    self.yield_to_waiter();
-                }
                 () = clock::sleep(MAX_SLEEP) => self.on_tick(),
             }
         };
@@ -257,34 +245,13 @@ impl<'a> Supervisor<'a> {
         self.watchdog.send(&ToWatchdog::Signal(signal));
     }
 
-    /// Asks the child to end, because another process waits or the shards of this worker have
-    /// changed. The lease is renewed until it has.
-    fn yield_to_waiter(&mut self) {
-        // A future that has completed must not be polled again.
-        self.yield_trigger = None;
-        // If the lease is stopping the child already, that remains the reason. Otherwise a child
-        // that the lease has cut short would be reported as having finished its work.
-        if self.stop_reason.is_none() {
-            self.stop_reason = Some(StopReason::Yield);
-        }
-        self.forward(SIGTERM);
-
-        // A worker starts the child again with other shards, which is routine. Any other job is cut
-        // short, and the user must learn that even with `-q`.
-        if self.config.is_shard_worker {
-            self.inform("another process waits: asking the command to end");
-        } else {
-            self.alert("another process waits: asking the command to end (--yield-after)");
-        }
-    }
-
     /// Passes a renewal, a failed renewal or a loss on to the watchdog, the user and the child.
     fn on_lease_changed(&mut self, status: &LeaseStatus) {
         let now = Timestamp::now();
 
         // Once the watchdog is ending the child because of the lease, it ignores new deadlines. If
         // we still moved ours, the status file would promise the child time that it does not have.
-        if self.stop_reason != Some(StopReason::Lease) {
+        if !self.was_stopped_for_lease {
             self.deadlines = self.config.policy.deadlines(status, now);
             // Deadlines in the future end a pause. The child needs its terminal back before it
             // continues, or its next read would stop it as a background job.
@@ -335,7 +302,7 @@ impl<'a> Supervisor<'a> {
 
     /// The watchdog has begun to end the child because of the lease.
     fn on_stopping(&mut self) {
-        self.stop_reason = Some(StopReason::Lease);
+        self.was_stopped_for_lease = true;
         self.deadlines = self.config.policy.stop_now(self.deadlines, Timestamp::now());
         let status = self.lease.status();
         self.update_status_file(&status);
@@ -442,9 +409,10 @@ impl<'a> Supervisor<'a> {
         // Without that renewal, the caller's release finds the lease lost, and reports that the
         // child finished without the lock. A child that was stopped because of the lease counts as
         // failed anyway, so we do not wait then.
-        let timeout = match self.stop_reason {
-            Some(StopReason::Lease) => Duration::ZERO,
-            Some(StopReason::Yield) | None => self.config.policy.max_pause(),
+        let timeout = if self.was_stopped_for_lease {
+            Duration::ZERO
+        } else {
+            self.config.policy.max_pause()
         };
         let renewed_or_lost = async {
             while self.lease.status().phase == LeasePhase::Overdue {
@@ -459,7 +427,7 @@ impl<'a> Supervisor<'a> {
 
         ChildEnd {
             status,
-            stop_reason: self.stop_reason,
+            was_stopped_for_lease: self.was_stopped_for_lease,
             stop_signal: self.stop_signal,
             left_work_behind: self.left_work_behind,
             has_said_done: self.has_child_said_done(),

@@ -29,10 +29,12 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct ChildEnd {
     pub(crate) status: ChildStatus,
-    /// `None` if the child ended by itself, or because of a signal from outside. The exception is a
-    /// request to end, such as INT, TERM or QUIT, during a pause for a late renewal. The watchdog
-    /// then gives up waiting for that renewal, so the reason is [`StopReason::Lease`].
-    pub(crate) stop_reason: Option<StopReason>,
+    /// Whether we stopped the child because the lease was lost or about to end. Its work then
+    /// counts as unfinished, even if it answered TERM by exiting with 0.
+    ///
+    /// A request to end, such as INT, TERM or QUIT, sets this too if it comes during a pause for a
+    /// late renewal, because the watchdog then gives up waiting for that renewal.
+    pub(crate) was_stopped_for_lease: bool,
     /// The last signal from outside that we have passed on as a request to stop.
     pub(crate) stop_signal: Option<i32>,
     /// Whether the child has left processes in its session, which the watchdog has usually stopped.
@@ -48,17 +50,11 @@ pub(crate) struct ChildEnd {
 }
 
 impl ChildEnd {
-    /// Whether we stopped the child because of the lease. Its work then counts as unfinished, even
-    /// if it answered TERM by exiting with 0.
-    pub(crate) fn was_stopped_for_lease(&self) -> bool {
-        self.stop_reason == Some(StopReason::Lease)
-    }
-
     /// Whether the child, or work that it left in the background, was asked to stop: by a signal
     /// that we passed on, or by us for any reason. Many programs answer that with exit code 0, so
     /// that code then does not prove that the work was done.
     fn was_asked_to_stop(&self) -> bool {
-        self.stop_reason.is_some() || self.stop_signal.is_some() || self.left_work_behind
+        self.was_stopped_for_lease || self.stop_signal.is_some() || self.left_work_behind
     }
 
     /// What the lock's history should say about the work.
@@ -83,16 +79,20 @@ impl ChildEnd {
             };
         }
 
-        let cause = match (self.stop_reason, &self.lease_end_cause, self.stop_signal) {
-            (Some(StopReason::Lease), Some(LeaseEndCause::MaxHold(max_hold)), _) => {
-                format!("stopped by --max-hold {}", format::exact_duration(*max_hold))
+        let cause = if self.was_stopped_for_lease {
+            match &self.lease_end_cause {
+                Some(LeaseEndCause::MaxHold(max_hold)) => {
+                    format!("stopped by --max-hold {}", format::exact_duration(*max_hold))
+                }
+                _ => "stopped at the end of its lease".to_owned(),
             }
-            (Some(StopReason::Lease), ..) => "stopped at the end of its lease".to_owned(),
-            (_, _, Some(signal)) => format!("stopped by {}", signals::name(signal)),
-            (Some(StopReason::Yield), ..) => "stopped to make way for another process".to_owned(),
+        } else if let Some(signal) = self.stop_signal {
+            format!("stopped by {}", signals::name(signal))
+        } else if self.exit_code() != 0 {
             // Only its leftovers were stopped. The child's own failure came first.
-            (None, _, None) if self.exit_code() != 0 => return WorkEnd::Failed(status),
-            (None, _, None) => "it left processes running".to_owned(),
+            return WorkEnd::Failed(status);
+        } else {
+            "it left processes running".to_owned()
         };
         WorkEnd::Interrupted(format!("{cause}, {status}"))
     }
@@ -101,9 +101,10 @@ impl ChildEnd {
     /// interrupted. So one that has outlasted `--max-hold` or has left processes running counts as
     /// failed, or every worker would try it in turn.
     pub(crate) fn item_end(&self) -> WorkEnd {
-        let is_own_fault = match self.stop_reason {
-            Some(_) => matches!(self.lease_end_cause, Some(LeaseEndCause::MaxHold(_))),
-            None => self.stop_signal.is_none() && self.left_work_behind,
+        let is_own_fault = if self.was_stopped_for_lease {
+            matches!(self.lease_end_cause, Some(LeaseEndCause::MaxHold(_)))
+        } else {
+            self.stop_signal.is_none() && self.left_work_behind
         };
         match self.work_end() {
             WorkEnd::Interrupted(reason) if is_own_fault => WorkEnd::Failed(reason),
@@ -130,16 +131,6 @@ impl ChildEnd {
             ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => Some(signal),
         }
     }
-}
-
-/// Why we told the child to end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StopReason {
-    /// Another process waits for the lock (`--yield-after`), or the shards of this worker have
-    /// changed.
-    Yield,
-    /// The lease was lost or was about to end. If both reasons apply, this one counts.
-    Lease,
 }
 
 /// Why a lease ends while the child runs. It is displayed in words for the user.

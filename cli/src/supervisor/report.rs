@@ -45,8 +45,8 @@ pub(crate) enum RunOutcome {
     Unrecorded,
 }
 
-/// An election and a shard worker can run the child many times. The outcome and the tokens are the
-/// latest ones, and the times are sums.
+/// An election can run the child many times. The outcome and the tokens are the latest ones, and
+/// the times are sums.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     outcome: RunOutcome,
@@ -86,8 +86,8 @@ impl Report {
         self.is_recorded = true;
     }
 
-    /// Notes the fencing tokens of the latest acquisition. A single lock or shard fills `token`,
-    /// several fill `tokens`, and the other field is cleared.
+    /// Notes the fencing tokens of the latest acquisition. A single lock fills `token`, several
+    /// fill `tokens`, and the other field is cleared.
     pub(crate) fn set_tokens(&mut self, tokens: &Tokens) {
         self.token = tokens.one().map(FencingToken::get);
         self.tokens = tokens.to_json();
@@ -115,7 +115,7 @@ impl Report {
             "waited_ms": millis(self.waited),
             "held_ms": millis(self.held),
         });
-        // Only a run with several locks or shards has this key. Its `token` is null.
+        // Only a run with several locks has this key. Its `token` is null.
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
         }

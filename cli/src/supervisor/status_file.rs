@@ -195,7 +195,7 @@ impl StatusFile {
             "boot_term_at": boot_seconds(deadlines.term),
             "boot_kill_at": boot_seconds(deadlines.kill),
         });
-        // Only several locks or shards have this key. Their `token` is null.
+        // Only several locks have this key. Their `token` is null.
         if let Some(tokens) = self.tokens.to_json() {
             contents["tokens"] = tokens;
         }

@@ -15,7 +15,7 @@ use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::Job;
-use crate::supervisor::outcome::{ChildEnd, Outcome, StopReason};
+use crate::supervisor::outcome::{ChildEnd, Outcome};
 use crate::supervisor::report::{Report, RunOutcome};
 use crate::sys::signals::{self, Signals};
 use crate::sys::terminal::{CtrlC, Terminal};
@@ -48,8 +48,6 @@ impl Summary {
 pub(crate) enum TermEnd {
     /// There is nothing more to do: the child has finished, or we did not get the lock.
     Finished { exit_code: u8 },
-    /// The child was asked to end because this worker should have other shards.
-    ShardsChanged { exit_code: u8 },
     /// The child was stopped because of the lease.
     LeaseLost,
     /// The watchdog died while the child ran. Processes of the child may have survived.
@@ -60,7 +58,7 @@ impl TermEnd {
     /// The exit code if this term is the last one.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
-            Self::Finished { exit_code } | Self::ShardsChanged { exit_code } => exit_code,
+            Self::Finished { exit_code } => exit_code,
             // The child's own code would hide that it was cut short, since it may answer TERM with
             // 0.
             Self::LeaseLost | Self::WatchdogDied => exit::LOST,
@@ -155,11 +153,6 @@ impl Term<'_> {
         guard: AnyGuard,
         child: &ChildEnd,
     ) -> Result<TermEnd, CliError> {
-        // Only a shard worker starts again after it has yielded, because its other shards still
-        // need a child. It does so even after a loss, whose exit code then counts only if no term
-        // follows. Any other job has made way for a waiter (`--yield-after`), and ends.
-        let have_shards_changed =
-            matches!(guard, AnyGuard::Shards(_)) && child.stop_reason == Some(StopReason::Yield);
         let end = if self.job.item.is_some() { child.item_end() } else { child.work_end() };
         let has_succeeded = end == WorkEnd::Succeeded;
 
@@ -177,7 +170,7 @@ impl Term<'_> {
 
         // Its work is unfinished whatever its exit code, even if the release still found the lease
         // held.
-        if child.was_stopped_for_lease() && !has_succeeded {
+        if child.was_stopped_for_lease && !has_succeeded {
             self.summary.report.set_outcome(RunOutcome::Lost);
             return Ok(TermEnd::LeaseLost);
         }
@@ -188,20 +181,13 @@ impl Term<'_> {
             Some(_) => (RunOutcome::Overrun, exit::OVERRUN),
             // The caller would take 0 to mean that the work is done, and never ask for it again.
             None if !has_succeeded && child.exit_code() == 0 && self.job.is_under_once() => {
-                if !have_shards_changed {
-                    self.report_unfinished(child);
-                }
+                self.report_unfinished(child);
                 (RunOutcome::Unfinished, exit::UNFINISHED)
             }
             None => (RunOutcome::Completed, child.exit_code()),
         };
         self.summary.report.set_outcome(outcome);
-
-        if have_shards_changed {
-            Ok(TermEnd::ShardsChanged { exit_code })
-        } else {
-            Ok(TermEnd::Finished { exit_code })
-        }
+        Ok(TermEnd::Finished { exit_code })
     }
 
     /// Explains, even with `-q`, why a child under `--once` that exited with 0 has not succeeded.
@@ -223,7 +209,7 @@ impl Term<'_> {
         if child.lease_end_cause.is_none() {
             // Nothing has explained the exit code yet, so we print this even with `-q`.
             self.job.alert(&text);
-        } else if !child.was_stopped_for_lease() || child.has_said_done {
+        } else if !child.was_stopped_for_lease || child.has_said_done {
             // The user knows of the loss, but not that the child has run to its end in spite of it.
             self.job.inform(&text);
         }
@@ -280,8 +266,7 @@ impl Term<'_> {
     /// description of that.
     ///
     /// A release that fails is only a warning. The work was done under the lock, and the lease
-    /// expires by itself, so the caller should still get the child's exit code. For a shard worker
-    /// this only looks whether the lease is lost, since the next child may get the same shards.
+    /// expires by itself, so the caller should still get the child's exit code.
     pub(crate) async fn release(&mut self, guard: AnyGuard, end: WorkEnd) -> Option<String> {
         self.summary.report.set_work_end(end.clone());
         self.await_release(guard.release(end)).await

@@ -195,9 +195,9 @@ impl Enforcer {
 
         if !self.may_run(now) {
             // A paused child could handle the signal only after a renewal, which may take as long
-            // as `--max-pause`. The user, or the supervisor for a yield, wants it to end now (INT,
-            // TERM or QUIT, for example), so we give the lease up. If the tree is being ended
-            // already, the request adds nothing, and is dropped.
+            // as `--max-pause`. The user wants it to end now (INT, TERM or QUIT, for example), so
+            // we give the lease up. If the tree is being ended already, the request adds nothing,
+            // and is dropped.
             if signals::asks_to_end(signal) {
                 self.end_because_of_lease(now);
                 return;
@@ -231,8 +231,8 @@ impl Enforcer {
         }
     }
 
-    /// Passes on a TERM from outside, or the supervisor's request to yield. This schedules no KILL,
-    /// because the lease is renewed for as long as the child cleans up.
+    /// Passes on a TERM from outside. This schedules no KILL, because the lease is renewed for as
+    /// long as the child cleans up.
     fn forward_term(&mut self, now: Timestamp) {
         // One request often reaches us twice: `timeout`, for example, signals its command and then
         // its whole group. A later TERM is a deliberate second request, and goes through.

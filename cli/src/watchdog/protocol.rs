@@ -33,7 +33,7 @@ pub(crate) enum ToWatchdog {
     },
     /// The lease was renewed or lost, so these deadlines replace the previous ones.
     Deadlines(SignalDeadlines),
-    /// The entries and sessions that the watchdog removes from the store if the supervisor dies.
+    /// The entries and tickets that the watchdog removes from the store if the supervisor dies.
     /// This replaces the previous list.
     Holders(Vec<HolderId>),
     /// The tickets that the watchdog removes if the supervisor dies while it waits for the lock.

@@ -1,12 +1,13 @@
 //! `ls`, `show` and `break`.
 
-use std::time::Duration;
+use std::fs;
 
-use leaselock::ErrorKind;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::{Running, Sandbox, assert_code, finish, line_of, stderr, stdout};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, is_stopped, line_of, report, stderr, stdout, wait_until,
+};
 
 /// A free, a held and an unreadable lock.
 fn sample() -> (Sandbox, Running) {
@@ -137,15 +138,26 @@ fn break_repairs_an_unreadable_record_only_by_force() {
 }
 
 #[test]
-fn break_replaces_the_unreadable_record_of_a_session_by_force() {
+fn break_replaces_the_unreadable_record_of_a_ticket_by_force() {
     let sandbox = Sandbox::new();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let store = runtime.block_on(leaselock::open(&sandbox.url)).unwrap();
-    // With this TTL, no renewal finds the damage before the command does.
-    let session = runtime.block_on(store.session().ttl(Duration::from_secs(3600)).open()).unwrap();
-    let guard = runtime.block_on(session.lock("a").acquire()).unwrap();
+    let start = |script| {
+        let words = ["run", "--json", "--fair", "--ttl", "1h", "a", "--", "sh", "-c", script];
+        Running::start(&mut sandbox.leaselock(&words))
+    };
+    let first = start("echo > held; until [ -e go ]; do sleep 0.1; done");
+    line_of(&sandbox.file("held"));
+    let second = start("true");
+    sandbox.wait_for_waiters("a", 1);
 
-    let key = format!(".leaselock/sessions/{}.session", session.id());
+    // The release admits the waiter under its ticket. It is frozen, so no renewal finds the damage
+    // before the command does.
+    second.signal(Signal::SIGSTOP);
+    wait_until("the stop", || is_stopped(second.pid()));
+    fs::write(sandbox.file("go"), "").unwrap();
+    assert_code(&first.output(), 0);
+    let ticket = sandbox.show("a")["holders"][0]["ticket"].as_str().unwrap().to_owned();
+    let key = sandbox.stored().into_iter().find(|key| key.contains(&ticket)).unwrap();
+
     sandbox.object(&key).write("{\"format\": 99}");
     let output = sandbox.output(&["run", "-n", "a", "--", "true"]);
     assert_code(&output, 78);
@@ -153,9 +165,15 @@ fn break_replaces_the_unreadable_record_of_a_session_by_force() {
     assert!(printed.contains(&key) && printed.contains("break LOCK --force"), "{printed}");
     let output = sandbox.output(&["break", "a", "--force"]);
     assert_code(&output, 0);
-    assert!(stdout(&output).contains("record of a session was replaced"), "{}", stdout(&output));
-    assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 0);
-    assert_eq!(runtime.block_on(guard.confirm()).unwrap_err().kind(), ErrorKind::Lost);
+    assert!(stdout(&output).contains("record of a ticket was replaced"), "{}", stdout(&output));
+    let next = sandbox.output(&["run", "--json", "-n", "a", "--", "true"]);
+    assert_code(&next, 0);
+
+    // The admission is void, so the waiter has to acquire the lock anew.
+    second.signal(Signal::SIGCONT);
+    let second = second.output();
+    assert_code(&second, 0);
+    assert!(report(&second)["token"].as_u64() > report(&next)["token"].as_u64());
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
     let left: Vec<_> = fs::read_dir(sandbox.files())
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_dir() && *path != sandbox.host_folder())
+        .filter(|path| path.is_dir())
         .collect();
     assert!(left.is_empty(), "{left:?}");
 }

@@ -30,7 +30,7 @@ fn crash(sandbox: &Sandbox, options: &[&str]) {
 
 #[test]
 fn run_takes_each_kind_of_lock_from_a_dead_holder() {
-    for kind in KINDS.into_iter().filter(|kind| !kind.contains(&"--shards")) {
+    for kind in KINDS {
         let sandbox = Sandbox::new();
         crash(&sandbox, kind);
         let next = [&["run", "--dead-if", "echo gone"], kind, &["x", "--", "true"]].concat();
@@ -41,8 +41,7 @@ fn run_takes_each_kind_of_lock_from_a_dead_holder() {
 #[test]
 fn check_reads_the_holder_and_the_history_names_the_waiter() {
     let (sandbox, note) = (Sandbox::new(), r#"'a' "b" \n $HOME %s"#);
-    let identity = format!("pod-{}", std::process::id());
-    crash(&sandbox, &["--owner", "first", "--note", note, "--identity", &identity]);
+    crash(&sandbox, &["--owner", "first", "--note", note]);
     let check = "cat > holder; printf gone";
     let next = sandbox.output(&["elect", "--owner", "next", "--dead-if", check, "x", "--", "true"]);
     assert_code(&next, 0);
@@ -50,7 +49,6 @@ fn check_reads_the_holder_and_the_history_names_the_waiter() {
     let holder: Value = serde_json::from_str(&line_of(&sandbox.file("holder"))).unwrap();
     assert_eq!(holder["owner"]["label"], "first");
     assert_eq!(holder["owner"]["note"], note);
-    assert_eq!(holder["identity"], identity);
     assert_eq!(holder["token"].to_string(), line_of(&sandbox.file("token")));
     let history = stdout(&sandbox.output(&["history", "x"]));
     assert!(history.contains("(by next on ") && history.contains(": found dead)"), "{history}");
@@ -121,15 +119,13 @@ fn example_of_the_help_is_one_line() {
 }
 
 #[test]
-fn quorums_and_shards_refuse_the_option() {
+fn quorums_refuse_the_option() {
     let [a, b, c] = [(); 3].map(|()| Sandbox::new());
     let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
-    for options in [&quorum[..], &["--shards", "2"]] {
-        let output =
-            a.output(&[&["run", "--dead-if", "true"], options, &["x", "--", "true"]].concat());
-        assert_code(&output, 64);
-        assert!(stderr(&output).contains("a check for dead holders"));
-    }
+    let output =
+        a.output(&[&["run", "--dead-if", "true"], &quorum[..], &["x", "--", "true"]].concat());
+    assert_code(&output, 64);
+    assert!(stderr(&output).contains("a check for dead holders"));
 }
 
 #[test]

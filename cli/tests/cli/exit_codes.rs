@@ -201,8 +201,7 @@ fn help_has_all_exit_codes() {
             assert!(text.contains(&format!("\n  {code}")), "{code} is not in {arguments:?}");
         }
     }
-    for arguments in [&["--version"][..], &["run", "-V"], &["run", "-h"], &["latch", "wait", "-h"]]
-    {
+    for arguments in [&["--version"][..], &["run", "-V"], &["run", "-h"]] {
         assert_code(&sandbox.output(arguments), 0);
     }
 }
@@ -234,7 +233,7 @@ fn option_that_needs_another_is_refused_without_it_beside_any_third() {
         assert_eq!(output.status.code(), Some(64), "{line}");
         assert!(stderr(&output).contains(needed), "{line}: {}", stderr(&output));
     };
-    for third in ["", "--fair", "--shared", "--shards 2", "--identity i", "--max-hold 2s"] {
+    for third in ["", "--fair", "--shared", "--max-hold 2s"] {
         refuses(format!("run --retention 1h {third} a -- true"), "--once");
         refuses(format!("run --fingerprint f {third} a -- true"), "--once");
         refuses(format!("run --trust-key {third} a -- true"), "--once");

@@ -164,9 +164,8 @@ fn signal(child: &Child, signal: Signal) {
 
 fn files(sandbox: &Sandbox) -> Vec<String> {
     let paths = fs::read_dir(sandbox.files()).unwrap().map(|entry| entry.unwrap().path());
-    let files = paths.filter(|path| *path != sandbox.host_folder());
     let mut names: Vec<_> =
-        files.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect();
+        paths.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect();
     names.sort();
     names
 }

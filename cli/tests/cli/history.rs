@@ -85,15 +85,15 @@ fn completions_and_manual_pages_know_every_command() {
     assert_code(&output, 0);
     assert!(stdout(&output).starts_with(".ie"), "roff: {}", stdout(&output));
     assert!(stdout(&output).contains("leaselock\\-history"), "{}", stdout(&output));
-    let output = sandbox.output(&["man", "latch", "wait"]);
+    let output = sandbox.output(&["man", "check"]);
     assert_code(&output, 0);
-    assert!(stdout(&output).contains("\\-\\-needed"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("\\-\\-succeeded"), "{}", stdout(&output));
     // What `-h` leaves out is in the manual.
     let page = stdout(&sandbox.output(&["man", "run"]));
     for text in ["Exit with N instead of 75", "Fail if no store is set", ".SH \"EXIT CODES\""] {
         assert!(page.contains(text), "{text} is not in {page}");
     }
-    let output = sandbox.output(&["man", "latch", "weight"]);
+    let output = sandbox.output(&["man", "walk"]);
     assert_code(&output, 64);
-    assert!(stderr(&output).contains("latch weight"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("walk"), "{}", stderr(&output));
 }

@@ -7,8 +7,8 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
 use crate::support::{
-    Running, Sandbox, assert_code, boot, deadline, heart, is_stopped, last_beat, line_of, lives,
-    pid_in, report, status, stderr, stdout, wait_for, wait_until, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, boot, deadline, heart, is_stopped, last_beat, line_of,
+    lives, pid_in, report, status, stderr, stdout, wait_for, wait_until, watchdog_of,
 };
 
 /// Runs [`heart`] under the lock `a`. It ends with the lease, without a pause.
@@ -159,15 +159,6 @@ fn broken_lease_stops_the_child() {
 
 #[test]
 fn waiting_command_starts_only_after_the_broken_one_has_ended() {
-    let kinds: [&[&str]; 7] = [
-        &[],
-        &["--fair"],
-        &["--exclusive"],
-        &["--limit", "1"],
-        &["--once"],
-        &["b"],
-        &["--shards", "1"],
-    ];
     let check = |kind: &[&str]| {
         let sandbox = Sandbox::new();
         let run = |script| {
@@ -187,7 +178,7 @@ fn waiting_command_starts_only_after_the_broken_one_has_ended() {
         assert_code(&first.output(), 120);
         assert!(stdout(&broken).contains("must stop"), "{kind:?}: {}", stdout(&broken));
     };
-    std::thread::scope(|scope| kinds.map(|kind| scope.spawn(move || check(kind))).map(drop));
+    std::thread::scope(|scope| KINDS.map(|kind| scope.spawn(move || check(kind))).map(drop));
 }
 
 #[test]

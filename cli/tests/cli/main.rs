@@ -56,7 +56,6 @@ mod handle;
 mod hints;
 mod history;
 mod hold;
-mod latch;
 mod lease;
 mod ls;
 mod metrics;

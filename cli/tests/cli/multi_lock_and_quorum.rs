@@ -470,10 +470,8 @@ fn conflicting_options_are_64_and_no_store_is_opened() {
         (&three, vec!["ls"], "several --store"),
         (&three, vec!["show", "lock"], "several --store"),
         (&three, vec!["break", "lock", "--force"], "several --store"),
-        (&three, vec!["latch", "show", "lock"], "several --store"),
     ];
-    let single: [&[&str]; 5] =
-        [&["--shared"], &["--exclusive"], &["--limit", "2"], &["--once"], &["--identity", "pod"]];
+    let single: [&[&str]; 4] = [&["--shared"], &["--exclusive"], &["--limit", "2"], &["--once"]];
     for options in single {
         let named = options[0];
         cases.push((&three, with(options), named));

@@ -2,13 +2,10 @@
 
 use std::fs;
 
-use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::support::{
-    Running, Sandbox, assert_code, finish, line_of, stderr, stdout, wait_for, wait_until,
-};
+use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, wait_until};
 
 fn run(sandbox: &Sandbox, what: &[&str], code: i32) {
     let script = format!("exit {code}");
@@ -128,34 +125,33 @@ fn history_and_ls_show_the_failures_of_the_night() {
 }
 
 #[test]
-fn deadlock_between_nested_commands_is_named_and_ends_with_one_of_them() {
+fn ls_shows_who_waits_for_whom() {
     let sandbox = Sandbox::new();
-    let nest = |outer: &str, inner: &[&str]| {
-        let script = format!("echo > {outer}; until [ -e go ]; do sleep 0.1; done; \"$@\"; exit");
-        let mut command = sandbox.leaselock(&["run", outer, "--", "sh", "-c", &script, "sh"]);
-        let running = Running::start(command.args(inner).args(["--", "true"]));
-        line_of(&sandbox.file(outer));
-        running
+    let start = |owner: &str, name: &str| {
+        let script = format!("echo > {owner}; until [ -e go ]; do sleep 0.1; done");
+        let words = ["run", "--fair", "--owner", owner, name, "--", "sh", "-c", &script];
+        Running::start(&mut sandbox.leaselock(&words))
     };
-    let program = env!("CARGO_BIN_EXE_leaselock");
-    let first = nest("a", &[program, "run", "b"]);
-    // `sudo` removes the variable too.
-    let second = nest("b", &["env", "-u", "LEASELOCK_HELD", program, "run", "a"]);
-    assert!(stderr(&sandbox.output(&["ls", "--waiters"])).contains("no waiters are known"));
+    let holders = [start("ana", "etl/wanted"), start("eve", "etl/alone")];
+    line_of(&sandbox.file("ana"));
+    line_of(&sandbox.file("eve"));
+    assert!(stderr(&sandbox.output(&["ls", "--waiters"])).contains("no waiters are in a queue"));
+
+    let waiter = start("ben", "etl/wanted");
+    sandbox.wait_for_waiters("etl/wanted", 1);
+    // The output is a single object, so the lock without waiters is left out.
+    let lock = json(&sandbox, "lock", &["ls", "--waiters", "etl/"]);
+    assert_eq!(lock["name"], "etl/wanted");
+    assert_eq!(lock["waiters"][0]["owner"]["pid"], waiter.pid().as_raw());
+    let table = stdout(&sandbox.output(&["ls", "--waiters"]));
+    let [_heading, row] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
+    let (_, after_waiter) = row.split_once("  ben (").unwrap();
+    assert!(row.starts_with("etl/wanted ") && after_waiter.contains("  ana ("), "{table}");
+    assert_eq!(stdout(&sandbox.output(&["ls", "--waiters", "other/"])), "");
+
     fs::write(sandbox.file("go"), "").unwrap();
-
-    let deadlock = wait_for("the deadlock", || {
-        json(&sandbox, "waits", &["ls", "--waiters"])["deadlocks"].get(0).cloned()
-    });
-    assert_eq!(deadlock["waits"][0]["holder"]["owner"]["pid"], first.pid().as_raw());
-    assert_eq!(deadlock["waits"][1]["holder"]["owner"]["pid"], second.pid().as_raw());
-    let text = stdout(&finish(&mut sandbox.leaselock(&["ls", "--waiters"])));
-    for words in ["\ndeadlock: a, b\n", "holds a with token ", "and waits for a in pid "] {
-        assert!(text.contains(words), "{text}");
+    for run in holders.into_iter().chain([waiter]) {
+        assert_code(&run.output(), 0);
     }
-
-    first.signal(Signal::SIGTERM);
-    assert_code(&first.output(), 143);
-    assert_code(&second.output(), 0);
-    assert_eq!(json(&sandbox, "waits", &["ls", "--waiters"])["deadlocks"], Value::Array(vec![]));
+    assert_eq!(stdout(&sandbox.output(&["ls", "--waiters", "--json"])), "");
 }

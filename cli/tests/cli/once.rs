@@ -206,13 +206,6 @@ fn job_under_an_inner_lock_speaks_for_the_outer_key() {
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
 }
 
-#[test]
-fn yielding_is_refused_because_the_waiter_wants_the_same_work() {
-    let refused =
-        Sandbox::new().output(&["run", "--once", "--yield-after", "1s", "a", "--", "true"]);
-    assert_code(&refused, 64);
-}
-
 /// Lets a job succeed during an outage of the store, and returns once the command has noticed that.
 fn succeed_during_outage<'a>(sandbox: &'a Sandbox, options: &[&str]) -> (Running, Outage<'a>) {
     let script = format!("{JOB}; until [ -e go ]; do sleep 0.1; done");
@@ -572,7 +565,7 @@ fn same_key_for_other_work_is_65() {
     assert!(stderr(&other).contains("fingerprint"), "{}", stderr(&other));
     assert_eq!(runs(&sandbox), 1);
 
-    for options in [&[][..], &["--shared"], &["--limit", "2"], &["--shards", "2"]] {
+    for options in [&[][..], &["--shared"], &["--limit", "2"]] {
         let words = [&["run", "--fingerprint", "x"], options, &["a", "--", "true"]];
         assert_code(&sandbox.output(&words.concat()), 64);
     }

@@ -60,17 +60,6 @@ fn job_that_answers_a_signal_with_0_was_interrupted() {
 }
 
 #[test]
-fn job_that_yields_was_interrupted() {
-    let sandbox = Sandbox::new();
-    let running = start_polite(&sandbox, &["run", "--ttl=12s", "--yield-after=1ms"]);
-
-    let told = next_is_told(&sandbox, &["--fair"]);
-
-    assert_eq!(told, "interrupted: stopped to make way for another process, exit 0");
-    running.output();
-}
-
-#[test]
 fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
     let sandbox = Sandbox::new();
     sandbox.output(&["run", "--kill-grace=100ms", "a", "--", "sh", "-c", "sleep 1000 &"]);

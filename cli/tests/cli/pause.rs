@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, deadline, is_stopped, line_of, lives, pid_in,
-    report, require_root, status, stderr, wait_for, wait_until, watchdog_of,
+    report, require_root, status, stderr, wait_until, watchdog_of,
 };
 
 /// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
@@ -22,13 +22,6 @@ fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
         .concat();
     let running = Running::start(&mut sandbox.leaselock(&all));
     pid_in(&sandbox.file("pid"));
-    // A shard only continues after a pause if the worker's ticket has been renewed before it.
-    if options.contains(&"--shards") {
-        let path = line_of(&sandbox.file("status"));
-        let current_deadline = || status(path.as_ref()).map(|status| deadline(&status));
-        let first = wait_for("the status", current_deadline);
-        wait_for("a renewal", || current_deadline().filter(|later| *later > first));
-    }
     running
 }
 
@@ -116,13 +109,7 @@ fn job_never_continues_after_another_holder() {
         wait_for_pause(sandbox);
         let other = [&["run", "--ttl", SHORT_TTL_ARG], kind, &["a", "--", "true"]].concat();
         assert_code(&sandbox.output(&other), 0);
-        let cmd = pid_in(&sandbox.file("pid"));
         run.signal(Signal::SIGCONT);
-        if kind.contains(&"--shards") {
-            // A worker joins again, with a new CMD.
-            wait_until("the end of CMD", || !lives(cmd));
-            return assert!(!sandbox.file("ran").exists());
-        }
         assert_never_continues(sandbox, run);
     });
 }

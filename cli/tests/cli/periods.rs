@@ -156,7 +156,6 @@ fn wrong_options_are_refused_before_anything_is_stored() {
         (&["@daily", "--zone", "Europe/Atlantis"], "Atlantis"),
         (&["5m", "--retention", "1d"], "--retention"),
         (&["5m", "--shared"], "--shared"),
-        (&["5m", "--yield-after", "1s"], "--yield-after"),
         (&["5m", "b"], "--once-per works with one LOCK"),
     ] {
         let output = run(&sandbox, options, JOB);

@@ -148,12 +148,12 @@ fn also_deletes_only_the_kinds_that_it_names() {
         lock.acquire().await.unwrap().release().await.unwrap();
     });
     store.succeed(&["acquire", "--ttl=1m", "a/crashed"]);
-    store.succeed(&["latch", "arrive", "a/latch", "--needed=1", "--member=only"]);
 
     for (options, kept) in [
-        (&["--dry-run"][..], json!({ "payload": 1, "crashed": 1, "latch": 1 })),
-        (&["--dry-run", "--also=payloads"], json!({ "crashed": 1, "latch": 1 })),
-        (&["--also=crashes,latches"], json!({ "payload": 1 })),
+        (&["--dry-run"][..], json!({ "payload": 1, "crashed": 1 })),
+        (&["--dry-run", "--also=payloads"], json!({ "crashed": 1 })),
+        (&["--dry-run", "--also=crashes,payloads"], json!({})),
+        (&["--also=crashes"], json!({ "payload": 1 })),
     ] {
         let output = finish(store.prune(&["a/", "--json"]).args(options));
         assert_code(&output, 0);

@@ -51,8 +51,7 @@ fn max_hold_is_named_in_the_line_and_in_the_history() {
     };
     let others = [Sandbox::new(), Sandbox::new()];
     thread::scope(|scope| {
-        // `--shards` has no maximum hold.
-        for kind in KINDS.into_iter().filter(|kind| !kind.contains(&"--shards")) {
+        for kind in KINDS {
             scope.spawn(move || check(kind));
         }
 
@@ -110,18 +109,6 @@ fn loss_that_stops_nothing_is_named_once() {
     let output = start(&sandbox, &options, script).output();
     assert_code(&output, 121);
     assert_one_line(&output, "--max-hold");
-}
-
-#[test]
-fn yield_is_named() {
-    let sandbox = Sandbox::new();
-    let options = ["--fair", "--ttl", SHORT_TTL_ARG, "--yield-after", "0s"];
-    let run = start(&sandbox, &options, FOREVER);
-    assert_code(&sandbox.output(&["run", "--fair", "a", "--", "true"]), 0);
-
-    let output = run.output();
-    assert_code(&output, 143);
-    assert_one_line(&output, "--yield-after");
 }
 
 #[test]

@@ -36,8 +36,8 @@ fn any_host_gets_the_lock_of_a_crashed_run() {
     for options in KINDS {
         let sandbox = Sandbox::new();
         crash(start(&sandbox, options, WORK));
-        let sessions = sandbox.stored().into_iter().filter(|key| key.ends_with(".session"));
-        assert_eq!(sessions.count(), 0, "{options:?}");
+        let tickets = sandbox.stored().into_iter().filter(|key| key.ends_with(".ticket"));
+        assert_eq!(tickets.count(), 0, "{options:?}");
         let again = [&["--wait", "20s"], options].concat();
         let output = finish(&mut run(&sandbox, &again, "echo $LEASELOCK_PREVIOUS"));
         assert_code(&output, 0);
@@ -149,44 +149,4 @@ fn crash_does_not_free_the_lock_of_work_that_goes_on() {
     let work = "echo $$ > pid; while [ -e pid ]; do sleep 0.1; done";
     crash(start(&sandbox, &["--on-lost", "warn"], work));
     assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
-}
-
-/// An identity counts on the whole host, where the tests of another checkout may run.
-fn identity(test: &str) -> String {
-    test.chars().chain(env!("CARGO_MANIFEST_DIR").chars().rev().take(30)).collect()
-}
-
-#[test]
-fn identity_replaces_a_run_without_processes() {
-    let sandbox = Sandbox::new();
-    let identity = identity("replaced");
-    let own = ["-n", "--identity", &identity];
-    start(&sandbox, &own, WORK).kill_with_watchdog();
-    let cmd = pid_in(&sandbox.file("pid"));
-    wait_until("the end of CMD", || !lives(cmd));
-    assert_code(&finish(&mut run(&sandbox, &["-n", "--identity", "other"], "")), 75);
-    assert_code(&finish(&mut run(&sandbox, &own, "")), 0);
-}
-
-#[test]
-fn identity_waits_for_the_processes_of_the_former_run() {
-    for both in [false, true] {
-        let sandbox = Sandbox::new();
-        let identity = identity("awaited");
-        let own = ["--kill-grace", "1m", "--identity", &identity];
-        let at_once = || finish(&mut run(&sandbox, &[&own[..], &["-n"]].concat(), ""));
-        let stubborn = "trap '' TERM; echo $$ > pid; while [ -e pid ]; do sleep 0.1; done; : > end";
-        let former = start(&sandbox, &own, stubborn);
-        assert_code(&at_once(), 75);
-        if both {
-            former.kill_with_watchdog()
-        } else {
-            drop(former)
-        }
-        let next = Running::start(&mut run(&sandbox, &own, "[ -e end ]"));
-        next.listens();
-        assert_code(&at_once(), 75);
-        fs::remove_file(sandbox.file("pid")).unwrap();
-        assert_code(&next.output(), 0);
-    }
 }

@@ -317,7 +317,7 @@ fn permits_of_killed_and_broken_holders_in_a_crowd_become_free() {
     let broken = hall.start("broken", &short_limit);
     let tokens = ["killed", "vanished", "broken"].map(|name| hall.enters(name).0);
     for holder in &hall.show()["holders"].as_array().unwrap()[staying.len()..] {
-        assert!(holder["session"].is_string(), "{holder} is not under a ticket");
+        assert!(holder["ticket"].is_string(), "{holder} is not under a ticket");
     }
     for (place, name) in (1..).zip(["w1", "w2", "w3"]) {
         staying.push((name, hall.line_up(name, &limit, place)));

@@ -167,14 +167,7 @@ fn handles_match_the_document() {
 }
 
 #[test]
-fn other_objects_match_the_document() {
+fn diagnosis_matches_the_document() {
     let (schema, sandbox) = (Schema::read(), Sandbox::new());
     schema.prints("diagnosis", &sandbox, &["doctor", "--json"]);
-    let latch = ["l", "--needed", "1", "--json"];
-    let arrive = [&latch[..], &["--member", "m"]].concat();
-    for (call, more) in [("show", &["l", "--json"][..]), ("arrive", &arrive), ("wait", &latch)] {
-        schema.prints("latch", &sandbox, &[&["latch", call], more].concat());
-    }
-    let barrier = ["barrier", "wait", "b", "--parties=1", "--round=0", "--member=m", "--json"];
-    schema.prints("latch", &sandbox, &barrier);
 }

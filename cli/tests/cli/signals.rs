@@ -107,8 +107,6 @@ fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
         "elect a -- true",
         "hold --metrics=metrics.prom a",
         "acquire --metrics=metrics.prom --ttl=1h a",
-        "latch wait closed --needed=2",
-        "barrier wait closed --parties=2 --round=0 --member=m",
     ] {
         let arguments: Vec<_> = line.split(' ').collect();
 

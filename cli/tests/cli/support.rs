@@ -18,15 +18,8 @@ use tempfile::TempDir;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The options for each kind of lock on one store. With `b`, a run holds two locks.
-pub(crate) const KINDS: [&[&str]; 7] = [
-    &[],
-    &["--fair"],
-    &["--exclusive"],
-    &["--limit", "1"],
-    &["--once"],
-    &["--shards", "2"],
-    &["b"],
-];
+pub(crate) const KINDS: [&[&str]; 6] =
+    [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["--once"], &["b"]];
 
 /// The store fails until this is dropped.
 pub(crate) struct Outage<'a>(&'a Sandbox);
@@ -74,11 +67,6 @@ impl Sandbox {
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.files().join(name)
-    }
-
-    /// The folder in which the processes of a host know each other's leases.
-    pub(crate) fn host_folder(&self) -> PathBuf {
-        self.file(&format!("leaselock-{}", nix::unistd::geteuid()))
     }
 
     pub(crate) fn record(&self, lock: &str) -> DirectoryObject {

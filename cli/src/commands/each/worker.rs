@@ -6,9 +6,8 @@
 use std::io::{self, PipeReader, PipeWriter};
 use std::slice;
 
-use leaselock::Store;
 use leaselock::each::{Batch, Claim};
-use leaselock::waits::Holding;
+use leaselock::{Holding, Store};
 use nix::libc::{SIGINT, SIGPIPE};
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
@@ -75,7 +74,7 @@ pub(super) fn run(mut job: Job<'_>, items: Vec<String>, parent: &Parent) -> Resu
 
     let mut ctrl_c = None;
     let end = match watchdog::fork() {
-        Ok(Role::Watchdog(watchdog)) => return block_on(run::run_watchdog(&job, &watchdog, None)),
+        Ok(Role::Watchdog(watchdog)) => return block_on(run::run_watchdog(&job, &watchdog)),
         Ok(Role::Supervisor(watchdog)) => {
             let end = block_on(async {
                 tokio::select! {

@@ -43,7 +43,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     };
 
     // Without automatic renewal, the library keeps the lease independent of this process, under no
-    // session and shared with no other task. `detach` refuses any other lease.
+    // ticket and shared with no other task. `detach` refuses any other lease.
     let options = owner_options(&args.owner).ttl(args.ttl).auto_renew(false);
     let lock = store.lock(&args.lock).options(options);
 

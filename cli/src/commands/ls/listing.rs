@@ -258,7 +258,6 @@ struct Hidden {
     locks: usize,
     keys: usize,
     failed_keys: usize,
-    latches: usize,
 }
 
 impl Hidden {
@@ -266,18 +265,16 @@ impl Hidden {
         match info.kind {
             Some(Kind::Once) if info.state == LockState::Failed => self.failed_keys += 1,
             Some(Kind::Once) => self.keys += 1,
-            Some(Kind::Latch) => self.latches += 1,
             _ => self.locks += 1,
         }
     }
 
-    /// Such as `201 free locks, 1 latch`. `None` if nothing was left out.
+    /// Such as `201 free locks, 1 failed key`. `None` if nothing was left out.
     fn describe(&self) -> Option<String> {
         let sorts = [
             (self.locks, "free lock", "free locks"),
             (self.keys, "key of --once", "keys of --once"),
             (self.failed_keys, "failed key", "failed keys"),
-            (self.latches, "latch", "latches"),
         ];
         let parts: Vec<_> = sorts
             .into_iter()

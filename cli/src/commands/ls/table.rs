@@ -49,8 +49,8 @@ impl Row {
             row.age = format::duration(clock::age(holder.acquired_at));
             row.holder = format::owner(&holder.owner);
             // An expired lease has no time left by the store's clock, whatever the holder's own
-            // times say. A lease under a session ends with that, whose record we have not read.
-            if info.state != LockState::Expired && holder.session.is_none() {
+            // times say. A lease under a ticket ends with that, whose record we have not read.
+            if info.state != LockState::Expired && holder.ticket.is_none() {
                 row.left = format::duration(format::time_left(holder));
             }
         } else if let (LockState::Done, Some(done)) = (info.state, &info.done) {

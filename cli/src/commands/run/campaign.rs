@@ -1,8 +1,8 @@
 //! The supervisor's outer loop: acquire the lock, run the child, release the lock, perhaps again.
 //!
 //! One such round is a *term*, and all terms of a job are its *campaign*. A plain `run` has a
-//! single term. `elect` begins another whenever it has lost its lease, and `run --shards` whenever
-//! the shards of this worker have changed. `each` has a loop of its own, with a [`Term`] for each item.
+//! single term. `elect` begins another whenever it has lost its lease. `each` has a loop of its
+//! own, with a [`Term`] for each item.
 //!
 //! While the child runs, signals are forwarded to it. Before that, a *termination signal*, such as
 //! INT or TERM, ends the opening of the stores or the wait for the lock.
@@ -15,10 +15,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use leaselock::Store;
 
-use crate::acquire::identity::IdentityLock;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::acquire::work_end::WorkEnd;
 use crate::acquire::{nested, wait};
@@ -40,7 +38,6 @@ const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(1);
 pub(super) async fn run(
     job: &Job<'_>,
     watchdog: &WatchdogHandle,
-    identity_lock: Option<&IdentityLock>,
     summary: &mut Summary,
 ) -> Result<u8, CliError> {
     let mut signals = job.listen(watchdog)?;
@@ -54,8 +51,8 @@ pub(super) async fn run(
     };
     summary.report.add_wait(started.elapsed());
 
-    let request = AcquireRequest::without_identity(job.args, &job.locks, &stores)?;
-    Campaign { job, stores, request, signals, watchdog, identity_lock, summary }.run().await
+    let request = AcquireRequest::new(job.args, &job.locks, &stores)?;
+    Campaign { job, stores, request, signals, watchdog, summary }.run().await
 }
 
 struct Campaign<'a> {
@@ -64,8 +61,6 @@ struct Campaign<'a> {
     request: AcquireRequest,
     signals: Signals,
     watchdog: &'a WatchdogHandle,
-    /// The local lock of `--identity`, for as long as we are still waiting for it.
-    identity_lock: Option<&'a IdentityLock>,
     summary: &'a mut Summary,
 }
 
@@ -79,19 +74,14 @@ impl Campaign<'_> {
                 break term;
             }
 
-            // An election gets here after a loss or the watchdog's death. A shard worker gets here
-            // when its shards have changed, which is routine and needs no message. Nor does it need
-            // the check, since the watchdog has just reported the child's end. If it dies after
-            // that, the next term ends the campaign with an error.
-            if self.job.kind == JobKind::Election {
-                // Only the watchdog can start the child, and we cannot fork a new one now that we
-                // have threads. We would win the lock only to give it up again.
-                if !self.watchdog.is_alive() {
-                    self.job.alert("not campaigning again without a watchdog");
-                    break term;
-                }
-                self.job.inform("the lease was lost: campaigning again");
+            // An election gets here after a loss or the watchdog's death. Only the watchdog can
+            // start the child, and we cannot fork a new one now that we have threads. We would win
+            // the lock only to give it up again.
+            if !self.watchdog.is_alive() {
+                self.job.alert("not campaigning again without a watchdog");
+                break term;
             }
+            self.job.inform("the lease was lost: campaigning again");
 
             // If the next term ends with an error, the report must not show this term's outcome.
             self.summary.report.set_outcome(RunOutcome::Failed);
@@ -106,12 +96,9 @@ impl Campaign<'_> {
             self.job.alert(&format!("the success is recorded, in spite of exit code {code}"));
         }
 
-        if matches!(last_term, Ok(TermEnd::WatchdogDied)) {
-            // Dropping the request would release its shards. The watchdog has died, so the child's
-            // processes may still be working on them. We leak it on purpose and let the leases
-            // expire. For the same reason we do not shut down, which would end our session.
-            std::mem::forget(self.request);
-        } else {
+        // If the watchdog has died, the child's processes may still be working. A shutdown would
+        // release their lock, so we let the lease expire instead.
+        if !matches!(last_term, Ok(TermEnd::WatchdogDied)) {
             // Before its first use, each store is checked for working conditional writes, and a
             // quorum does not wait for the checks of its slower stores. We let them finish, so that
             // the next run finds their results cached, unless the user is waiting for an error or
@@ -119,11 +106,8 @@ impl Campaign<'_> {
             if last_term.is_ok() && self.summary.ctrl_c.is_none() {
                 wait::finish_checks(&self.stores, &mut self.signals, self.job.global.quiet).await;
             }
-            if let AcquireRequest::Shards(group) = &self.request {
-                wait::clean_up(group.leave(), &mut self.signals, wait::CLEANUP).await;
-            }
-            // A ticket, a session, or an entry at a slow store of a quorum would otherwise stay
-            // behind until it expires.
+            // A ticket, or an entry at a slow store of a quorum, would otherwise stay behind until
+            // it expires.
             wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP).await;
         }
         last_term.map(TermEnd::exit_code)
@@ -141,11 +125,9 @@ impl Campaign<'_> {
         match term {
             // The child has ended by itself, or we did not get the lock. That ends an election too.
             Ok(TermEnd::Finished { .. }) => false,
-            // The child was ended only so that it can start again with the new shards.
-            Ok(TermEnd::ShardsChanged { .. }) => true,
-            // A `run`, even of shards, exits and leaves it to its caller whether work that was cut
-            // short is repeated. After a watchdog's death, our caller tells the user why the
-            // election cannot go on.
+            // A `run` exits, and leaves it to its caller whether work that was cut short is
+            // repeated. After a watchdog's death, our caller tells the user why the election cannot
+            // go on.
             Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied) => is_election,
             // The lease can also be lost before the child has started. Other errors, such as a
             // missing program, would only repeat themselves.
@@ -180,35 +162,16 @@ impl Campaign<'_> {
     }
 
     /// Waits for the lock for as long as the options allow.
-    ///
-    /// With `--identity`, the store lets us replace the previous holder of that identity at once.
-    /// Its processes may still be working on this host, though, so we use the identity only once we
-    /// have the local lock that they keep. Until then we wait like any other contender.
     async fn acquire(&mut self) -> Result<AcquireOutcome, CliError> {
         let args = self.job.args;
         let quiet = self.job.global.quiet;
         // Zero does not wait, and `None` waits forever.
-        let mut timeout =
-            if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.timeout() };
+        let timeout = if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.timeout() };
 
         loop {
-            let started = Timestamp::now();
-            let identity_locked = OptionFuture::from(self.identity_lock.map(IdentityLock::acquire));
             let signals = &mut self.signals;
             let outcome = tokio::select! {
-                // The identity comes first. It is usually free, and then even an attempt that does
-                // not wait is made with it.
                 biased;
-                Some(()) = identity_locked => {
-                    // We keep the local lock from now on, and asking for it again would wait
-                    // forever. `None` disables this branch, as it does without `--identity`. The
-                    // wait at the store starts over with the identity, and gets only the rest of
-                    // the timeout.
-                    self.identity_lock = None;
-                    self.request = AcquireRequest::new(args, &self.job.locks, &self.stores)?;
-                    timeout = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
-                    continue;
-                }
                 outcome = wait::acquire(&self.stores, &self.request, timeout, signals, quiet) => {
                     outcome
                 }

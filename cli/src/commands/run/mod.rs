@@ -12,7 +12,6 @@
 use std::io;
 use std::time::Duration;
 
-use crate::acquire::identity::IdentityLock;
 use crate::acquire::request;
 use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
@@ -29,9 +28,8 @@ use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
 mod campaign;
 
-/// Runs the child once under the lock, or with `--shards` once for each set of shards, and returns
-/// the exit code. Call it before any thread or runtime exists, because it forks. It returns in the
-/// watchdog too, if the supervisor has crashed.
+/// Runs the child once under the lock, and returns the exit code. Call it before any thread or
+/// runtime exists, because it forks. It returns in the watchdog too, if the supervisor has crashed.
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     run_job(JobKind::Run, global, args)
 }
@@ -46,7 +44,6 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
     let args = RunArgs {
         ttl: args.ttl,
         owner: args.owner,
-        identity: args.identity,
         stop: StopArgs {
             on_lost: args.on_lost,
             kill_grace: args.kill_grace,
@@ -65,20 +62,10 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
 fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     let job = plan_job(kind, global, args)?;
 
-    // `--identity` replaces the previous holder of that identity at once, which is only safe if
-    // none of its processes is left on this host. A local lock proves that. We open it before the
-    // fork, so that the watchdog and the child inherit it and keep it locked while they live.
-    let identity_lock = match &args.identity {
-        Some(identity) => Some(IdentityLock::new(&job.name, identity).map_err(|error| {
-            CliError::new(exit::INTERNAL, format!("cannot claim the identity: {error}"))
-        })?),
-        None => None,
-    };
-
     // Nothing so far has started a thread, which would make the fork unsound.
     match watchdog::fork().map_err(watchdog_error)? {
-        Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog, identity_lock.as_ref())),
-        Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog, identity_lock)),
+        Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog)),
+        Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog)),
     }
 }
 
@@ -111,13 +98,9 @@ pub(super) fn plan_job<'a>(
 }
 
 /// The main function of the supervisor. Returns the exit code, unless it dies of a ^C.
-fn run_supervisor(
-    job: &Job<'_>,
-    watchdog: &WatchdogHandle,
-    identity_lock: Option<&IdentityLock>,
-) -> u8 {
+fn run_supervisor(job: &Job<'_>, watchdog: &WatchdogHandle) -> u8 {
     let mut summary = Summary::default();
-    let result = block_on(campaign::run(job, watchdog, identity_lock, &mut summary));
+    let result = block_on(campaign::run(job, watchdog, &mut summary));
 
     // If we simply exited, the watchdog would take that for a crash, and outlive us.
     watchdog.kill_and_reap();
@@ -146,11 +129,7 @@ fn run_supervisor(
 
 /// The main function of the watchdog. It gets past `serve` only if the supervisor has crashed, and
 /// then cleans up in its place.
-pub(super) async fn run_watchdog(
-    job: &Job<'_>,
-    watchdog: &Watchdog,
-    identity_lock: Option<IdentityLock>,
-) -> Result<u8, CliError> {
+pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u8, CliError> {
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
     let Leftovers { holders: holders_to_free, tickets, item } = served.map_err(watchdog_error)?;
 
@@ -160,10 +139,6 @@ pub(super) async fn run_watchdog(
     let job = item_job.as_ref().unwrap_or(job);
 
     job.status_directory.remove();
-
-    // We let go of the identity before we talk to the store, so that a restarted run does not wait
-    // for that. Any process of the child that has survived still holds its own copy.
-    drop(identity_lock);
 
     // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
     // was in a queue, we then have no reason to open a store.

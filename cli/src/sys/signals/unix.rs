@@ -33,10 +33,10 @@ fn linux_termination_signals() -> impl Iterator<Item = i32> {
 
 /// Whether the sender of this signal certainly wants the whole job to end.
 ///
-/// After such a signal, `elect` and a shard worker start no further child, and a paused child is
-/// ended without waiting for a renewal. Other termination signals may be routine for the child.
-/// HUP, for example, often asks a server to reload its configuration, and must not keep it from
-/// campaigning again after a later loss.
+/// After such a signal, `elect` starts no further child, and a paused child is ended without
+/// waiting for a renewal. Other termination signals may be routine for the child. HUP, for example,
+/// often asks a server to reload its configuration, and must not keep it from campaigning again
+/// after a later loss.
 pub(crate) fn asks_to_end(signal: i32) -> bool {
     // Container managers stop an init process with these.
     #[cfg(target_os = "linux")]

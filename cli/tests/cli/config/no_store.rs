@@ -64,7 +64,6 @@ fn require_store_fails_without_a_store() {
         &["run", "a", "--", "touch", "ran"][..],
         &["elect", "a", "--", "touch", "ran"],
         &["acquire", "--ttl", "1m", "a"],
-        &["latch", "arrive", "a", "--needed", "1", "--member", "m"],
         &["ls"],
     ];
     for arguments in commands {
