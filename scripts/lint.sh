@@ -26,7 +26,7 @@ detect_language() { # file
     language=
     case $1 in
         # The fuzzer's inputs may begin with anything.
-        fuzz/corpus/*) ;;
+        verify/fuzz/corpus/*) ;;
         *.sh | *.bash) language=shell ;;
         *.py | *.pyi) language=python ;;
         *)

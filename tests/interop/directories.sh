@@ -107,7 +107,7 @@ await() { # a command that will succeed
     fail "waited in vain for: $*"
 }
 
-# Two stores that have one folder in common would share its records, but not the sessions and tickets of their holders.
+# Two stores that have one folder in common would share its records, but not the tickets of their holders.
 mount_inside_a_store() {
     mkdir -p "$work"/{common,mount-inside}
     mount --bind "$work/common" "$work/mount-inside" || { missing "a mount inside a store: it cannot be made"; return; }

@@ -45,13 +45,11 @@ EXPECTED = {
     "pruner": {"Read", "Miss", "Create", "Update", "Delete", "DeleteIf", "List"},
 }
 
-#: Dies with a lock under a session and a place in a queue, which leaves both for the pruner.
+#: Dies as five readers of each lock. The fifth holds it under a ticket, which is left for the operator or the pruner.
 CRASH = """
 import leaselock, os
-store = leaselock.open(os.environ["LEASELOCK_STORE"])
-session = store.session()
-guards = [session.lock(name).acquire() for name in ("app/broken", "app/crashed")]
-worker = store.shards("app/crashed-shards", 1).join()
+stores = [leaselock.open(os.environ["LEASELOCK_STORE"]) for _ in range(5)]
+guards = [store.read_lock(name).acquire() for name in ("app/broken", "app/crashed") for store in stores]
 os._exit(0)
 """
 
@@ -114,9 +112,6 @@ def hold_every_kind(holder, observer):
     holder.run("run", "app/one", "app/other", "--", "true")
     holder.run("run", "--once", "--retention", "1h", "app/once", "--", "true")
     holder.run("run", "--once", "app/forgotten", "--", "true")
-    for latch, member in ("app/open", "a"), ("app/open", "b"), ("app/closed", "a"):
-        holder.run("latch", "arrive", latch, "--needed", "2", "--member", member)
-    holder.run("latch", "wait", "app/open", "--needed", "2")
 
     for name, first, second in [
         ("app/fair", "--fair", "--fair"),
@@ -127,6 +122,7 @@ def hold_every_kind(holder, observer):
             wait_for(observer, name, "holders", 1)
             with holder.asking_for(second, name):
                 wait_for(observer, name, "waiters", 1)
+                assert name in observer.run("ls", "--waiters", name)
                 holding.stdin.close()
 
     # Holders beyond the fourth stay under their tickets, and leave without a write of the record.
@@ -134,17 +130,11 @@ def hold_every_kind(holder, observer):
         for count in range(1, 8):
             readers.enter_context(holder.asking_for("--shared", "app/crowd"))
             wait_for(observer, "app/crowd", "holders", count)
+        observer.run("ls")
 
-    store = leaselock.open(holder.url)
-    with store.session() as session, session.lock("app/under-a-session"):
-        observer.show("app/under-a-session")
-    worker = store.shards("app/shards", 1).join()
-    shard = next(worker)
-    observer.run("ls")
-    shard.release()
-    worker.leave()
-    store.shutdown()
     subprocess.run([sys.executable, "-c", CRASH], env=holder.environment, check=True, timeout=PATIENCE)
+    for name in "app/broken", "app/crashed":
+        assert observer.show(name)["holders"][-1]["ticket"], f"no holder of {name} has left a ticket"
 
     # This is the check at the end of each cloud's guide.
     assert "app/plain" in holder.run("ls", "--all", "app/")
@@ -159,15 +149,6 @@ def schedule_and_batch(holder, observer):
     each = store.each("app/batch", retention=3600)
     assert [each.run(range(17), str)["ran_here"] for _ in range(2)] == [17, 0]
     assert observer.show("app/batch/=survey")["state"] == "free"
-
-    # A waiter that holds another lock writes a notice.
-    with holder.asking_for("app/inner") as holding, ThreadPoolExecutor() as pool:
-        wait_for(observer, "app/inner", "holders", 1)
-        nested = pool.submit(holder.run, "run", "app/outer", "--", holder.leaselock, "run", "app/inner", "--", "true")
-        while "app/outer" not in observer.run("ls", "--waiters", "app/inner") and not nested.done():
-            time.sleep(0.1)
-        holding.stdin.close()
-        nested.result()
     store.shutdown()
 
 
@@ -180,14 +161,13 @@ def observe(observer):
     observer.run("history", "app/fair")
     observer.run("check", "app/fair", "--succeeded-within", "1h")
     assert "app/nightly" in observer.run("history", "--since", "1h")
-    assert json.loads(observer.run("latch", "show", "--json", "app/closed"))["arrived"] == 1
 
 
 def operate(operator, holder):
     holder.run("acquire", "--ttl", "10m", "app/stuck")
-    for name in "app/stuck", "app/broken":
+    for name, kind in ("app/stuck", []), ("app/broken", ["--exclusive"]):
         operator.run("break", "--force", "--now", name)
-        holder.run("run", "--wait", f"{PATIENCE}s", name, "--", "true")
+        holder.run("run", *kind, "--wait", f"{PATIENCE}s", name, "--", "true")
     for key in "app/forgotten", "app/nightly":
         operator.run("forget", "--force", key)
 
@@ -210,7 +190,7 @@ def pay_and_prune(roles, clock, journal):
         return {json.loads(line)["name"] for line in observer.run("ls", "--json", *options).splitlines()}
 
     def prune():
-        pruner.run("prune", "--older-than", payments.OLDER_THAN, "--also", "crashes,latches,payloads")
+        pruner.run("prune", "--older-than", payments.OLDER_THAN, "--also", "crashes,payloads")
 
     # Each payment arrives at both processes at once.
     with payments.service(environment, journal) as ports, ThreadPoolExecutor(len(ports)) as clients:
