@@ -96,8 +96,6 @@ wait "$types" || failed=1
 "$fresh" examples/append_parquet.py
 if is_long; then
     "$fresh" examples/lost_rows.py --rows 3
-    # This example takes 40 s, and needs an idle machine.
-    "$fresh" examples/shards.py
     # shellcheck disable=SC2086
     "$fresh" tests/recipes.py docs $small
 fi

@@ -47,12 +47,10 @@ sys.modules.update(_leaselock.first_import.get("modules", {}))
 from . import _methods  # noqa: F401 (adds methods to the native classes)
 from ._each import Each as Each
 from ._leaselock import (
-    Barrier as Barrier,
     Claimed as Claimed,
     Election as Election,
     Fence as Fence,
     Guard as Guard,
-    Latch as Latch,
     Lock as Lock,
     Objects as Objects,
     Period as Period,
@@ -60,10 +58,6 @@ from ._leaselock import (
     PruneProgress as PruneProgress,
     Quorum as Quorum,
     Run as Run,
-    Session as Session,
-    Shard as Shard,
-    Shards as Shards,
-    ShardWorker as ShardWorker,
     Store as Store,
     __version__ as __version__,
 )

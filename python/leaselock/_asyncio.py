@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from . import _leaselock
 
     T = TypeVar("T")
-    L = TypeVar("L", bound=_leaselock.Leased)
+    L = TypeVar("L", _leaselock.Guard, _leaselock.Run)
 
 #: How long a task waits for a lock that it holds itself before it gets a warning, in seconds.
 SELF_WAIT_WARNING_DELAY = 1
@@ -161,17 +161,6 @@ async def await_acquisition(
 
 async def enter_lock(self: _leaselock.Lock) -> Any:
     return await await_acquisition(self, self._acquire(), owner=None)
-
-
-async def await_shard(call: _leaselock.Call) -> Any:
-    """Await the next shard of a worker.
-
-    Only a shard that reaches the task is marked. One that a cancelled task never receives is
-    dropped without a warning, and goes back to the group.
-    """
-    shard = await call.start()
-    shard._mark_delivered()
-    return shard
 
 
 async def enter_leased(self: L) -> L:

@@ -23,20 +23,15 @@ if TYPE_CHECKING:
 
 #: The native methods that return a `Call`, by their class.
 CALLS = {
-    native.Barrier: "wait",
     native.Claimed: "put",
     native.Election: "leader",
     native.Fence: "put_new put_fenced claim",
     native.Guard: "renew confirm set_payload release downgrade detach",
-    native.Latch: "arrive wait inspect",
     native.Lock: "release locked inspect resize release_detached break_lease",
     native.NativeOnce: "inspect break_lease forget",
     native.Objects: "read put_new",
     native.Run: "finish fail abandon",
-    native.Session: "close",
-    native.Shards: "join members",
-    native.ShardWorker: "set_payload leave",
-    native.Store: "session check history waits prune diagnose shutdown",
+    native.Store: "check history waiters prune diagnose shutdown",
 }
 
 #: The methods of `Lock` whose `Call` returns a guard, which the lock then has to keep.

@@ -32,7 +32,7 @@ class Timeout(LeaselockError, TimeoutError):
     holder that acquired the lock first.
 
     `holder` is None if nobody held the lock but other waiters were ahead of
-    you. It is also None after a wait at a `Latch`, which has no holder.
+    you.
     """
 
     holder: dict[str, Any] | None = None
@@ -49,8 +49,7 @@ class Lost(LeaselockError):
     - "unreachable": the store did not answer a renewal in time.
     - "taken_over": another process has taken the lock.
     - "broken": somebody took the lock away, as `Lock.break_lease` does.
-    - "released": your own program released the lock, shut the store down, or
-      closed the `Session` that the lock belonged to.
+    - "released": your own program released the lock, or shut the store down.
     """
 
     reason: str = "released"
@@ -106,10 +105,8 @@ class Deadlock(LeaselockError, RuntimeError):
 class Forked(LeaselockError, RuntimeError):
     """A forked child has tried to use a lock that belongs to its parent.
 
-    The child has either used a guard of the parent, or tried to acquire a
-    `Lock` that the parent created with the option `identity`. The lock stays
-    with the parent. The child has to create its own `Lock` object and acquire
-    that.
+    A guard works only in the process that has acquired it. The lock stays with
+    the parent, and the child has to acquire it for itself.
     """
 
 
@@ -178,11 +175,9 @@ class WrongKind(LeaselockError, TypeError):
 
 
 class LimitMismatch(LeaselockError, ValueError):
-    """You passed a different number than the other users of this name did.
+    """You passed a different limit than the other users of this semaphore did.
 
-    All processes must agree on these arguments: `limit` for a semaphore,
-    `needed` for a latch, `parties` for a barrier, and `count` for shards.
-    `Lock.resize` changes the limit of a semaphore.
+    All processes must agree on the argument `limit`. `Lock.resize` changes it.
     """
 
 

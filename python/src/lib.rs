@@ -20,7 +20,7 @@
 //! | folder | role |
 //! | --- | --- |
 //! | `classes` | the classes that Python sees |
-//! | `state` | the library's stores, guards and sessions behind those classes |
+//! | `state` | the library's stores and guards behind those classes |
 //! | `calls` | runs a future of the library for a thread, a greenlet or an asyncio task |
 //! | `convert` | arguments, results and exceptions |
 //! | `interpreter` | the GIL, forks, greenlets, threads and logging |
@@ -51,7 +51,6 @@ mod _leaselock {
             election::Election,
             fence::{Claimed, Fence},
             guard::Guard,
-            latch::{Barrier, Latch},
             leased::Leased,
             lock::Lock,
             objects::Objects,
@@ -59,8 +58,6 @@ mod _leaselock {
             period::Period,
             prune::PruneProgress,
             run::Run,
-            session::Session,
-            shards::{Shard, ShardWorker, Shards},
             store::{open, shut_down_at_exit},
             testing::NativeFakeStore,
         },

@@ -36,14 +36,12 @@ def key_of(name):
     return f"{encoded}.lock"
 
 
-def session_key(key, entry):
-    if entry.get("ticket") is None:
-        return f".leaselock/sessions/{entry['session']}.session"
-    return f".leaselock/queue/{key}/{entry['ticket']}.session"
+def ticket_key(key, entry):
+    return f".leaselock/queue/{key}/{entry['ticket']}.ticket"
 
 
 def expires_by_itself(entry):
-    return entry.get("session") is None or entry.get("final") is True
+    return entry.get("ticket") is None or entry.get("final") is True
 
 
 def whole(least, most):
@@ -60,6 +58,7 @@ def list_of(most):
 
 ID = text(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 TIME = text(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
+TICKET = text(r"\d+=[0-9a-f-]{36}=\d+=[xs]\d+=\d*(=[a-zA-Z0-9._-]*){2,3}")
 TOKEN = whole(0, 2**52)
 
 
@@ -79,7 +78,7 @@ def parse(key, body):
         record = json.loads(body)
     except ValueError:
         raise Unreadable("") from None
-    kinds = "session" if key.endswith(".session") else "lock|once"
+    kinds = "ticket" if key.endswith(".ticket") else "lock|once"
     require(record, "", format=whole(1, 1), kind=text(kinds), token=TOKEN, nonce=text("[0-9a-fA-F]{32}"))
     require(record, "", holders=list_of(1), limit=whole(1, 1), history=list_of(16), place=lambda it: it in (None, key))
     issued = whole(0, record["token"])
@@ -89,10 +88,8 @@ def parse(key, body):
         require(entry, path, id=ID, token=issued, mode=text("exclusive"), permits=whole(1, 1), renewals=whole(0, 2**64))
         require(entry, path, ttl_ms=whole(1000, 86_400_000), acquired_at=TIME, renewed_at=TIME, expires_at=TIME)
         require_owner(entry, path)
-        if entry.get("session") is not None or entry.get("ticket") is not None:
-            require(entry, path, session=ID)
         if entry.get("ticket") is not None:
-            require(entry, path, ticket=text(f".*{entry['session']}.*"))
+            require(entry, path, ticket=TICKET)
 
     for index, past in enumerate(record["history"]):
         require(past, f"history[{index}].", id=ID, token=TOKEN, to=TIME, ended=text(".*"), **{"from": TIME})
@@ -209,14 +206,14 @@ class Client:
         """Rule 8."""
         if expires_by_itself(entry):
             return self.has_expired(key, entry)
-        key = session_key(key, entry)
-        session, version = self.read(key)
-        if session is None or not session["holders"]:
+        key = ticket_key(key, entry)
+        ticket, version = self.read(key)
+        if ticket is None or not ticket["holders"]:
             return True
-        if not self.has_expired(key, session["holders"][0]):
+        if not self.has_expired(key, ticket["holders"][0]):
             return False
-        remove_entry(session, "expired")
-        return self.write(key, session, version)
+        remove_entry(ticket, "expired")
+        return self.write(key, ticket, version)
 
     def has_expired(self, key, entry):
         """Rule 7, for an entry that has just been read."""

@@ -137,20 +137,6 @@ def test_calls_are_coroutines(store):
     run(main())
 
 
-def test_latches_and_barriers_are_awaitable(store):
-    async def main():
-        latch = store.latch("x", 1)
-        waiting = asyncio.ensure_future(latch.wait_async())
-        await asyncio.sleep(0.05)
-        latch.arrive("m")
-        assert await waiting is None
-        assert await store.barrier("b", 1).wait_async(0, "m") is None
-        with pytest.raises(leaselock.Timeout):
-            await store.barrier("c", 2).wait_async(0, "m", 0.05)
-
-    run(main())
-
-
 def test_loss_is_reported_while_the_event_loop_is_blocked(store):
     reasons = []
 
@@ -206,7 +192,7 @@ def test_each_waiting_method_has_a_coroutine():
     # These methods do not wait, or are only for asyncio.
     plain = {
         leaselock.Guard: {
-            *("check", "heartbeat", "on_lost", "fence", "mark_failed", "mark_interrupted", "confirm_at_each_renewal"),
+            *("check", "on_lost", "fence", "mark_failed", "mark_interrupted", "confirm_at_each_renewal"),
             *("lost_async", "at_risk_async", "run_async", "wanted_async"),
         },
         leaselock.Lock: set(),
@@ -214,37 +200,17 @@ def test_each_waiting_method_has_a_coroutine():
         leaselock.Fence: set(),
         leaselock.Claimed: set(),
         leaselock.Objects: set(),
-        leaselock.Latch: set(),
-        leaselock.Barrier: {"round"},
         leaselock.Once: set(),
-        leaselock.Run: {"check", "heartbeat", "on_lost", "fence", "lost_async"},
-        leaselock.Session: {"lock", "read_lock", "write_lock", "semaphore", "check", "on_lost", "lost_async"},
-        leaselock.Shards: set(),
-        leaselock.ShardWorker: {"check", "on_lost", "lost_async"},
+        leaselock.Run: {"check", "on_lost", "fence", "lost_async"},
         leaselock.Store: {
-            *("lock", "read_lock", "write_lock", "semaphore", "lock_all", "election", "once", "shards"),
-            *("once_per", "each", "latch", "barrier", "list", "list_once", "names", "objects"),
+            *("lock", "read_lock", "write_lock", "semaphore", "lock_all", "election", "once"),
+            *("once_per", "each", "list", "list_once", "names", "objects"),
         },
     }
     for kind, known in plain.items():
         names = {name for name in dir(kind) if not name.startswith("_") and callable(getattr(kind, name))}
         waiting = {name for name in names - known if not name.endswith("_async")}
         assert {f"{name}_async" for name in waiting} == {n for n in names - known if n.endswith("_async")}, kind
-
-
-def test_sessions_hold_locks_in_asyncio(store):
-    async def main():
-        async with await store.session_async(ttl=30) as session:
-            assert 0 < session.remaining <= 27
-            async with session.write_lock("table"):
-                assert await session.read_lock("table").try_acquire_async() is None
-            async with session.read_lock("table"), session.read_lock("table"):
-                pass
-            guard = await session.lock("x").acquire_async()
-        assert not session.is_held and session.remaining == 0
-        assert not guard.is_held
-
-    run(main())
 
 
 def test_writers_detached_leases_and_semaphores_in_asyncio(store):
@@ -285,18 +251,13 @@ def test_objects_and_fences_in_asyncio(store):
     run(main())
 
 
-def test_lists_diagnosis_latches_and_barriers_in_asyncio(store):
+def test_lists_diagnosis_and_shutdown_in_asyncio(store):
     async def main():
         for name in "abc":
             await (await store.lock(f"l/{name}").acquire_async()).release_async()
         assert sorted([info["name"] async for info in store.list("l/")]) == ["l/a", "l/b", "l/c"]
         assert sorted([name async for name in store.names("l/")]) == ["l/a", "l/b", "l/c"]
         assert (await store.diagnose_async())["fit"] is True
-        latch = store.latch("latch", 1)
-        assert (await latch.arrive_async("m"))["open"]
-        assert (await latch.inspect_async())["arrived"] == 1
-        barrier = store.barrier("barrier", 2)
-        assert (await barrier.round(0).arrive_async("m"))["arrived"] == 1
         await store.shutdown_async()
         with pytest.raises(leaselock.ShutDown):
             await store.lock("x").acquire_async()
@@ -415,10 +376,9 @@ def test_work_under_a_held_lease_is_not_cancelled(store):
     run(main())
 
 
-@pytest.mark.parametrize("end", ["shutdown", "session", "decorator", "blocking", "late release"])
-def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(store, end):
+@pytest.mark.parametrize("end", ["shutdown", "decorator", "blocking", "late release"])
+def test_work_is_cancelled_when_a_shutdown_releases_the_lock(store, end):
     async def main():
-        session = await store.session_async()
         ended = []
 
         async def work():
@@ -427,7 +387,7 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
             if end == "late release":
                 store.shutdown()
                 guard.release()
-            ended.append(asyncio.ensure_future(session.close_async() if end == "session" else store.shutdown_async()))
+            ended.append(asyncio.ensure_future(store.shutdown_async()))
             await asyncio.sleep(PATIENCE)
             pytest.fail("the work went on without the lock")
 
@@ -435,22 +395,14 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
             if end == "decorator":
                 await store.lock("x")(work)()
             else:
-                guard = await (session if end == "session" else store).lock("x").acquire_async()
+                guard = await store.lock("x").acquire_async()
                 await guard.run_async(work())
         await asyncio.gather(*ended)
 
     run(main())
 
 
-def test_worker_leaves_after_a_shutdown_although_its_shard_lives_on(shared_url):
-    store = leaselock.open(shared_url)
-    with pytest.raises(leaselock.Lost, match="the worker"), store.shards("s", 1).join() as worker:
-        with pytest.raises(leaselock.Lost, match="the lease of"), next(worker) as shard:
-            store.shutdown()
-    assert not shard.is_held and not worker.is_member
-
-
-def test_work_that_ends_just_before_its_session_has_a_result(store):
+def test_work_that_ends_just_before_a_shutdown_has_a_result(store):
     async def main():
         done = asyncio.Event()
 
@@ -458,10 +410,10 @@ def test_work_that_ends_just_before_its_session_has_a_result(store):
             done.set()
             return 7
 
-        with store.session() as session:
-            guard = session.lock("x").acquire()
-            working = asyncio.ensure_future(guard.run_async(work()))
-            await done.wait()
+        guard = store.lock("x").acquire()
+        working = asyncio.ensure_future(guard.run_async(work()))
+        await done.wait()
+        store.shutdown()
         assert await working == 7
 
     run(main())

@@ -1,6 +1,7 @@
 """`with` blocks whose lease ends, or changes, before they do."""
 
 import asyncio
+import contextlib
 import gc
 import queue
 import shutil
@@ -11,8 +12,7 @@ import threading
 import pytest
 
 import leaselock
-import leaselock.testing
-from conftest import PATIENCE, unix_only
+from conftest import PATIENCE, SHORT_TTL, unix_only
 
 
 def in_block(context, work):
@@ -45,12 +45,9 @@ FORMS = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("end", ["shutdown", "session"])
-def test_block_raises_if_its_lock_was_released_under_it(store, form, end):
-    session = store.session()
-    lock = store.lock("x") if end == "shutdown" else session.lock("x")
-    with pytest.raises(leaselock.Lost, match="shutdown.*session") as raised:
-        FORMS[form](lock, store.shutdown if end == "shutdown" else session.close)
+def test_block_raises_if_its_lock_was_released_under_it(store, form):
+    with pytest.raises(leaselock.Lost, match="shutdown") as raised:
+        FORMS[form](store.lock("x"), store.shutdown)
     assert raised.value.reason == "released"
 
 
@@ -63,10 +60,8 @@ def test_block_raises_if_its_lock_was_released_under_it(store, form, end):
         lambda store: store.lock_all(["a", "b"]),
         lambda store: store.election("x"),
         lambda store: leaselock.Quorum([store]).lock("x"),
-        lambda store: store.session(),
-        lambda store: store.shards("x", 1).join(),
     ],
-    ids=["writer", "semaphore", "several", "election", "quorum", "session", "worker"],
+    ids=["writer", "semaphore", "several", "election", "quorum"],
 )
 def test_every_kind_of_block_raises_after_a_shutdown(store, make, block):
     with pytest.raises(leaselock.Lost):
@@ -77,17 +72,15 @@ LEASES = {
     "lock": lambda store: store.lock("x").acquire(),
     "several": lambda store: store.lock_all(["a", "b"]).acquire(),
     "quorum": lambda store: leaselock.Quorum([store]).lock("x").acquire(),
-    "session": lambda store: store.session(),
-    "worker": lambda store: store.shards("x", 1).join(),
 }
 
 
-@pytest.mark.parametrize("kind", [*LEASES, "lock of a session"])
+@pytest.mark.parametrize("kind", LEASES)
 def test_work_is_told_if_its_lock_is_released_under_it(store, kind):
-    session, told = store.session(), queue.Queue()
-    lease = LEASES.get(kind, lambda _: session.lock("x").acquire())(store)
+    told = queue.Queue()
+    lease = LEASES[kind](store)
     lease.on_lost(told.put)
-    store.shutdown() if kind in LEASES else session.close()
+    store.shutdown()
     assert told.get(timeout=PATIENCE) == lease.loss == asyncio.run(lease.lost_async())
 
 
@@ -111,16 +104,14 @@ def test_exit_of_the_interpreter_is_no_loss(shared_url):
 
 
 def test_exception_of_the_block_wins_over_a_shutdown(store):
-    with pytest.raises(KeyError), store.session(), store.shards("s", 1).join(), store.lock("x"):
+    with pytest.raises(KeyError), store.lock("x"):
         store.shutdown()
         raise KeyError("of the work")
 
 
 def test_block_ends_quietly_if_the_program_has_released_before_the_shutdown(store):
-    with store.session() as session, store.shards("s", 1).join() as worker, store.lock("x") as guard:
+    with store.lock("x") as guard:
         guard.release()
-        worker.leave()
-        session.close()
         store.shutdown()
 
 
@@ -169,18 +160,24 @@ def test_cancelled_downgrade_keeps_the_lock(store):
 
 
 @unix_only
-def test_guard_under_a_session_can_notice_that_its_lock_is_gone(tmp_path):
-    store = leaselock.open(tmp_path.as_uri())
-    with store.session(renew_every=0.05) as session:
-        guard = session.lock("x").acquire()
-        lost = threading.Event()
-        guard.on_lost(lambda reason: lost.set())
-        guard.confirm_at_each_renewal()
+def test_guard_under_a_ticket_can_notice_that_its_lock_is_gone(tmp_path):
+    # The last of these readers joins a crowd, and so renews only its ticket.
+    readers = [leaselock.open(tmp_path.as_uri()).read_lock("x", ttl=SHORT_TTL) for _ in range(6)]
+    guards = [reader.acquire() for reader in readers]
+    guard = guards[-1]
+    [holder] = [holder for holder in readers[0].inspect()["holders"] if holder["id"] == guard.id]
+    assert holder["ticket"]
+    lost = threading.Event()
+    guard.on_lost(lambda reason: lost.set())
+    guard.confirm_at_each_renewal()
 
-        for record in tmp_path.glob("x*"):
-            shutil.rmtree(record)
-        assert lost.wait(PATIENCE)
-        assert "deleted" in guard.loss
+    for record in tmp_path.glob("x*"):
+        shutil.rmtree(record)
+    assert lost.wait(PATIENCE)
+    assert "deleted" in guard.loss
+    for guard in guards:
+        with contextlib.suppress(leaselock.Lost):
+            guard.release()
 
 
 def test_operation_that_was_started_before_a_release_goes_first(store):
@@ -190,13 +187,3 @@ def test_operation_that_was_started_before_a_release_goes_first(store):
 
     assert asyncio.run(both()) == [None, True]
     assert store.lock("x").inspect()["payload"] == 7
-
-
-def test_run_lives_by_its_heartbeats():
-    fake = leaselock.testing.FakeStore()
-    run = fake.store.once("x", heartbeat_every=600).start()
-    for _ in range(3):
-        fake.advance(400)
-        run.heartbeat()
-    fake.advance(700)
-    assert not run.is_held

@@ -42,9 +42,6 @@ def enter(context):
 
 def waits(store, stack):
     """Calls that wait for ever, because what they need is held until the end of `stack`."""
-    session = stack.enter_context(store.session(ttl=LONG))
-    worker = stack.enter_context(store.shards("shards", 1, ttl=LONG).join())
-    stack.enter_context(next(worker))
     stack.enter_context(store.once("once", ttl=LONG).start())
     stack.enter_context(store.lock("lock", ttl=LONG))
     stack.enter_context(store.write_lock("rw", ttl=LONG))
@@ -64,12 +61,8 @@ def waits(store, stack):
         "semaphore": store.semaphore("semaphore", 1, ttl=LONG).acquire,
         "several": store.lock_all(["free", "lock"], ttl=LONG).acquire,
         "election": store.election("election", ttl=LONG).acquire,
-        "session": session.lock("lock").acquire,
         "observe": lambda: next(leaders),
         "once": lambda: store.once("once", ttl=LONG).run(lambda: None),
-        "latch": store.latch("latch", 1).wait,
-        "barrier": lambda: store.barrier("barrier", 2).wait(0, "me"),
-        "next shard": lambda: next(worker),
     }
 
 
@@ -77,7 +70,7 @@ def waits(store, stack):
     "form",
     [
         *("acquire", "with lock", "with acquire", "decorator", "fair", "reader", "semaphore", "several"),
-        *("election", "session", "observe", "once", "latch", "barrier", "next shard"),
+        *("election", "observe", "once"),
     ],
 )
 def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):

@@ -86,12 +86,6 @@ def test_timeout_of_once_names_the_runner(store):
     assert raised.value.holder["owner"]["label"] == "me"
 
 
-def test_timeout_of_a_latch_has_no_holder(store):
-    with pytest.raises(leaselock.Timeout) as raised:
-        store.latch("x", 1).wait(0)
-    assert raised.value.holder is None
-
-
 def test_lost_names_the_reason(store):
     guard = store.lock("x").acquire()
     store.lock("x").break_lease(force=True)
@@ -109,14 +103,14 @@ def test_lost_names_the_reason(store):
 
 
 def test_everything_can_be_weakly_referenced(store):
-    with store.lock("held") as guard, store.shards("s", 1).join() as worker:
+    with store.lock("held") as guard:
         things = [
-            *(store.lock("x"), store.election("e"), store.session(), store.once("o"), store.once("o").start()),
-            *(store.latch("l", 1), store.barrier("b", 1), store.shards("s", 1), store.objects(), store.names()),
+            *(store.lock("x"), store.election("e"), store.once("o"), store.once("o").start()),
+            *(store.objects(), store.names()),
             *(guard.fence(), guard.fence().claim("data/x"), leaselock.Quorum([store]), leaselock.Polling()),
             *(leaselock.PruneProgress(), store.each("b")),
         ]
-        for alive in [store, guard, worker]:
+        for alive in [store, guard]:
             assert weakref.ref(alive)() is alive
         references = [weakref.ref(thing) for thing in things]
         assert [reference() for reference in references] == things

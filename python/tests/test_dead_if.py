@@ -15,7 +15,6 @@ KINDS = {
     "permit": lambda store, **options: store.semaphore("x", 1, ttl=3600, **options),
     "several": lambda store, **options: store.lock_all(["w", "x"], ttl=3600, **options),
     "leader": lambda store, **options: store.election("x", ttl=3600, **options),
-    "session": lambda store, **options: store.session(ttl=3600).lock("x", **options),
 }
 
 

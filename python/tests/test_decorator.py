@@ -81,17 +81,15 @@ def test_generators_are_refused(store):
 
 def test_names_of_every_kind_of_lock_are_filled_in(store):
     quorum = leaselock.Quorum([leaselock.open("memory:///") for _ in range(3)])
-    with store.session() as session:
-        for lock, expected in [
-            (store.lock("users/{user}"), {"users/ana"}),
-            (store.write_lock("tables/{user}/{part}"), {"tables/ana/1"}),
-            (store.semaphore("api/{user}", 2), {"api/ana"}),
-            (store.lock_all(["a/{user}", "b"]), {"a/ana", "b"}),
-            (store.election("leader/{user}"), {"leader/ana"}),
-            (session.lock("own/{user}"), {"own/ana"}),
-            (quorum.lock("users/{user}"), {"users/ana"}),
-        ]:
-            assert lock(lambda user, part=1, *, guard: set(guard.tokens))("ana") == expected
+    for lock, expected in [
+        (store.lock("users/{user}"), {"users/ana"}),
+        (store.write_lock("tables/{user}/{part}"), {"tables/ana/1"}),
+        (store.semaphore("api/{user}", 2), {"api/ana"}),
+        (store.lock_all(["a/{user}", "b"]), {"a/ana", "b"}),
+        (store.election("leader/{user}"), {"leader/ana"}),
+        (quorum.lock("users/{user}"), {"users/ana"}),
+    ]:
+        assert lock(lambda user, part=1, *, guard: set(guard.tokens))("ana") == expected
 
 
 def test_users_of_a_filled_in_lock_exclude_only_themselves(store):

@@ -87,10 +87,10 @@ def test_every_kind_of_lock_accepts_the_options_in_the_signature_of_lock(store):
 
     options = defaults(store.lock)
     del options["name"]
-    session, quorum = store.session(), leaselock.Quorum([store])
+    quorum = leaselock.Quorum([store])
     for method in [
         *(store.lock, store.read_lock, store.write_lock, store.semaphore, store.lock_all, store.election, store.once),
-        *(session.lock, session.read_lock, session.write_lock, session.semaphore, quorum.lock),
+        quorum.lock,
     ]:
         arguments = {**defaults(method), **options}
         assert method(**arguments)
@@ -99,10 +99,10 @@ def test_every_kind_of_lock_accepts_the_options_in_the_signature_of_lock(store):
 
 
 def test_library_says_why_an_option_cannot_work(store):
-    with pytest.raises(leaselock.InvalidOptions, match="a reader cannot have an identity: only a plain lock"):
-        store.read_lock("x", identity="pod").acquire()
-    with pytest.raises(leaselock.InvalidOptions, match="a session cannot have options for waiting"):
-        store.session(fair=True)
+    with pytest.raises(leaselock.InvalidOptions, match="a reader cannot have a payload: only a plain lock"):
+        store.read_lock("x", payload=7).acquire()
+    with pytest.raises(leaselock.InvalidOptions, match="an election cannot have fairness"):
+        store.election("e", fair=True).acquire()
 
     with store.write_lock("x", payload=7, store_clock=False):
         assert store.lock("x").inspect()["payload"] == 7

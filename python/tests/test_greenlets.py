@@ -69,7 +69,6 @@ def test_greenlets_take_turns(run):
 
 def test_other_waits_let_greenlets_run(run):
     run("""
-        together(3, lambda number: store.barrier("b", 3).wait(0, str(number)))
         assert len(set(together(3, lambda number: store.once("o").run(lambda: sleep(0.1) or number)))) == 1
         together(4, lambda _: store.objects().update("n", lambda old: sleep(0.01) or (old or b"") + b"."))
         assert store.objects().read("n") == b"...."

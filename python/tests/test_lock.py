@@ -144,11 +144,10 @@ def test_guard_without_a_block_releases(store):
     assert guard.release() is True
 
 
-def test_payload_and_heartbeat_are_recorded(store):
-    with store.lock("x", payload={"step": 1}, heartbeat_every=60) as guard:
+def test_payload_and_renewals_are_recorded(store):
+    with store.lock("x", payload={"step": 1}) as guard:
         assert store.lock("x").inspect()["payload"] == {"step": 1}
         guard.set_payload({"step": 2, "done": [1, None]})
-        guard.heartbeat()
         guard.renew()
         info = store.lock("x").inspect()
         assert info["payload"] == {"step": 2, "done": [1, None]}

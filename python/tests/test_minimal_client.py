@@ -18,7 +18,7 @@ import pytest
 
 import leaselock
 import minimal_client
-from conftest import FAST_RENEWAL, PATIENCE, eventually, url_on
+from conftest import PATIENCE, eventually, url_on
 from minimal_client import Client, Lost, Unreadable
 
 #: Seconds. No lease expires by itself during a test.
@@ -112,8 +112,8 @@ def test_record_means_what_the_vector_says(vector):
     assert vector["meaning"] == ("held" if record["holders"] else "done" if "done" in record else "free")
     for entry in record["holders"]:
         assert minimal_client.expires_by_itself(entry) == vector["expires"]
-        if "session" in vector:
-            assert minimal_client.session_key(key, entry) == vector["session"]
+        if "ticket" in vector:
+            assert minimal_client.ticket_key(key, entry) == vector["ticket"]
 
 
 def test_clients_and_commands_take_turns_with_rising_tokens(world, tmp_path):
@@ -185,26 +185,6 @@ def test_break_before_the_first_renewal_waits_for_the_holder(world, monkeypatch,
     assert (broken["token"], broken["ended"], broken["reason"]) == (lease.token, "broken", "it hangs")
 
 
-@with_and_without_the_rule
-def test_entry_under_a_live_session_does_not_expire(world, monkeypatch, has_rule):
-    if not has_rule:
-        monkeypatch.setattr(minimal_client, "expires_by_itself", lambda entry: True)
-    client = world.client()
-
-    with leaselock.open(world.url, check=False).session(ttl=TTL, renew_every=FAST_RENEWAL) as session:
-        guard = session.lock("x").acquire()
-        key = minimal_client.session_key("x.lock", world.record("x.lock")["holders"][0])
-        assert client.try_acquire("x", TTL) is None
-        seen = world.record(key)["holders"][0]["renewals"]
-        eventually("the session is renewed", lambda: world.record(key)["holders"][0]["renewals"] > seen)
-        world.skip_a_lease()
-
-        assert (client.try_acquire("x", TTL) is None) == has_rule
-        assert guard.is_held
-        if has_rule:
-            guard.release()
-
-
 def command_under_its_ticket(world, name):
     """Starts a command that waits for the lock, and is admitted by a release. It holds it until its input ends."""
     first = leaselock.open(world.url, check=False).lock(name, ttl=TTL).acquire()
@@ -213,7 +193,7 @@ def command_under_its_ticket(world, name):
     eventually("the command waits", lambda: world.record(key).get("wanted_since"))
     first.release()
     eventually("the command is admitted", lambda: any("ticket" in entry for entry in world.record(key)["holders"]))
-    return holder, minimal_client.session_key(key, world.record(key)["holders"][0])
+    return holder, minimal_client.ticket_key(key, world.record(key)["holders"][0])
 
 
 @with_and_without_the_rule
@@ -221,10 +201,28 @@ def test_entry_under_a_live_ticket_is_not_taken(world, monkeypatch, has_rule):
     holder, _ = command_under_its_ticket(world, "é")
     assert json.loads(holder.stdout.readline())["event"] == "held"
     if not has_rule:
-        monkeypatch.setattr(minimal_client, "session_key", lambda key, entry: f".leaselock/sessions/{entry['session']}.session")
+        monkeypatch.setattr(minimal_client, "ticket_key", lambda key, entry: f".leaselock/queue/{entry['ticket']}.ticket")
 
     assert (world.client().try_acquire("é", TTL) is None) == has_rule
     assert holder.poll() is None
+
+
+@with_and_without_the_rule
+def test_entry_under_a_renewed_ticket_does_not_expire(world, monkeypatch, has_rule):
+    holder, key = command_under_its_ticket(world, "x")
+    # The command would soon renew its entry. We stop it, and renew only its ticket in its place.
+    holder.send_signal(signal.SIGSTOP)
+    if not has_rule:
+        monkeypatch.setattr(minimal_client, "expires_by_itself", lambda entry: True)
+    client = world.client()
+    assert client.try_acquire("x", TTL) is None
+
+    ticket, version = client.read(key)
+    ticket["holders"][0]["renewals"] += 1
+    assert client.write(key, ticket, version)
+    world.skip_a_lease()
+
+    assert (client.try_acquire("x", TTL) is None) == has_rule
 
 
 def test_client_ends_the_ticket_of_a_dead_holder_and_takes_over(world):

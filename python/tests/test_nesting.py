@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import subprocess
+import sys
 import threading
 from concurrent.futures import Future
 
@@ -127,6 +129,14 @@ def test_store_that_was_opened_again_has_the_same_names(store, tmp_path):
                 asyncio.run(leaselock.open(f"file://{tmp_path}/locks").lock(NAME).acquire_async())
 
     within_patience(work)
+
+
+@unix_only
+def test_batch_under_the_command_is_refused_the_name_of_the_command(shared_url, command):
+    program = "import leaselock, sys; leaselock.open(sys.argv[1]).each('job').run(['x'], print)"
+    job = [command, "run", "--store", shared_url, NAME, "--", sys.executable, "-c", program, shared_url]
+    ended = subprocess.run(job, capture_output=True, text=True, timeout=PATIENCE)
+    assert ended.returncode == 1 and "Deadlock" in ended.stderr
 
 
 def test_only_a_reader_may_ask_within_a_reader(store):

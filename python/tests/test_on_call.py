@@ -1,17 +1,16 @@
-"""`check`, `history` and `waits`. The rules are the library's, but only the package knows what a thread or task holds."""
+"""`check`, `history` and `waiters`, which tell whoever is on call what has run and what is stuck."""
 
 import asyncio
-import contextlib
 import os
 import subprocess
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually, unix_only
+from conftest import PATIENCE, eventually
 
 
 def test_check_is_false_until_the_job_has_succeeded(store):
@@ -67,83 +66,18 @@ def test_history_has_locks_and_keys(store):
     assert len(asyncio.run(store.history_async())["ended"]) == 4
 
 
-def deadlocks(store):
-    return {
-        " ".join(f"{wait['holds']}>{wait['waits_for']}" for wait in deadlock["waits"]): deadlock["certain"]
-        for deadlock in store.waits()["deadlocks"]
-    }
+def test_waiters_are_listed_with_their_locks(shared_url):
+    def wait():
+        with store.lock("etl/wanted", fair=True, owner="second", timeout=PATIENCE):
+            pass
 
-
-@pytest.mark.filterwarnings("ignore:this thread waits for")
-def test_deadlocks_of_threads_and_tasks_are_named_and_other_waits_are_not(store):
-    everybody_holds = threading.Barrier(9, timeout=PATIENCE)
-
-    def blocks(outer, inner):
-        with store.lock(outer):
-            everybody_holds.wait()
-            store.lock(inner).acquire()
-
-    def calls(outer, inner):
-        with contextlib.ExitStack() as stack:
-            stack.callback(store.lock(outer).acquire().release)
-            everybody_holds.wait()
-            store.lock(inner).acquire()
-
-    def work_of_once():
-        store.once("key").run(lambda: (everybody_holds.wait(), store.lock("e").acquire()))
-
-    def waits_for_once():
-        with store.lock("e"):
-            everybody_holds.wait()
-            store.once("key").run(lambda: None)
-
-    async def task(outer, inner, others_hold):
-        async with store.lock(outer):
-            await others_hold.wait()
-            await store.lock(inner).acquire_async()
-
-    async def tasks():
-        others_hold = asyncio.Event()
-        # The last one waits for a task of its own thread, but nobody waits for it.
-        started = [asyncio.ensure_future(task(*names, others_hold)) for names in ("fg", "gf", "hf")]
-        while not all(store.lock(name).locked() for name in "fgh"):
-            await asyncio.sleep(0.01)
-        everybody_holds.wait()
-        others_hold.set()
-        await asyncio.gather(*started, return_exceptions=True)
-
-    def gives_permits_to_workers():
-        with store.lock("dispatcher"):
-            pool = store.semaphore("pool", 1)
-            pool.acquire()
-            everybody_holds.wait()
-            pool.acquire()
-
-    def until_shutdown(work, *arguments):
-        with contextlib.suppress(leaselock.LeaselockError):
-            work(*arguments)
-
-    works = [(blocks, *"ab"), (blocks, *"ba"), (calls, *"cd"), (calls, *"dc"), (work_of_once,), (waits_for_once,)]
-    works += [(lambda: asyncio.run(tasks()),), (gives_permits_to_workers,)]
-    threads = [threading.Thread(target=until_shutdown, args=work, daemon=True) for work in works]
-    for thread in threads:
-        thread.start()
-    try:
-        everybody_holds.wait()
-        eventually("all wait", lambda: sum(len(lock["waiters"]) for lock in store.waits()["locks"]) == 10)
-        assert deadlocks(store) == {"a>b b>a": True, "c>d d>c": False, "e>key key>e": True, "f>g g>f": True}
-    finally:
-        store.shutdown()
-        for thread in threads:
-            thread.join(PATIENCE)
-
-
-@unix_only
-def test_program_under_the_command_holds_its_lock(shared_url, command):
-    store = leaselock.open(shared_url)
-    program = "import leaselock, sys; leaselock.open(sys.argv[1]).lock('inner').acquire().release()"
-    with store.lock("inner"):
-        job = subprocess.Popen([command, "run", "--store", shared_url, "outer", "--", sys.executable, "-c", program, shared_url])
-        eventually("it waits", lambda: any(it["holds"] for lock in store.waits()["locks"] for it in lock["waiters"]))
-        assert store.waits("inner")["locks"][0]["waiters"][0]["holds"][0]["name"] == "outer"
-    assert job.wait(PATIENCE) == 0
+    # A waiter needs no ticket if the holder has used the same `Store`.
+    store, other = leaselock.open(shared_url), leaselock.open(shared_url)
+    with ThreadPoolExecutor(1) as pool, other.lock("etl/wanted"), other.lock("etl/unwanted"):
+        waiting = pool.submit(wait)
+        eventually("the waiter has a ticket", store.waiters)
+        [lock] = asyncio.run(store.waiters_async("etl/"))
+        assert lock["name"] == "etl/wanted"
+        assert [waiter["owner"]["label"] for waiter in lock["waiters"]] == ["second"]
+        assert store.waiters("other/") == []
+    waiting.result()

@@ -20,7 +20,6 @@ KINDS = {
     "several": lambda store: store.lock_all(["a", "x"]),
     "election": lambda store: store.election("x"),
     "quorum": lambda store: leaselock.Quorum([store]).lock("x"),
-    "session": lambda store: store.session().lock("x"),
 }
 
 RELEASED = ("released", None)
@@ -159,14 +158,6 @@ def test_work_of_a_leader_or_a_run_fails_or_is_cancelled(store, kind):
     asyncio.run(main())
 
 
-def test_next_holder_of_a_shard_learns_of_the_exception(store):
-    with store.shards("s", 1).join() as worker:
-        with pytest.raises(KeyError):
-            in_block(next(worker), KeyError())
-        with next(worker) as shard:
-            assert outcome(shard.previous) == ("failed", "KeyError")
-
-
 @pytest.mark.parametrize("kind", KINDS)
 def test_guard_is_marked_by_hand(store, kind):
     lock = KINDS[kind](store)
@@ -181,24 +172,6 @@ def test_guard_is_marked_by_hand(store, kind):
         guard.mark_failed("row 7")
         raise KeyError
     assert next_holder_sees(lock) == ("failed", "row 7")
-
-
-def test_end_of_a_session_passes_its_outcome_to_its_locks(store):
-    with store.session() as session:
-        guard = session.lock("x").acquire()
-    assert last_outcome(store.lock("x")) == RELEASED
-
-    with pytest.raises(KeyError), store.session() as session:
-        guard = session.lock("x").acquire()
-        unrelated = store.lock("y").acquire()
-        raise KeyError
-    assert not guard.is_held and unrelated.release()
-    assert last_outcome(store.lock("x")) == ("failed", "KeyError") and last_outcome(store.lock("y")) == RELEASED
-
-    session = store.session()
-    with pytest.raises(leaselock.Lost), session.lock("x"):
-        session.close()
-    assert last_outcome(store.lock("x")) == ("interrupted", "the session was closed")
 
 
 def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkeypatch):

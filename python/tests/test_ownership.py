@@ -20,7 +20,6 @@ KINDS = {
     "several": lambda store: store.lock_all(["a", "b"]),
     "election": lambda store: store.election("x"),
     "quorum": lambda store: leaselock.Quorum([store]).lock("x"),
-    "session": lambda store: store.session().lock("x"),
 }
 
 
@@ -275,16 +274,13 @@ def test_block_raises_if_it_is_released_from_outside(store, kind, elsewhere):
             elsewhere(guard.release)
 
 
-def test_async_block_and_shard_raise_if_they_are_released_from_outside(store):
+def test_async_block_raises_if_it_is_released_from_outside(store):
     async def main():
         async with store.lock("x") as guard:
             await asyncio.to_thread(guard.release)
 
     with pytest.raises(leaselock.Lost, match="another thread or task"):
         asyncio.run(main())
-    with store.shards("s", 1).join() as worker:
-        with pytest.raises(leaselock.Lost, match="another thread or task"), next(worker) as shard:
-            in_thread(shard.release)
 
 
 def test_guard_can_be_passed_to_the_block_of_another_thread(store):

@@ -43,19 +43,12 @@ def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
         assert store.lock("a/x").locked()
     copy(store.objects()).put_new("data/x", b"1")
     assert store.objects().read("data/x") == b"1"
-    with copy(store.shards("s", 1, ttl=7)).join() as worker:
-        assert next(worker).release()
-    copy(store.latch("l", 1)).arrive("m")
-    assert copy(store.latch("l", 1)).wait(PATIENCE) is None
-    assert copy(store.barrier("b", 1)).wait(0, "m", PATIENCE) is None
     assert copy(store.once("o", ttl=7)).run(lambda: 7) == store.once("o").run(lambda: 8) == 7
 
 
-def test_guards_and_sessions_refuse_to_be_pickled(store):
-    with store.session() as session, store.lock("x") as guard:
-        for thing, said in [(guard, "guard.token"), (session, "in each process"), (session.lock("y"), "each process")]:
-            with pytest.raises(TypeError, match=said):
-                pickle.dumps(thing)
+def test_guard_refuses_to_be_pickled(store):
+    with store.lock("x") as guard, pytest.raises(TypeError, match="guard.token.*in each process"):
+        pickle.dumps(guard)
 
 
 def test_fences_say_what_to_pass_instead(store):
@@ -63,15 +56,6 @@ def test_fences_say_what_to_pass_instead(store):
         for thing in [guard.fence(), guard.fence().claim("data/x")]:
             with pytest.raises(TypeError, match="belongs to its process.*guard.token"):
                 pickle.dumps(thing)
-
-
-def test_lock_with_an_identity_refuses_to_be_copied(store):
-    """Each process with a copy would take the others for its dead predecessor, and enter at once."""
-    for lock in [store.lock("x", identity="pod-0"), store.election("e", identity="pod-0")]:
-        for duplicate in [pickle.dumps, shallow_copy, deepcopy]:
-            with pytest.raises(TypeError, match='identity "pod-0".*in each process'):
-                duplicate(lock)
-    assert copy(store.lock("x", identity=None)).name == "x"
 
 
 def hold(lock):

@@ -1,13 +1,12 @@
-"""Read-write locks, semaphores, elections, sessions, quorums, latches, barriers, and work that runs once."""
+"""Read-write locks, semaphores, elections, quorums, and work that runs once."""
 
-import shutil
 import threading
 import uuid
 
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, eventually, unix_only, url_on
+from conftest import PATIENCE, eventually, unix_only, url_on
 
 
 def test_readers_share_and_writers_exclude(store):
@@ -88,19 +87,6 @@ def test_fair_lock_serves_in_order_of_arrival(store, tmp_path):
     assert order == [0, 1, 2]
 
 
-def test_closed_session_releases_its_locks(store):
-    with store.session(ttl=30) as session:
-        guards = [session.lock(f"shard/{number}").acquire() for number in range(5)]
-        assert all(guard.is_held for guard in guards) and session.is_held
-        with session.semaphore("permits", 2), session.read_lock("table"):
-            pass
-    assert not any(guard.is_held for guard in guards)
-    assert not session.is_held and session.loss is None and len(session.id) == 36
-    with pytest.raises(leaselock.Lost, match="ended"):
-        session.lock("x").acquire()
-    assert store.lock("shard/0", timeout=PATIENCE).acquire().is_held
-
-
 @unix_only
 def test_quorum_locks_a_majority_of_stores(tmp_path):
     stores = [leaselock.open(f"file://{tmp_path}/{name}?create=true") for name in "abc"]
@@ -166,19 +152,6 @@ def test_later_holder_fences_out_the_earlier_one(store):
     assert store.objects().read("data/nothing") is None
 
 
-def test_latches_and_barriers_open(store):
-    latch = store.latch("loaded", 2)
-    assert latch.arrive("a").items() >= {"arrived": 1, "needed": 2, "open": False}.items()
-    with pytest.raises(leaselock.Timeout, match="1 of 2"):
-        latch.wait(0.1)
-    latch.arrive("b")
-    latch.wait()
-    assert latch.inspect()["open"] is True
-    barrier = store.barrier("round", 1)
-    barrier.wait(0, "m")
-    assert [barrier.round(number).inspect()["open"] for number in (0, 1)] == [True, False]
-
-
 def test_concurrent_updates_all_count(url):
     name = f"data/{uuid.uuid4()}"
     stores = [leaselock.open(url) for _ in range(2)]
@@ -211,31 +184,6 @@ def test_concurrent_updates_all_count(url):
 def test_contradictory_polling_is_refused(store):
     with pytest.raises(leaselock.InvalidOptions, match="longest pause"):
         store.lock("x", polling=leaselock.Polling(shortest=2, longest=1)).acquire()
-
-
-@unix_only
-def test_lost_session_raises_and_calls_back(store, tmp_path):
-    def delete_sessions():
-        shutil.rmtree((tmp_path / "locks/.leaselock/sessions").rename(tmp_path / "gone"))
-
-    reasons = []
-    with pytest.raises(leaselock.Lost):
-        with store.session(renew_every=FAST_RENEWAL) as session:
-            session.check()
-            session.on_lost(reasons.append)
-            guard = session.lock("x").acquire()
-            delete_sessions()
-            eventually("the loss is noticed", lambda: not session.is_held)
-    assert session.loss and not guard.is_held
-    eventually("the callback runs", lambda: reasons)
-    with pytest.raises(leaselock.Lost):
-        session.check()
-    with pytest.raises(KeyError, match="own"):
-        with store.session(renew_every=FAST_RENEWAL) as session:
-            guard = session.lock("x", timeout=PATIENCE).acquire()
-            delete_sessions()
-            eventually("the loss is noticed", lambda: not session.is_held)
-            raise KeyError("own")
 
 
 def test_once_checks_its_options_and_key_at_once(store):

@@ -58,13 +58,13 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
 
 @unix_only
 def test_forked_child_gets_its_own_store_and_no_guards(store):
-    with store.lock("held") as guard, store.shards("x", 1).join() as worker:
+    with store.lock("held") as guard:
         pid = os.fork()
         if pid == 0:
             code = 1
             try:
                 assert not guard.is_held and guard.remaining == 0
-                for call in [guard.check, guard.release, guard.renew, worker.leave, worker.__next__]:
+                for call in [guard.check, guard.release, guard.renew]:
                     with pytest.raises(leaselock.Forked):
                         call()
                 assert store.lock("held").try_acquire() is None
@@ -104,26 +104,6 @@ def test_forked_child_does_not_release_the_lock_of_its_parent(store):
     lock.acquire()
     assert in_a_child(work) == 0
     assert lock.release() is True
-
-
-@unix_only
-def test_forked_child_cannot_acquire_with_the_identity_of_its_parent(store):
-    """Each child would take its siblings for its dead predecessor, and enter at once."""
-
-    def work():
-        for lock in inherited:
-            with pytest.raises(leaselock.Forked, match='identity "pod-0".*in each process'):
-                lock.acquire()
-            with pytest.raises(leaselock.Forked):
-                lock.try_acquire()
-            assert not lock.locked()
-        with pytest.raises(leaselock.Forked):
-            decorated("x")
-        assert store.lock("x", identity="pod-0/child").acquire().release()
-
-    inherited = [store.lock("x", identity="pod-0"), store.election("e", identity="pod-0")]
-    decorated = store.lock("{name}", identity="pod-0")(lambda name: None)
-    assert in_a_child(work) == 0
 
 
 @unix_only
@@ -221,33 +201,6 @@ def test_ctrl_c_interrupts_a_wait(tmp_path):
     output, _ = waiting.communicate(timeout=PATIENCE)
     assert output == "interrupted\n"
     assert holder.is_held
-
-
-@unix_only
-def test_ctrl_c_ends_a_worker_and_its_threads(tmp_path):
-    code = """
-        import sys, threading, time, leaselock
-
-        def work(shard):
-            with shard:
-                print("working", flush=True)
-                while not shard.is_revoked:
-                    time.sleep(0.01)
-            print("released")
-
-        with leaselock.open(sys.argv[1]).shards("x", 1).join() as worker:
-            for shard in worker:
-                threading.Thread(target=work, args=[shard]).start()
-    """
-    url = f"file://{tmp_path}/locks"
-    worker = subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent(code), url], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-    )
-    assert worker.stdout.readline() == "working\n"
-    worker.send_signal(signal.SIGINT)
-    output, errors = worker.communicate(timeout=PATIENCE)
-    assert output == "released\n" and errors.endswith("KeyboardInterrupt\n")
-    assert leaselock.open(url).shards("x", 1).members() == []
 
 
 @pytest.mark.parametrize("ending", ["pass", "sys.exit(3)", "raise ValueError"])

@@ -52,22 +52,21 @@ def test_old_records_go_and_tokens_keep_rising(fake, prune):
     assert use(store.lock("users/old")) > old_token
 
 
-def test_results_payloads_and_latches_stay_unless_they_may_go(fake, prune):
+def test_results_and_payloads_stay_unless_they_may_go(fake, prune):
     store = fake.store
     for key, retention in ("expired", HOUR), ("retained", 100 * HOUR), ("forever", None):
         store.once(key, retention=retention).run(lambda: "receipt")
     use(store.lock("cursor", payload=7))
-    store.latch("latch", 1).arrive("only")
     fake.advance(2 * HOUR)
 
     results = {"result_retained": 1, "result_forever": 1}
     report = prune(store, older_than=HOUR)
     assert (report["deleted"]["once"], "lock" in report["deleted"]) == (1, False)
-    assert report["kept"].keys() == {*results, "payload", "latch"}
+    assert report["kept"].keys() == {*results, "payload"}
 
     assert prune(store, older_than=HOUR, also=["payloads"])["deleted"] == {"lock": 1}
-    report = prune(store, older_than=HOUR, also=("latches", "crashes"))
-    assert (report["deleted"]["latch"], report["kept"]) == (1, results)
+    report = prune(store, older_than=HOUR, also=("payloads", "crashes"))
+    assert (report["deleted"], report["kept"]) == ({}, results)
 
 
 def test_wrong_arguments_are_refused(store, prune):

@@ -42,25 +42,8 @@ async def lead(store: leaselock.Store) -> str:
     async for leader in store.election("x").observe():
         if leader is None:
             return await store.election("x").lead_async(reconcile)
-    async with await store.session_async() as session, session.lock("x") as guard:
+    async with store.lock("x") as guard:
         return await guard.run_async(reconcile(guard))
-
-
-def work_on_shards(store: leaselock.Store) -> list[int]:
-    numbers = []
-    with store.shards("ingest", 64, ttl=30).join() as worker:
-        for shard in worker:
-            with shard as guard:
-                guard.confirm()
-                numbers.append(guard.number + len(store.shards("ingest", 64).members()[0]["shards"]))
-    return numbers
-
-
-async def work_on_shards_in_asyncio(store: leaselock.Store) -> None:
-    async with await store.shards("ingest", 64).join_async() as worker:
-        async for shard in worker:
-            async with shard as guard:
-                await guard.revoked_async()
 
 
 async def yield_to_others(guard: leaselock.Guard) -> bool:

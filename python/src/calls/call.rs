@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{self, BoxFuture, FutureExt};
-use leaselock::waits::Holding;
+use leaselock::Holding;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -118,10 +118,10 @@ impl Call {
         let work = work.ok_or_else(|| PyRuntimeError::new_err("this call has already begun"))?;
 
         let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some((caller, mut holding)) = holder else { return Ok(work) };
+        let Some((caller, holding)) = holder else { return Ok(work) };
         // In `create_task(lock.acquire_async())`, the caller may go on and release its locks.
         if task.is_some_and(|task| !caller.encloses(task)) {
-            holding = holding.uncertain();
+            return Ok(work);
         }
         Ok(holding.scope(work).boxed())
     }

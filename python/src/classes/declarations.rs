@@ -1,6 +1,6 @@
 //! Declares the classes `Store` and `Quorum`, whose methods are in `store.rs` and `quorum.rs`.
 //!
-//! Those methods make locks, latches and the rest. Each of these in turn is pickled as a call of
+//! Those methods make locks, keys and the rest. Each of these in turn is pickled as a call of
 //! such a method, for which it has to make a `Store` or a `Quorum`. With the two structs declared
 //! here, it can do so without depending on the file that depends on it.
 

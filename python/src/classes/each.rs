@@ -39,6 +39,7 @@ pub(crate) struct NativeEach {
 #[pyclass(frozen, module = "leaselock")]
 pub(crate) struct NativeBatch {
     batch: ForkLocal<Arc<Mutex<Batch>>>,
+    prefix: String,
     options: Options,
     store: Arc<SharedStore>,
 }
@@ -84,6 +85,7 @@ impl NativeEach {
         let batch = py.detach(|| each.start(items)).map_err(errors::from_library)?;
         Ok(NativeBatch {
             batch: ForkLocal::new(Arc::new(Mutex::new(batch))),
+            prefix: self.prefix.clone(),
             options: self.options.clone(),
             store: Arc::clone(&self.store),
         })
@@ -105,7 +107,7 @@ impl NativeBatch {
 
         // This lets the library notice a batch within work that holds one of its items.
         let place = Place::current(py)?;
-        let holding = holding_at(py, place, &[])?;
+        let holding = holding_at(py, place, |name| name.starts_with(&self.prefix))?;
 
         let options = self.options.clone();
         let store = Arc::clone(&self.store);

@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | no | held | the program holds the lock |
 //! | no | lost | the program has yet to release the guard, which raises `Lost` |
-//! | no | released | *ended early*: a shutdown or the end of its session has released the lock |
+//! | no | released | *ended early*: a shutdown has released the lock |
 //! | yes | any | the program is done with the guard, or this process is a forked child |
 
 use std::collections::BTreeMap;
@@ -19,7 +19,6 @@ use std::time::SystemTime;
 
 use futures::future::{self, BoxFuture, FutureExt, join_all, try_join_all};
 use leaselock::inspect::PastHolder;
-use leaselock::shards::Shard;
 use leaselock::{LeasePhase, LockGuard, ReleaseOutcome};
 use pyo3::exceptions::{
     PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
@@ -49,7 +48,7 @@ use crate::state::shared_store::SharedStore;
 /// The lock is held as a lease, which leaselock renews in the background.
 /// The lease can still be lost, for example in a long outage of the store.
 /// So look at `is_held`, or call `check`, before each step of your work.
-#[pyclass(frozen, extends = Leased, subclass, module = "leaselock")]
+#[pyclass(frozen, extends = Leased, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Guard {
     /// The name of the lock. For a guard from `Store.lock_all`, this has all of
@@ -91,27 +90,12 @@ impl Guard {
     pub(super) fn for_lock(py: Python<'_>, spec: &LockSpec, guard: AnyGuard) -> PyResult<Py<Self>> {
         let renewal =
             if spec.options().lock.auto_renew { Renewal::Automatic } else { Renewal::Manual };
-        let store = Arc::clone(spec.store());
-        Py::new(py, Self::initializer(spec.name().to_owned(), store, renewal, guard))
-    }
-
-    /// Prepares the base of a Python `Shard`.
-    pub(super) fn for_shard(store: Arc<SharedStore>, shard: Shard) -> PyClassInitializer<Self> {
-        let name = shard.guard().name().to_owned();
-        Self::initializer(name, store, Renewal::Automatic, AnyGuard::Shard(shard))
-    }
-
-    fn initializer(
-        name: String,
-        store: Arc<SharedStore>,
-        renewal: Renewal,
-        guard: AnyGuard,
-    ) -> PyClassInitializer<Self> {
+        let name = spec.name().to_owned();
         let lease = LeaseView::new(format!("the lease of {name}"), guard.watch());
         // We copy what describes the acquisition, because programs also read it after the release.
         let this = Self {
             name,
-            store,
+            store: Arc::clone(spec.store()),
             renewal,
             tokens: guard.tokens(),
             id: guard.as_single().map(|guard| guard.id().to_string()),
@@ -122,7 +106,7 @@ impl Guard {
             given_up_at: OnceLock::new(),
             entered_at: OnceLock::new(),
         };
-        Leased::with_subclass(lease, this)
+        Py::new(py, Leased::with_subclass(lease, this))
     }
 
     pub(super) fn lease(&self) -> &LeaseView {
@@ -134,9 +118,9 @@ impl Guard {
     }
 
     /// Records that the caller at `place` receives the guard. From now on, dropping it gives a warning,
-    /// and so does a wait of that caller for the same lock.
+    /// and that caller is also warned if it waits for the same lock.
     pub(super) fn deliver_to(&self, place: Place, spec: &LockSpec, is_in_block: bool) {
-        self._mark_delivered();
+        self.is_delivered.store(true, Ordering::Relaxed);
         held_locks::register(place, spec, is_in_block, &self.lease, self.slot.marker());
     }
 
@@ -152,11 +136,6 @@ impl Guard {
     /// lost lease, because its release is what tells the program of the loss.
     pub(super) fn needs_release(&self) -> bool {
         !self._is_given_up() && !matches!(self.lease.phase(), Some(LeasePhase::Released) | None)
-    }
-
-    /// Applies `read` to the shard, if this is the guard of one and has not been abandoned.
-    pub(super) fn read_shard<T>(&self, read: impl FnOnce(&Shard) -> T) -> Option<T> {
-        self.slot.read(|guard| guard.as_shard().map(read)).flatten()
     }
 
     /// Releases the lock at the end of a `with` block.
@@ -302,17 +281,6 @@ impl Guard {
         Ok(())
     }
 
-    /// Tells leaselock that your work is making progress. If the lock has the
-    /// option `heartbeat_every`, you must call this at least that often, or the
-    /// lease is lost. That keeps a job that hangs from holding its lock
-    /// forever.
-    fn heartbeat(&self) -> PyResult<()> {
-        if let Some(guard) = self.held_single_guard("heartbeat")?.as_single() {
-            guard.heartbeat();
-        }
-        Ok(())
-    }
-
     /// Renews the lease now, with one write to the store. You need this only
     /// with `auto_renew=False`, because leaselock otherwise renews in the
     /// background.
@@ -336,8 +304,8 @@ impl Guard {
 
     /// Has leaselock call `confirm` in the background after each renewal, where
     /// that is needed to notice that somebody has deleted the lock from the
-    /// store. That is so for a lock of a `Session`, for a shard, and for one of
-    /// many readers or holders of permits. Other guards notice it anyway.
+    /// store. That is so for one of many readers or holders of permits. Other
+    /// guards notice it anyway.
     fn confirm_at_each_renewal(&self) -> PyResult<()> {
         let guard = self.held_guard()?;
         let confirmations = join_all(guard.guards().iter().map(LockGuard::confirm_at_each_renewal));
@@ -418,8 +386,7 @@ impl Guard {
     ///
     /// Raises `Lost` if the lock was no longer yours, which means that part of
     /// your work may have run without it. That happens if the lease was lost,
-    /// if `Store.shutdown` was called, or if the lock came from a `Session`
-    /// that has been closed.
+    /// or if `Store.shutdown` was called.
     ///
     /// Any thread or task may call this. If the guard is in use by a `with`
     /// block of another one, that block raises `Lost` at its end.
@@ -571,12 +538,7 @@ impl Guard {
         self.release_after(py, WorkOutcome::from_raised(raised))
     }
 
-    /// Records that the program receives the guard, so that dropping it gives a warning.
-    fn _mark_delivered(&self) {
-        self.is_delivered.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the program has ended the guard itself. A shutdown or a session does not count.
+    /// Whether the program has ended the guard itself. A shutdown does not count.
     #[getter]
     fn _is_given_up(&self) -> bool {
         self.lease.is_given_up() || self.slot.is_empty()

@@ -1,14 +1,14 @@
-//! The base class of guards, sessions, runs and workers, and the rules for their `with` blocks.
+//! The base class of guards and runs, and the rules for their `with` blocks.
 //!
 //! The base class observes the lease. How a lease is given up differs, so each subclass has a
 //! method `_exit_block(raised)`, which returns the `Call` that does it. `__exit__` waits for that
 //! call, and `__aexit__`, which is written in Python, awaits it. Before that, both pass the
-//! block's exception to `_note_exception`, so that the history says how the work has ended.
+//! block's exception to its `_note_exception`, so that the history says how the work has ended. Its
+//! `_enter_block` notes that a block begins.
 
 use std::sync::Arc;
 
-use leaselock::ReleaseOutcome;
-use leaselock::waits::Holding;
+use leaselock::{Holding, ReleaseOutcome};
 use pyo3::PyClass;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -22,7 +22,7 @@ use crate::interpreter::{gil, threads};
 use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
 
-/// The base of everything that has a lease: guards, sessions, runs and workers.
+/// The base of everything that has a lease: guards and runs.
 #[pyclass(frozen, subclass, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Leased {
@@ -39,14 +39,20 @@ impl Leased {
     }
 }
 
-/// What the caller at `place` holds while it waits for the `wanted` locks: other locks, and the keys
-/// of `once` whose work it is doing. The library needs that to name a deadlock, and to refuse a wait
-/// of the caller for itself.
+/// The locks and keys that the caller at `place` cannot release while it waits, because the wait is
+/// inside their `with` block or their work. If the caller asks for one of these names again, it would
+/// wait forever, so the library raises `Deadlock` instead. Locks whose names fail `is_wanted` cannot
+/// be in the way, and are left out.
 ///
 /// # Errors
 /// As [`Caller::current`].
-pub(super) fn holding_at(py: Python<'_>, place: Place, wanted: &[String]) -> PyResult<Holding> {
-    let mut holding = held_locks::holding_of(place.caller, &place.generators_around(py)?, wanted);
+pub(super) fn holding_at(
+    py: Python<'_>,
+    place: Place,
+    is_wanted: impl Fn(&str) -> bool,
+) -> PyResult<Holding> {
+    let generators = place.generators_around(py)?;
+    let mut holding = held_locks::holding_of(place.caller, &generators, is_wanted);
 
     let Some(runs) = get_if_imported(py, "leaselock._once", "ENCLOSING_RUNS")? else {
         return Ok(holding);
@@ -56,7 +62,9 @@ pub(super) fn holding_at(py: Python<'_>, place: Place, wanted: &[String]) -> PyR
         let run = enclosing.get_item(1)?.cast_into::<Leased>()?;
         let worker = *enclosing.get_item(2)?.cast_into::<Caller>()?.get();
         // A task that the work has started inherits the variable, but the work may not wait for it.
-        holding = run.get().lease.add_to(holding, worker.encloses(place.caller));
+        if worker.encloses(place.caller) {
+            holding = run.get().lease.add_to(holding);
+        }
     }
     Ok(holding)
 }
@@ -72,8 +80,8 @@ impl Leased {
     }
 
     /// A text that says why the lease was lost. It is None while the lease is
-    /// held, and also if you have released it. As for `on_lost`, a shutdown or
-    /// the end of the lock's session counts as a loss.
+    /// held, and also if you have released it. As for `on_lost`, a shutdown
+    /// counts as a loss.
     #[getter]
     fn loss(&self) -> Option<String> {
         self.lease.unwanted_end()
@@ -87,9 +95,9 @@ impl Leased {
 
     /// Calls `callback(reason)` in a new thread if the lease is lost, for
     /// example to tell your work to stop. It is also called if
-    /// `Store.shutdown` or `Session.close` releases the lock under you, but not
-    /// after your own release, or when the interpreter exits.
-    /// Raises `Lost` if the lease has ended already.
+    /// `Store.shutdown` releases the lock under you, but not after your own
+    /// release, or when the interpreter exits. Raises `Lost` if the lease has
+    /// ended already.
     ///
     /// The callback, and everything that it refers to, stays in memory until
     /// the lease ends.
@@ -129,15 +137,12 @@ impl Leased {
     }
 
     fn __enter__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
-        // A block must not begin without its lease. We call through Python because subclasses have
-        // stricter checks.
+        // A block must not begin without its lease. We call through Python because a guard has a
+        // stricter check.
         slf.call_method0("check")?;
         slf.call_method0("_enter_block")?;
         Ok(slf)
     }
-
-    /// Notes that a `with` block begins. Only a guard and a run need to know.
-    fn _enter_block(&self) {}
 
     /// Gives the lease up, and waits for that.
     #[pyo3(signature = (*exception))]
@@ -147,12 +152,6 @@ impl Leased {
         let call = slf.call_method1("_exit_block", (!exception.is_none(),))?;
         call.call_method0("wait")?;
         Ok(())
-    }
-
-    /// Notes for the history that the work has ended with `exception`, which may be `None`. A
-    /// worker keeps this default, because its shards have blocks and marks of their own.
-    fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
-        let _ = exception;
     }
 }
 

@@ -31,7 +31,6 @@ use crate::convert::pickle::{self, Recipe};
 use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
 use crate::convert::{breaks, errors, values};
 use crate::interpreter::caller::{Acquirer, Caller, Place};
-use crate::interpreter::forks::ProcessIdentity;
 use crate::state::any_guard::{AnyGuard, Undelivered};
 use crate::state::held_locks;
 use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
@@ -76,8 +75,6 @@ const CALLER_OF_WRAPPER: i32 = 2;
 pub(crate) struct Lock {
     spec: Arc<LockSpec>,
     guards: GuardRegistry,
-    /// A lock with the option `identity` works only in this process.
-    created_in: ProcessIdentity,
 }
 
 /// What an acquisition does if the lock is still busy at its timeout.
@@ -90,11 +87,7 @@ enum IfBusy {
 
 impl Lock {
     pub(super) fn new(spec: LockSpec) -> Self {
-        Self {
-            spec: Arc::new(spec),
-            guards: GuardRegistry::default(),
-            created_in: ProcessIdentity::current(),
-        }
+        Self { spec: Arc::new(spec), guards: GuardRegistry::default() }
     }
 
     pub(super) fn spec(&self) -> &LockSpec {
@@ -109,16 +102,9 @@ impl Lock {
         timeout: Option<Duration>,
         if_busy: IfBusy,
     ) -> PyResult<Call> {
-        if let Some(problem) = self.why_copies_are_unsafe()
-            && !self.created_in.is_current()
-        {
-            let message = format!("a forked child has inherited a lock: {problem}");
-            return Err(errors::named("Forked", &message));
-        }
-
         let place = self.guards.note_attempt(py)?;
         let spec = Arc::clone(&self.spec);
-        let holding = holding_at(py, place, spec.names())?;
+        let holding = holding_at(py, place, |name| spec.names().iter().any(|own| own == name))?;
         let work = spec.build(py)?.acquire(timeout).map_ok(Undelivered::new);
         let call = Call::map_output(work, move |py, acquired| match acquired {
             Ok(guard) => Ok(Guard::for_lock(py, &spec, guard.deliver())?.into_any()),
@@ -130,21 +116,6 @@ impl Lock {
             Err(error) => Err(errors::from_library(error)),
         });
         Ok(call.made_by(place.caller, holding))
-    }
-
-    /// Explains why no other process may use a copy of this lock, or returns `None` if it may.
-    ///
-    /// The option `identity` promises that only one process at a time has that name. A process that
-    /// finds its own identity in the record takes the holder for its dead predecessor, and takes
-    /// the lock over at once. So all processes with a copy would hold it together.
-    fn why_copies_are_unsafe(&self) -> Option<String> {
-        let identity = self.spec.options().lock.identity.as_ref()?;
-        Some(format!(
-            "{:?} has the identity {identity:?}, and all processes with a copy of it could hold it \
-             at once: leave out the identity, or pass the store and make the lock in each process, \
-             with an identity of its own",
-            self.spec.name()
-        ))
     }
 
     /// Blocks until `acquisition` ends, and warns if this thread seems to wait for itself.
@@ -242,27 +213,6 @@ impl Lock {
         };
         guard.get()._note_exception(&exception);
         guard.get().release_after(py, WorkOutcome::from_raised(!exception.is_none()))
-    }
-
-    /// The call of a `Store` or a `Quorum` that makes this lock again.
-    fn recipe<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let keywords = self.spec.options().keywords(py)?;
-        let of_store = |method| store_method(py, self.spec.store(), method);
-        let name = self.spec.name();
-        let only_name = (name,).into_pyobject(py)?;
-
-        let (method, arguments) = match self.spec.kind() {
-            LockKind::Plain => (of_store("lock")?, only_name),
-            LockKind::Read => (of_store("read_lock")?, only_name),
-            LockKind::Write => (of_store("write_lock")?, only_name),
-            LockKind::Election => (of_store("election")?, only_name),
-            LockKind::Semaphore { limit } => {
-                (of_store("semaphore")?, (name, limit).into_pyobject(py)?)
-            }
-            LockKind::Multi { names } => (of_store("lock_all")?, (names,).into_pyobject(py)?),
-            LockKind::Quorum { stores } => (quorum_method(py, stores, "lock")?, only_name),
-        };
-        pickle::recipe(method, arguments, Some(&keywords))
     }
 }
 
@@ -377,7 +327,7 @@ impl Lock {
         let &LockKind::Semaphore { limit: old_limit } = self.spec.kind() else {
             return Err(PyTypeError::new_err("resize() needs a semaphore"));
         };
-        let semaphore = self.spec.semaphore(py, old_limit)?;
+        let semaphore = self.spec.store().get_or_reopen(py)?.semaphore(self.spec.name(), old_limit);
         Ok(Call::returning_none(async move { semaphore.resize(limit).await }))
     }
 
@@ -432,23 +382,29 @@ impl Lock {
         by: Option<String>,
     ) -> PyResult<Call> {
         let request = breaks::to_break(expect, force, now, reason, by)?;
-        // The lock's session may have ended, and the break does not need it.
-        let lock = single_record(py, &self.spec.without_session(), "break_lease")?;
+        let lock = single_record(py, &self.spec, "break_lease")?;
         Ok(Call::new(async move { lock.break_lease(request).await }, values::to_python))
     }
 
+    // The pickle is the call of a `Store` or a `Quorum` that makes this lock again.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        if let Some(problem) = self.why_copies_are_unsafe() {
-            let message = format!("this lock cannot be pickled or copied: {problem}");
-            return Err(PyTypeError::new_err(message));
-        }
-        // The recipe names only the store, so the copy would silently get a lease of its own.
-        if self.spec.session().is_some() {
-            return Err(PyTypeError::new_err(
-                "a lock of a session belongs to its process: open a session in each process",
-            ));
-        }
-        self.recipe(py)
+        let keywords = self.spec.options().keywords(py)?;
+        let of_store = |method| store_method(py, self.spec.store(), method);
+        let name = self.spec.name();
+        let only_name = (name,).into_pyobject(py)?;
+
+        let (method, arguments) = match self.spec.kind() {
+            LockKind::Plain => (of_store("lock")?, only_name),
+            LockKind::Read => (of_store("read_lock")?, only_name),
+            LockKind::Write => (of_store("write_lock")?, only_name),
+            LockKind::Election => (of_store("election")?, only_name),
+            LockKind::Semaphore { limit } => {
+                (of_store("semaphore")?, (name, limit).into_pyobject(py)?)
+            }
+            LockKind::Multi { names } => (of_store("lock_all")?, (names,).into_pyobject(py)?),
+            LockKind::Quorum { stores } => (quorum_method(py, stores, "lock")?, only_name),
+        };
+        pickle::recipe(method, arguments, Some(&keywords))
     }
 
     // This is native so that no Python code, and thus no cancellation, comes between keeping the
@@ -483,9 +439,7 @@ impl Lock {
 
     /// The same kind of lock with the same options, and with `names` in place of `_names`.
     fn _renamed(&self, names: Vec<String>) -> Self {
-        // The decorator calls this in whichever process runs the function. If the new lock counted
-        // as made there, a forked child could acquire it under the identity of its parent.
-        Self { created_in: self.created_in, ..Self::new(self.spec.renamed(names)) }
+        Self::new(self.spec.renamed(names))
     }
 
     /// Blocks until an acquisition ends, for the wrappers in `_methods.py`.

@@ -4,7 +4,6 @@
 //! lease and returns a [`Run`]. The subclass in `leaselock/_once.py` calls the program's work in
 //! between, and provides the decorator.
 
-use std::slice;
 use std::sync::Arc;
 
 use leaselock::inspect::Completed;
@@ -146,7 +145,7 @@ impl NativeOnce {
         let timeout = options.timeout;
         let store = Arc::clone(&this.store);
         let place = Place::current(py)?;
-        let holding = holding_at(py, place, slice::from_ref(&key))?;
+        let holding = holding_at(py, place, |name| name == key)?;
         let work = async move {
             Ok(match once.start_timeout(timeout).await? {
                 Start::Run(run) => Started::Run(UndeliveredRun::new(run)),

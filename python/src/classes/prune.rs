@@ -56,10 +56,9 @@ pub(super) fn options(
         options = match word.as_str() {
             "payloads" => options.payloads(true),
             "crashes" => options.crashes(true),
-            "latches" => options.latches(true),
             _ => {
                 return Err(PyValueError::new_err(format!(
-                    "also takes 'payloads', 'crashes' and 'latches', but not {word:?}"
+                    "also takes 'payloads' and 'crashes', but not {word:?}"
                 )));
             }
         };

@@ -191,15 +191,6 @@ impl Run {
         Ok(Fence::new(fence.attributes(attributes)))
     }
 
-    /// Tells leaselock that your work is making progress, as `Guard.heartbeat`
-    /// does. With the option `heartbeat_every`, you must call this at least
-    /// that often.
-    fn heartbeat(&self) -> PyResult<()> {
-        self.lease.check()?;
-        self.run.read(|run| run.guard().heartbeat());
-        Ok(())
-    }
-
     /// Records that the work is done, and stores `result` for later callers.
     ///
     /// Raises:

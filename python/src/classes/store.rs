@@ -20,12 +20,9 @@ use crate::calls::items::Items;
 use crate::calls::wait;
 use crate::classes::declarations::Store;
 use crate::classes::election::Election;
-use crate::classes::latch::{Barrier, Latch};
 use crate::classes::lock::Lock;
 use crate::classes::objects::Objects;
 use crate::classes::prune::{self, PruneProgress};
-use crate::classes::session::Session;
-use crate::classes::shards::Shards;
 use crate::convert::marks::{self, Mark};
 use crate::convert::names;
 use crate::convert::options::{Keywords, Options};
@@ -119,7 +116,7 @@ impl Store {
     /// crash cannot leave it busy forever. Times are seconds or timedeltas.
     ///
     /// Every other kind of lock takes the same options. If one of them cannot
-    /// work there, such as `identity` for a reader, the acquisition raises
+    /// work there, such as `payload` for a reader, the acquisition raises
     /// `InvalidOptions` and says why.
     ///
     /// - ttl: the lease's time to live, which is how long it lasts without a
@@ -133,11 +130,6 @@ impl Store {
     ///   `Guard.renew` in time yourself.
     /// - owner, note: who holds the lock and why, for people who look at it.
     ///   The default owner is your user name and that of the program.
-    /// - identity: a name that only one process has at a time, such as that of
-    ///   a Kubernetes pod. After a crash, the next process with that name gets
-    ///   the lock at once. A `Lock` with an identity cannot be pickled or
-    ///   copied, and a forked child cannot acquire it. Otherwise two processes
-    ///   could have the same identity.
     /// - dead_if: a function or coroutine function that is called while you
     ///   wait, to ask whether the lock's holder is dead. Its argument describes
     ///   the holder, like a dict in `Lock.inspect()["holders"]`. If it returns
@@ -145,8 +137,6 @@ impl Store {
     /// - max_hold: the longest time for which you can hold the lock. After that
     ///   time you lose the lease, so a job that hangs does not block others
     ///   forever.
-    /// - heartbeat_every: the lease is lost unless your work calls
-    ///   `Guard.heartbeat` at least this often.
     /// - payload: a JSON value that others can read with `Lock.inspect`.
     /// - fair: join the lock's queue as soon as another process is in your way,
     ///   so that waiters get the lock in the order of their arrival. Otherwise
@@ -164,9 +154,8 @@ impl Store {
     #[pyo3(
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, \
-            note=None, identity=None, max_hold=None, heartbeat_every=None, \
-            payload=None, fair=False, auto_renew=True, store_clock=True, local_handoff=True, \
-            polling=None, dead_if=None)",
+            note=None, max_hold=None, payload=None, fair=False, auto_renew=True, \
+            store_clock=True, local_handoff=True, polling=None, dead_if=None)",
     )]
     fn lock(
         &self,
@@ -271,8 +260,7 @@ impl Store {
     /// - record_timeout: if the store fails when the work has returned, its
     ///   success is tried again for one `ttl` and this many seconds more.
     ///   The default is 300.
-    /// - `Store.lock` explains the other options. With `heartbeat_every`, the
-    ///   work needs its `Run`, in order to call `Run.heartbeat`.
+    /// - `Store.lock` explains the other options.
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \
@@ -349,46 +337,6 @@ impl Store {
         Ok(class.call((slf, prefix), options)?.unbind())
     }
 
-    /// Opens a `Session`, which is one lease that many locks share. If you hold
-    /// a hundred locks through a session, leaselock renews only that one lease
-    /// instead of a hundred. Use the session in a `with` block, or `close` it.
-    /// `Store.lock` explains the options, such as `ttl` and `owner`.
-    #[pyo3(signature = (**options))]
-    fn session(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
-        let options = Options::parse(options, &[])?;
-        let builder = self.shared.get_or_reopen(py)?.session().options(options.for_library(py)?);
-
-        let store = Arc::clone(&self.shared);
-        Ok(Call::new(builder.open(), |py, session| Session::new(py, store, session)))
-    }
-
-    /// Returns `Shards`, which divides some work among the workers that are
-    /// alive, on any host. The work consists of `count` numbered pieces, the
-    /// shards, such as the partitions of a table.
-    ///
-    /// All workers must pass the same count, from 1 to 4,096. If a worker
-    /// crashes, the others get its shards once they notice that its lease has
-    /// expired. With the default `ttl` of 30 s, that is usually 35 to 45 s
-    /// after the crashed worker's last renewal. `Store.lock` explains the
-    /// options, such as `ttl` and `owner`.
-    #[pyo3(signature = (name, count, **options))]
-    fn shards(&self, name: String, count: u32, options: Option<&Keywords<'_>>) -> PyResult<Shards> {
-        let options = Options::parse(options, &[])?;
-        Ok(Shards::new(Arc::clone(&self.shared), name, count, options))
-    }
-
-    /// The `Latch` called `name`, at which you can wait until `needed`
-    /// different jobs have reported that they are done.
-    fn latch(&self, name: String, needed: u32) -> Latch {
-        Latch::new(Arc::clone(&self.shared), name, needed)
-    }
-
-    /// The `Barrier` called `name`, at which `parties` jobs wait for each other
-    /// after each round of their work.
-    fn barrier(&self, name: String, parties: u32) -> Barrier {
-        Barrier::new(Arc::clone(&self.shared), name, parties)
-    }
-
     /// Returns `Objects`, with which you read and write your own data files
     /// (objects) in this store. For example, you can read a file that you wrote
     /// through `Guard.fence`.
@@ -413,7 +361,7 @@ impl Store {
     /// Each lock costs a request. With `since`, a number of seconds or a
     /// `timedelta`, only the locks that were acquired, renewed or released
     /// within that time are read and returned. That can leave out a lock that
-    /// has been held for longer, for example under a session.
+    /// has been held for longer, for example by one of many readers.
     #[pyo3(signature = (prefix = "", *, since = None))]
     fn list(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
         let locks = self.listing(py, prefix, since)?.records();
@@ -461,18 +409,17 @@ impl Store {
         Ok(Call::new(self.listing(py, prefix, since)?.history(), values::to_python))
     }
 
-    /// Who waits for the locks and keys that start with `prefix`, and which of
-    /// these waiters are in a deadlock. Returns a dict with the fields of
-    /// `leaselock ls --waiters --json`: "locks" and "deadlocks".
+    /// The locks that start with `prefix` and have waiters in their queues, as
+    /// a list of dicts like that of `Lock.inspect`, sorted by name.
     ///
-    /// A thread or task that holds other locks appears after 3 s, and other
-    /// waiters within 15 s or half of their `ttl`. A deadlock is "certain" if
-    /// its locks are held by `with` blocks, decorators or `Once.run`. A guard
-    /// from `acquire`, or a generator, may have passed to another thread.
+    /// A waiter that only polls is not seen. That goes for the callers of a
+    /// key, the candidates of an election, a quorum, and a plain lock for up to
+    /// half of its `ttl`. A waiter that was killed may still appear for about a
+    /// minute.
     #[pyo3(signature = (prefix = String::new()), text_signature = "($self, prefix='')")]
-    fn waits(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+    fn waiters(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
         let store = self.shared.get_or_reopen(py)?;
-        Ok(Call::new(async move { store.waits(&prefix).await }, values::to_python))
+        Ok(Call::new(async move { store.waiters(&prefix).await }, values::to_python))
     }
 
     /// Deletes the locks and the keys of `Store.once` that start with `prefix`
@@ -489,8 +436,7 @@ impl Store {
     /// - also: a list of what else to delete. "payloads" are locks with a
     ///   payload. "crashes" are locks and keys whose last holder crashed,
     ///   failed or was stopped. The next holder then does not learn of that,
-    ///   and a key that was given up runs again. "latches" are latches and
-    ///   rounds of barriers, which are closed again afterwards.
+    ///   and a key that was given up runs again.
     /// - dry_run: only count what would be deleted.
     /// - progress: a `PruneProgress`, which shows the counts while the call
     ///   runs, and after it has raised an exception.

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, FutureExt};
 use leaselock::election::Leadership;
 use leaselock::inspect::PastHolder;
-use leaselock::shards::Shard;
 use leaselock::{LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
 /// A guard of the library. Dropping it releases its locks in the background.
@@ -18,7 +17,6 @@ pub(crate) enum AnyGuard {
     Lock(LockGuard),
     Multi(MultiLockGuard),
     Leadership(Leadership),
-    Shard(Shard),
 }
 
 /// A guard on its way to Python, which a cancellation may drop at any point.
@@ -70,7 +68,6 @@ impl AnyGuard {
         match self {
             Self::Lock(guard) => GuardRef::Single(guard),
             Self::Leadership(leadership) => GuardRef::Single(leadership.guard()),
-            Self::Shard(shard) => GuardRef::Single(shard.guard()),
             Self::Multi(guard) => GuardRef::Multi(guard),
         }
     }
@@ -80,13 +77,6 @@ impl AnyGuard {
         match self.as_guard_ref() {
             GuardRef::Single(guard) => Some(guard),
             GuardRef::Multi(_) => None,
-        }
-    }
-
-    pub(crate) fn as_shard(&self) -> Option<&Shard> {
-        match self {
-            Self::Shard(shard) => Some(shard),
-            _ => None,
         }
     }
 

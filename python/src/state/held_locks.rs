@@ -1,5 +1,6 @@
-//! Remembers which thread or task of this process holds which lock, in order to warn, to name
-//! deadlocks, and to tell the history about locks that are released all at once, as when the interpreter exits.
+//! Remembers which thread or task of this process holds which lock, in order to notice a caller that
+//! waits for itself, and to tell the history about the locks that the exit of the interpreter
+//! releases.
 //!
 //! Locks are not re-entrant. A notebook cell that acquires a lock and is then run again waits for
 //! itself forever, and usually through a new `Lock` object. That is why the list covers the whole
@@ -7,30 +8,24 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use leaselock::waits::Holding;
+use leaselock::Holding;
 
 use crate::convert::marks::Mark;
 use crate::interpreter::caller::{Caller, Place};
 use crate::state::guard_slot::Marker;
 use crate::state::lease_view::LeaseView;
 use crate::state::lock_spec::LockSpec;
-use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
 
 /// Also contains acquisitions that have ended. Only threads with the GIL lock the list, so it is
 /// never locked when Python forks.
 static ACQUISITIONS: Mutex<Vec<Acquisition>> = Mutex::new(Vec::new());
 
-/// The most locks that a waiter names as held, beside those that it asks for again. A thread may hold
-/// thousands, and each of its acquisitions would otherwise have to check all their leases.
-const MAX_NAMED: usize = 32;
-
 #[derive(Debug)]
 struct Acquisition {
     place: Place,
     names: Vec<String>,
     store: Weak<SharedStore>,
-    session: Option<Weak<SharedSession>>,
     /// Whether a `with` block is using the lock.
     is_in_block: bool,
     lease: Weak<LeaseView>,
@@ -48,12 +43,14 @@ impl Acquisition {
     /// A guard from `acquire` may have been passed to another thread. And a generator that is
     /// suspended in its block can be resumed by another caller.
     fn certainly_outlasts(&self, waiter: Caller, generators: &[Place]) -> bool {
-        let is_around = if self.place.is_in_generator() {
+        if !self.is_in_block {
+            return false;
+        }
+        if self.place.is_in_generator() {
             generators.iter().any(|running| self.place.is_in_generator_of(*running))
         } else {
             self.place.caller.encloses(waiter)
-        };
-        self.is_in_block && is_around
+        }
     }
 
     /// Whether `wanted` needs one of the locks of this acquisition.
@@ -75,7 +72,6 @@ pub(crate) fn register(
         place,
         names: spec.names().to_vec(),
         store: Arc::downgrade(spec.store()),
-        session: spec.session().map(Arc::downgrade),
         is_in_block,
         lease: Arc::downgrade(lease),
         marker: Some(Arc::clone(marker)),
@@ -93,7 +89,6 @@ pub(crate) fn register_run(
         place,
         names: vec![key.to_owned()],
         store: Arc::downgrade(store),
-        session: None,
         is_in_block: true,
         lease: Arc::downgrade(lease),
         marker: None,
@@ -128,33 +123,27 @@ pub(crate) fn note_block(place: Place, lease: &Arc<LeaseView>) {
 /// Whether a caller that `is_match` accepts holds one of the locks that `wanted` needs.
 pub(crate) fn is_held_by(is_match: impl Fn(Caller) -> bool, wanted: &LockSpec) -> bool {
     lock_acquisitions().iter().any(|acquisition| {
-        is_match(acquisition.place.caller) && acquisition.is_held() && acquisition.overlaps(wanted)
+        is_match(acquisition.place.caller) && acquisition.overlaps(wanted) && acquisition.is_held()
     })
 }
 
-/// The locks that `waiter` holds while it runs `generators` and waits for the `wanted` names. A
-/// batch passes no names, because it may come to want any.
-pub(crate) fn holding_of(waiter: Caller, generators: &[Place], wanted: &[String]) -> Holding {
+/// The locks that `waiter`, which runs these `generators`, certainly keeps while it waits, as far as
+/// it may want their names.
+pub(crate) fn holding_of(
+    waiter: Caller,
+    generators: &[Place],
+    is_wanted: impl Fn(&str) -> bool,
+) -> Holding {
     let mut holding = Holding::new();
-    let mut named = 0;
-    for acquisition in lock_acquisitions().iter().rev() {
-        let is_certain = acquisition.certainly_outlasts(waiter, generators);
-        let is_named = if is_certain {
-            named < MAX_NAMED
-                || wanted.is_empty()
-                || acquisition.names.iter().any(|name| wanted.contains(name))
-        } else {
-            // A thread that gives permits to workers and waits for the next is in no trouble at all.
-            named < MAX_NAMED
-                && acquisition.place.caller.encloses(waiter)
-                && acquisition.names != wanted
-        };
-        if is_named
+    for acquisition in lock_acquisitions().iter() {
+        // A thread may hold thousands of locks. Asking a lease reads the clocks, so we ask only those
+        // that could be in the way.
+        if acquisition.certainly_outlasts(waiter, generators)
+            && acquisition.names.iter().any(|name| is_wanted(name))
             && let Some(lease) = acquisition.lease.upgrade()
             && lease.is_held()
         {
-            holding = lease.add_to(holding, is_certain);
-            named += 1;
+            holding = lease.add_to(holding);
         }
     }
     holding
@@ -174,27 +163,6 @@ pub(crate) fn mark_at_exit(main: Caller, uncaught: Option<&Mark>) {
             _ => &exited,
         };
         marker.mark_by_default(mark);
-    }
-}
-
-/// Marks the locks that the end of `session` is about to release. `raised` is the exception that
-/// has ended the session's block.
-///
-/// Closing a session is a proper way to release its locks, except for those whose own blocks are
-/// still running.
-pub(crate) fn mark_at_close(session: &Arc<SharedSession>, raised: Option<&Mark>) {
-    let closed = Mark::Interrupted("the session was closed".to_owned());
-    let session = Arc::downgrade(session);
-    for acquisition in lock_acquisitions().iter() {
-        if !acquisition.session.as_ref().is_some_and(|own| own.ptr_eq(&session)) {
-            continue;
-        }
-        let Some(marker) = &acquisition.marker else { continue };
-        if acquisition.is_in_block {
-            marker.mark_by_default(&closed);
-        } else if let Some(mark) = raised {
-            marker.mark_by_default(mark);
-        }
     }
 }
 

@@ -1,25 +1,24 @@
 //! Observes a lease, and makes the exceptions for one that is not held.
 //!
-//! A Python guard, session, run or worker may outlive the library's object.
-//! It must still answer `is_held` and `loss` afterwards, so it keeps a [`LeaseView`] beside that
-//! object. A view cannot change the lease, and does not keep it alive.
+//! A Python guard or run may outlive the library's object. It must still answer `is_held` and `loss`
+//! afterwards, so it keeps a [`LeaseView`] beside that object. A view cannot change the lease, and
+//! does not keep it alive.
 //!
-//! A lease has *ended early* if it was released without the program having asked for that, by a
-//! shutdown of the store or by the end of its session. To the library, that is an ordinary release.
-//! But the program's `with` block went on without the lock, so we report it as `Lost`.
+//! A lease has *ended early* if a shutdown of the store has released it without the program having
+//! asked for that. To the library, that is an ordinary release. But the program's `with` block went
+//! on without the lock, so we report it as `Lost`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leaselock::waits::Holding;
-use leaselock::{LeasePhase, LeaseWatch};
+use leaselock::{Holding, LeasePhase, LeaseWatch};
 use pyo3::prelude::*;
 
 use crate::convert::errors;
 use crate::interpreter::forks::ForkLocal;
 
 /// What `on_lost` is told about a lease that has ended early.
-const ENDED_EARLY: &str = "the store was shut down, or the session was closed";
+const ENDED_EARLY: &str = "the store was shut down";
 
 /// Whether the interpreter is releasing all locks because it exits.
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
@@ -32,7 +31,7 @@ pub(crate) fn begin_exit() {
 
 #[derive(Debug)]
 pub(crate) struct LeaseView {
-    /// What error messages call the lease, such as "the session".
+    /// What error messages call the lease, such as "the lease of etl/nightly".
     description: String,
     /// A forked child must not read this. Its copy would say "held" until the lease expires, even
     /// after the parent has released it.
@@ -78,9 +77,9 @@ impl LeaseView {
     }
 
     /// Adds the locks of this lease to those that a waiter holds. A forked child holds none of them.
-    pub(crate) fn add_to(&self, holding: Holding, is_certain: bool) -> Holding {
+    pub(crate) fn add_to(&self, holding: Holding) -> Holding {
         match self.watch.get() {
-            Some(watch) => holding.lease(watch, is_certain),
+            Some(watch) => holding.lease(watch),
             None => holding,
         }
     }
@@ -88,11 +87,6 @@ impl LeaseView {
     /// Whether the lease has ended without being lost, at the program's request or not.
     pub(crate) fn is_released(&self) -> bool {
         self.phase() == Some(LeasePhase::Released)
-    }
-
-    /// Why the lease was lost, if it was.
-    pub(crate) fn loss(&self) -> Option<String> {
-        loss(self.phase()?)
     }
 
     /// Why the lease has ended without the program's request: it was lost, or has ended early.
@@ -120,8 +114,7 @@ impl LeaseView {
     /// may have held the lock during that work.
     pub(crate) fn ended_early_error(&self) -> PyErr {
         let message = format!(
-            "{} has ended while it was in use, by a shutdown of the store or the end of its \
-             session: finish the work first",
+            "{} has ended while it was in use, by a shutdown of the store: finish the work first",
             self.description
         );
         errors::named("Lost", &message)
@@ -164,7 +157,7 @@ impl LeaseView {
         let ended = self.ended()?;
         Ok(async move {
             tokio::select! {
-                // If both are ready, the end wins. An output such as a new shard is worthless then.
+                // If both are ready, the end wins. The output would describe a lease that is gone.
                 biased;
                 _ = ended => None,
                 output = work => Some(output),
@@ -181,12 +174,6 @@ fn unwanted_end(phase: LeasePhase, is_given_up: &AtomicBool) -> Option<String> {
     let is_wanted = is_given_up.load(Ordering::SeqCst) || IS_EXITING.load(Ordering::SeqCst);
     match phase {
         LeasePhase::Released if !is_wanted => Some(ENDED_EARLY.to_owned()),
-        _ => loss(phase),
-    }
-}
-
-fn loss(phase: LeasePhase) -> Option<String> {
-    match phase {
         LeasePhase::Lost(reason) => Some(reason.to_string()),
         _ => None,
     }

@@ -8,23 +8,20 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock::MultiLock;
 use leaselock::election::Election;
 use leaselock::quorum::{Quorum, QuorumLock};
-use leaselock::{MultiLock, Semaphore};
 use pyo3::prelude::*;
 
 use crate::convert::errors;
 use crate::convert::options::Options;
 use crate::state::any_guard::AnyGuard;
-use crate::state::shared_session::SharedSession;
 use crate::state::shared_store::SharedStore;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LockSpec {
     /// For a quorum, this is the first of its stores.
     store: Arc<SharedStore>,
-    /// The session whose lease the lock uses instead of one of its own.
-    session: Option<Arc<SharedSession>>,
     /// For several locks, this is only for display: their names, separated by commas.
     name: String,
     kind: LockKind,
@@ -49,23 +46,7 @@ impl LockSpec {
         kind: LockKind,
         options: Options,
     ) -> Self {
-        Self { store, session: None, name, kind, options }
-    }
-
-    /// The same lock under the lease of `session`.
-    pub(crate) fn with_session(self, session: Arc<SharedSession>) -> Self {
-        debug_assert!(
-            matches!(
-                self.kind,
-                LockKind::Plain | LockKind::Read | LockKind::Write | LockKind::Semaphore { .. }
-            ),
-            "the other kinds would ignore the session"
-        );
-        Self { session: Some(session), ..self }
-    }
-
-    pub(crate) fn without_session(&self) -> Self {
-        Self { session: None, ..self.clone() }
+        Self { store, name, kind, options }
     }
 
     /// The same kind of lock with the same options, and `names` in place of [`names`](Self::names).
@@ -79,10 +60,6 @@ impl LockSpec {
 
     pub(crate) fn store(&self) -> &Arc<SharedStore> {
         &self.store
-    }
-
-    pub(crate) fn session(&self) -> Option<&Arc<SharedSession>> {
-        self.session.as_ref()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -116,27 +93,18 @@ impl LockSpec {
     /// Builds the library's lock for this process.
     ///
     /// # Errors
-    /// The session is closed or belongs to the parent process, a forked child cannot open the
-    /// store, or the stores do not form a quorum.
+    /// A forked child cannot open the store, or the stores do not form a quorum.
     pub(crate) fn build(&self, py: Python<'_>) -> PyResult<AnyLock> {
-        let session = self.session.as_ref().map(|session| session.get()).transpose()?;
         let store = self.store.get_or_reopen(py)?;
         let name = &self.name;
         let options = self.options.for_library(py)?;
 
-        let rwlock = || match &session {
-            Some(session) => session.rwlock(name),
-            None => store.rwlock(name),
-        };
         let lock = match &self.kind {
-            LockKind::Plain => match &session {
-                Some(session) => session.lock(name),
-                None => store.lock(name),
-            },
-            LockKind::Read => rwlock().reader(),
-            LockKind::Write => rwlock().writer(),
+            LockKind::Plain => store.lock(name),
+            LockKind::Read => store.rwlock(name).reader(),
+            LockKind::Write => store.rwlock(name).writer(),
             LockKind::Semaphore { limit } => {
-                self.semaphore(py, *limit)?.permits(self.options.permits.unwrap_or(1))
+                store.semaphore(name, *limit).permits(self.options.permits.unwrap_or(1))
             }
             LockKind::Multi { names } => {
                 return Ok(AnyLock::Multi(store.lock_all(names).options(options)));
@@ -152,17 +120,6 @@ impl LockSpec {
             }
         };
         Ok(AnyLock::Single(lock.options(options)))
-    }
-
-    /// The library's semaphore with our name, and without our options.
-    ///
-    /// # Errors
-    /// As [`build`](Self::build).
-    pub(crate) fn semaphore(&self, py: Python<'_>, limit: u32) -> PyResult<Semaphore> {
-        Ok(match &self.session {
-            Some(session) => session.get()?.semaphore(&self.name, limit),
-            None => self.store.get_or_reopen(py)?.semaphore(&self.name, limit),
-        })
     }
 }
 

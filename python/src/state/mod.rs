@@ -11,5 +11,4 @@ pub(crate) mod held_locks;
 pub(crate) mod lease_view;
 pub(crate) mod lock_spec;
 pub(crate) mod recordings;
-pub(crate) mod shared_session;
 pub(crate) mod shared_store;
