@@ -224,12 +224,6 @@ impl Guard {
         })
     }
 
-    /// Reports progress.
-    #[napi(catch_unwind)]
-    pub fn heartbeat(&self) {
-        self.unreleased.with(|it| it.hold.guards().iter().for_each(LockGuard::heartbeat));
-    }
-
     /// Asks the store whether the lease is held.
     #[napi(catch_unwind)]
     pub fn confirm(&self) -> napi::Result<Call> {

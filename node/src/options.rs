@@ -32,10 +32,8 @@ struct LeaseOptions {
     renew_every_ms: Option<f64>,
     auto_renew: Option<bool>,
     max_hold_ms: Option<f64>,
-    heartbeat_every_ms: Option<f64>,
     owner: Option<String>,
     note: Option<String>,
-    identity: Option<String>,
     /// JSON text, so that a payload of `null` differs from none.
     payload: Option<String>,
     fair: Option<bool>,
@@ -52,10 +50,8 @@ pub(crate) fn lease_options(json: &str) -> napi::Result<LockOptions> {
     options.renew_every = given.renew_every_ms.map(duration);
     options.auto_renew = given.auto_renew.unwrap_or(options.auto_renew);
     options.max_hold = given.max_hold_ms.map(duration);
-    options.heartbeat_every = given.heartbeat_every_ms.map(duration);
     options.owner = given.owner;
     options.note = given.note;
-    options.identity = given.identity;
     options.payload = given.payload.as_deref().map(payload).transpose()?;
     options.fair = given.fair.unwrap_or(options.fair);
     options.store_clock = given.store_clock.unwrap_or(options.store_clock);

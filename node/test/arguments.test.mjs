@@ -46,7 +46,7 @@ test("what the library refuses is refused before any request", async (t) => {
     store.lock("a", { renewEveryMs: Number.MAX_SAFE_INTEGER }),
     store.lock("a", { maxHoldMs: 0 }),
     store.lock("a", { owner: "a".repeat(129) }),
-    store.readLock("a", { identity: "pod-1" }),
+    store.readLock("a", { payload: 7 }),
     store.semaphore("a", 2, { permits: 3 }),
     store.lockAll([]),
   ]) {

@@ -35,12 +35,11 @@ async function lostGuard() {
 }
 
 test("the functions of a guard work when they are destructured", async () => {
-  const lock = open("memory:///").lock("a", { autoRenew: false, heartbeatEveryMs: HOUR });
+  const lock = open("memory:///").lock("a", { autoRenew: false });
   const guard = await lock.acquire();
-  const { check, heartbeat, confirm, renew, setPayload, release, tokens, token, previous } = guard;
+  const { check, confirm, renew, setPayload, release, tokens, token, previous } = guard;
 
   check();
-  heartbeat();
   await Promise.all([confirm(), renew(), setPayload({ done: 3 })]);
   assert.deepEqual({ tokens, previous }, { tokens: { a: token }, previous: null });
   assert.ok(guard.isHeld && guard.remainingMs > 0 && guard.remainingMs <= 30_000);

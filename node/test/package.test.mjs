@@ -29,7 +29,8 @@ test("import and require give the same classes", () => {
 });
 
 test("each kind of error of the library has a code", () => {
-  const kinds = [...read("../../src/types/error.rs").matchAll(/Self::(\w+).* => "/g)].map((match) => match[1]);
+  const source = read("../../crates/proto/src/types/error.rs");
+  const kinds = [...source.matchAll(/Self::(\w+).* => "/g)].map((match) => match[1]);
 
   assert.ok(kinds.length > 20);
   assert.deepEqual(

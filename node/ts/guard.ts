@@ -42,8 +42,6 @@ export interface Guard {
   readonly signal: AbortSignal;
   /** Throws the reason of `signal` if the work has to stop. It reads the clock, and sends no request. */
   readonly check: () => void;
-  /** Reports progress, for the option `heartbeatEveryMs`. It sends no request. */
-  readonly heartbeat: () => void;
   /**
    * Asks the store whether the lock is still held, which proves that all earlier writes were made under it. Rejects with
    * a `LostError` if it is not. After any other error, that is unknown.
@@ -107,7 +105,6 @@ export function guardOf(lease: Lease): Guard {
       return lease.signal;
     },
     check: () => lease.check(),
-    heartbeat: () => native.heartbeat(),
     confirm: () => lease.request(() => native.confirm()),
     renew: () => lease.request(() => native.renew()),
     setPayload: (payload) => lease.request(() => native.setPayload(checkJson(payload, "the payload"))),

@@ -18,8 +18,8 @@ export interface HolderInfo {
   token: number;
   mode: "exclusive" | "shared";
   permits: number;
-  /** The session that renews this lease, if there is one. */
-  session: string | null;
+  /** The id of the ticket with which the holder has waited, if that is still renewed in place of the lease. */
+  ticket: string | null;
   ttlMs: number;
   renewals: number;
   acquiredAt: Date;
@@ -32,7 +32,6 @@ export interface HolderInfo {
   /** Whether an operator has broken the lease. */
   broken: boolean;
   remainingMs: number | null;
-  identity: string | null;
   owner: Owner;
 }
 
@@ -67,7 +66,7 @@ export interface LockInfo {
   /** The lock's name, or the work's key. */
   name: string;
   /** What the name is used for. It is null without a readable record. An election is a "lock". */
-  kind: "lock" | "rwlock" | "semaphore" | "latch" | "once" | null;
+  kind: "lock" | "rwlock" | "semaphore" | "once" | null;
   /**
    * "absent" if the name was never used, and "expired" if anybody may take it over. Only keys can be "done" or "failed".
    * A record that is "unreadable" counts as held.

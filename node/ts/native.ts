@@ -48,7 +48,6 @@ export interface NativeGuard {
   isAtRisk(): boolean;
   remainingMs(): number;
   ended(): NativeCall<void>;
-  heartbeat(): void;
   confirm(): NativeCall<void>;
   renew(): NativeCall<void>;
   setPayload(json: string): NativeCall<void>;

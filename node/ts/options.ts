@@ -13,7 +13,7 @@ import {
 /**
  * A lock is held as a lease, which expires unless it is renewed, so that a crash cannot leave it busy forever.
  *
- * If an option cannot work for a kind of lock, such as `identity` for a reader, the acquisition rejects with the code
+ * If an option cannot work for a kind of lock, such as `payload` for a reader, the acquisition rejects with the code
  * "InvalidOptions" and says why.
  */
 export interface LeaseOptions {
@@ -28,17 +28,10 @@ export interface LeaseOptions {
   autoRenew?: boolean | undefined;
   /** The longest hold. The lease is lost then, so that work which hangs does not block others forever. */
   maxHoldMs?: number | undefined;
-  /** The lease is lost unless the work calls `guard.heartbeat()` at least this often. */
-  heartbeatEveryMs?: number | undefined;
   /** Who holds the lock, for people who look at it: at most 128 bytes. The default is the user and the script. */
   owner?: string | undefined;
   /** Why the lock is held: at most 1,024 bytes. */
   note?: string | undefined;
-  /**
-   * A name that only one process has at a time, such as that of a Kubernetes pod. After a crash, the next process with
-   * that name gets the lock at once. If two processes or workers have it together, both may hold the lock.
-   */
-  identity?: string | undefined;
   /** A JSON value that others can read with `inspect()`. */
   payload?: unknown;
   /**
@@ -78,10 +71,8 @@ export const LEASE_OPTIONS = {
   renewEveryMs: checkDuration,
   autoRenew: checkBoolean,
   maxHoldMs: checkDuration,
-  heartbeatEveryMs: checkDuration,
   owner: checkText,
   note: checkText,
-  identity: checkText,
   payload: checkJson,
   fair: checkBoolean,
   storeClock: checkBoolean,
