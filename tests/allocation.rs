@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use leaselock::{LockGuard, Store, TaskRuntime};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
@@ -48,16 +49,16 @@ fn allocations(work: impl Fn()) -> u64 {
 async fn reading_a_guards_state_allocates_nothing() {
     assert!(allocations(|| drop(std::hint::black_box(Box::new(7)))) > 0, "a box is counted");
     let store = leaselock::open("memory:///").await.expect("opens");
-    let session = store.session().open().await.expect("opens");
     let plain = store.lock("plain").acquire().await.expect("acquires");
     let unshared = store.lock("own").local_handoff(false).acquire().await.expect("acquires");
-    let under_session = session.lock("under").acquire().await.expect("acquires");
+    let reader = store.rwlock("crowd").reader();
+    let crowd = try_join_all((0..5).map(|_| reader.acquire())).await.expect("acquire");
+    let under_ticket = crowd.iter().find(|it| it.watch().is_under_ticket()).expect("is a crowd");
     let read_state = |guard: &LockGuard| {
         assert!(guard.is_held());
         assert!(!guard.remaining().is_zero());
-        guard.heartbeat();
     };
-    for guard in [&plain, &unshared, &under_session] {
+    for guard in [&plain, &unshared, under_ticket] {
         let count = allocations(|| (0..1000).for_each(|_| read_state(guard)));
         assert_eq!(count, 0, "{}", guard.name());
     }

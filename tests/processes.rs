@@ -29,13 +29,10 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
 struct Contender(Child);
 
 impl Contender {
-    /// `host` numbers the simulated hosts, each of which has a private folder of its own.
-    fn start(folder: &Path, host: usize, variables: &[(&str, &str)]) -> Self {
-        let runtime = folder.join(format!("host{host}"));
-        std::fs::create_dir_all(&runtime).unwrap();
+    fn start(folder: &Path, variables: &[(&str, &str)]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["contend", "--exact", "--ignored", "--nocapture"]);
-        command.env(FOLDER, folder).env("XDG_RUNTIME_DIR", runtime).stdout(Stdio::piped());
+        command.env(FOLDER, folder).stdout(Stdio::piped());
         Self(command.envs(variables.iter().copied()).spawn().unwrap())
     }
 
@@ -76,7 +73,7 @@ fn contend() {
         let url = url::Url::from_directory_path(folder.join("store")).unwrap().to_string();
         let store = Store::builder(url).open().await.unwrap();
         let lock = store.lock("shared").owner(variable(OWNER).unwrap_or(String::new()));
-        let lock = lock.ttl(Duration::from_millis(variable(TTL).unwrap_or(30_000)));
+        let lock = lock.ttl(Duration::from_millis(variable(TTL).unwrap()));
         let hold = variable(HOLD).map(Duration::from_micros);
         let end = Instant::now() + Duration::from_secs(variable(SECONDS).unwrap());
         let mut acquisitions = 0;
@@ -112,7 +109,7 @@ fn folder() -> tempfile::TempDir {
     folder
 }
 
-/// Processes are killed and frozen, and their wake-up pipes deleted. One has other options.
+/// Processes are killed and frozen. One has other options.
 #[test]
 fn holders_exclude_each_other_despite_faults() {
     let folder = folder();
@@ -120,7 +117,7 @@ fn holders_exclude_each_other_despite_faults() {
         let hold = ["0", "300", "2000"][number % 3];
         let owner = if number.is_multiple_of(7) { "other" } else { "" };
         let variables = [(SECONDS, "20"), (TTL, "2000"), (HOLD, hold), (OWNER, owner)];
-        Contender::start(folder.path(), number % 2, &variables)
+        Contender::start(folder.path(), &variables)
     };
     let mut contenders: Vec<_> = (0..6).map(start).collect();
     let end = Instant::now() + Duration::from_secs(15);
@@ -130,36 +127,14 @@ fn holders_exclude_each_other_despite_faults() {
             break;
         }
         let chosen = fastrand::usize(..contenders.len());
-        match round % 4 {
-            0 => contenders[chosen] = start(chosen),
-            1 | 2 => {
-                contenders[chosen].signal(Signal::STOP);
-                std::thread::sleep(Duration::from_millis(fastrand::u64(1..3_000)));
-                contenders[chosen].signal(Signal::CONT);
-            }
-            _ => {
-                let user = rustix::process::geteuid().as_raw();
-                let pipes = folder.path().join(format!("host{}/leaselock-{user}", chosen % 2));
-                for pipe in std::fs::read_dir(pipes).into_iter().flatten().flatten() {
-                    let _ = std::fs::remove_file(pipe.path());
-                }
-            }
+        if round % 3 == 0 {
+            contenders[chosen] = start(chosen);
+        } else {
+            contenders[chosen].signal(Signal::STOP);
+            std::thread::sleep(Duration::from_millis(fastrand::u64(1..3_000)));
+            contenders[chosen].signal(Signal::CONT);
         }
     }
     let counts: Vec<_> = contenders.into_iter().map(Contender::acquisitions).collect();
     assert!(counts.iter().sum::<u64>() > 30, "{counts:?}");
-}
-
-/// Two hosts have three processes each, and one has a single process.
-#[test]
-#[ignore = "slow"]
-fn hosts_take_turns() {
-    let folder = folder();
-    // The run is long, so that a stall during the turn of one host changes its share only a little.
-    let variables = [(SECONDS, "25")];
-    let start = |host| Contender::start(folder.path(), host, &variables);
-    let counts = [0, 0, 0, 1, 1, 1, 2].map(start).map(Contender::acquisitions);
-    let (one, other) = (counts[..3].iter().sum::<u64>(), counts[3..6].iter().sum::<u64>());
-    assert!(one.min(other) * 3 > one.max(other), "{counts:?}");
-    assert!(counts[6] >= 10, "{counts:?}");
 }

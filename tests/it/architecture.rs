@@ -6,30 +6,33 @@ use std::path::{Path, PathBuf};
 use leaselock_test_support::imports::Imports;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const LAYERS: [&str; 19] = [
+const LAYERS: [&str; 14] = [
     "internals",
     "blocking",
-    "testing",     // a fake store for the tests of users
-    "store",       // the handle that users open
-    "lease_store", // leases as plain data
-    "primitives",  // lock, read-write lock, semaphore, election, …
-    "admin",       // break, expire, forget, list and prune
-    "fencing",     // writes of objects that carry a token
-    "driver",      // runs the machines: tasks, timers, requests
-    "machine",     // what a process does next with a record
-    "lease",       // a lease that this process holds: renewal, loss, release
-    "inspect",     // what a record says, for readers
-    "storage",     // everything that is sent to a store
-    "protocol",    // decisions, as pure functions
-    "record",      // the format of records
-    "schedule",    // cron expressions, time zones and periods
-    "runtime",     // clocks, random numbers, tasks, metrics
-    "types",       // tokens, identities, errors
-    "platform",    // what differs between Unix and Windows
+    "testing",    // a fake store for the tests of users
+    "store",      // the handle that users open
+    "primitives", // lock, read-write lock, semaphore, election, …
+    "admin",      // break, expire, forget, list and prune
+    "fencing",    // writes of objects that carry a token
+    "driver",     // runs the machines: tasks, timers, requests
+    "lease",      // a lease that this process holds: renewal, loss, release
+    "inspect",    // what a record says, for readers
+    "storage",    // everything that is sent to a store
+    "schedule",   // cron expressions, time zones and periods
+    "runtime",    // clocks, random numbers, tasks, metrics
+    "platform",   // what differs between Unix and Windows
 ];
+
+/// The same for `crates/proto/src/`, whose root says what each module has.
+const PROTO_LAYERS: [&str; 7] =
+    ["machine", "inspect", "lease", "storage", "protocol", "record", "types"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).expect("is a file of the repository")
 }
 
 /// The files below `folder` with one of these extensions.
@@ -86,9 +89,19 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
+/// Those of `packages` on which the package in `folder` depends, also only for its tests.
+fn dependencies_among<'a>(folder: &str, packages: &[&'a str]) -> Vec<&'a str> {
+    let manifest = read(&format!("{folder}/Cargo.toml"));
+    let is_named = |package: &&str| {
+        manifest.lines().any(|line| line.split([' ', '.']).next() == Some(package))
+    };
+    packages.iter().copied().filter(is_named).collect()
+}
+
 #[test]
 fn each_layer_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("src")).upward(&LAYERS), [""; 0]);
+    assert_eq!(Imports::read(&root().join("crates/proto/src")).upward(&PROTO_LAYERS), [""; 0]);
 }
 
 #[test]
@@ -102,7 +115,7 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
 fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers() {
     let simulation = "shrink report svg sim workload process world checker checker/ledger \
                       events host objects trace counts plan cloud clock rng options";
-    let model = "catalogue fence latch locks locks/worlds locks/world locks/driver locks/judge \
+    let model = "catalogue fence locks locks/worlds locks/world locks/driver locks/judge \
                  locks/state locks/config locks/terms locks/shared check";
     let directory = "list folders directory path object version threads file_system error pauses";
 
@@ -119,44 +132,35 @@ fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers
 #[test]
 fn files_import_each_other_without_a_circle() {
     let others = ["verify/sim/src", "verify/model/src", "crates/directory/src"];
-    for src in ["src", "node/src", "python/src"].into_iter().chain(others) {
+    for src in ["src", "crates/proto/src", "node/src", "python/src"].into_iter().chain(others) {
         assert_eq!(Imports::read(&root().join(src)).in_circles(), [""; 0], "in {src}");
     }
 }
 
 #[test]
 fn the_protocol_is_pure() {
-    let banned = [
-        "tokio",
-        "object_store",
-        "Instant",
-        "SystemTime",
-        "rand::",
-        "crate::runtime",
-        "async ",
-        "std::fs",
-        "std::net",
-        "tracing",
-        "metrics",
-    ];
-    assert_eq!(offenders("src/protocol", &banned, &[]), [""; 0]);
+    let impure = ["tokio", "object_store", "getrandom", "rand", "tracing", "metrics"];
+    assert_eq!(dependencies_among("crates/proto", &impure), [""; 0]);
+
+    // These need no further dependency, so the compiler would accept them.
+    let banned = ["Instant", "SystemTime::now", "new_v4", "async ", "std::fs", "std::net", "Mutex"];
+    assert_eq!(offenders("crates/proto/src", &banned, &[]), [""; 0]);
 }
 
 #[test]
 fn storage_does_not_decide_who_holds_a_lock() {
-    assert_eq!(offenders("src/storage", &["crate::protocol"], &[]), [""; 0]);
+    assert_eq!(offenders("src/storage", &["proto::protocol", "proto::machine"], &[]), [""; 0]);
+    assert_eq!(offenders("crates/proto/src/storage", &["crate::protocol"], &[]), [""; 0]);
 }
 
 #[test]
 fn only_records_know_their_json() {
     // The claim to check a store is JSON of its own. The providers describe logins in theirs.
-    let allowed = [
-        "src/record/",
-        "src/inspect.rs",
-        "src/storage/check/claim.rs",
-        "src/storage/cloud/credentials/",
-    ];
-    assert_eq!(offenders("src", &["serde_json"], &allowed), [""; 0]);
+    let allowed = ["src/storage/check/claim.rs", "src/storage/cloud/credentials/"];
+    let tests = ["src/storage/vectors.rs"];
+    assert_eq!(offenders("src", &["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);
+    let allowed = ["src/record/", "src/inspect.rs"];
+    assert_eq!(offenders("crates/proto/src", &["serde_json"], &allowed), [""; 0]);
 }
 
 #[test]
@@ -165,11 +169,9 @@ fn only_storage_writes() {
 }
 
 #[test]
-fn only_machines_and_lease_stores_write_records() {
-    let allowed = ["src/driver/execute.rs", "src/lease_store/", "src/storage/", "src/fencing/"];
+fn only_machines_write_records() {
+    let allowed = ["src/driver/execute.rs", "src/storage/", "src/fencing/"];
     assert_eq!(offenders("src", &[".compare_and_swap("], &allowed), [""; 0]);
-    let impure = ["async", "tokio", "RecordStore", "runtime::clock", "SystemRandomness", "Mutex"];
-    assert_eq!(offenders("src/machine", &impure, &[]), [""; 0]);
 }
 
 /// A plain delete of a record could remove the entry of a holder (hazard H59).
@@ -199,8 +201,6 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
     let calls = ["rustix", "windows_sys", "std::os::", "net::unix"];
     let allowed = [
         "src/platform/",
-        "src/driver/runtime_dir.rs",
-        "src/driver/wakeup.rs",
         // It opens directories.
         "src/storage/open.rs",
     ];
@@ -211,9 +211,8 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
 #[test]
 fn variables_and_http_clients_have_one_source() {
     let reads = ["env::var", "env::home_dir", "temp_dir", "from_env", "OsEnv", "Command::new"];
-    // The runtime directory belongs to the process, and not to a store.
-    let allowed = ["src/runtime/variables.rs", "src/driver/runtime_dir.rs"];
-    assert_eq!(offenders("src", &reads, &allowed), [""; 0]);
+    assert_eq!(offenders("src", &reads, &["src/runtime/variables.rs"]), [""; 0]);
+    assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
     assert_eq!(offenders("src", &["Variables::of_process"], &["src/store.rs"]), [""; 0]);
@@ -244,15 +243,14 @@ fn the_command_does_not_use_object_store() {
 
 #[test]
 fn the_model_uses_only_the_protocol() {
-    let banned = ["leaselock::Store", "leaselock::Lock", "object_store", "tokio", "LockGuard"];
-    assert_eq!(offenders("verify/model/src", &banned, &[]), [""; 0]);
+    let packages = ["proto", "leaselock", "leaselock-test-support", "object_store", "tokio"];
+    assert_eq!(dependencies_among("verify/model", &packages), ["proto"]);
 }
 
 #[test]
 fn each_error_kind_has_an_exception_in_python() {
-    let read =
-        |path: &str| fs::read_to_string(root().join(path)).expect("is a file of the repository");
-    let (errors, raised) = (read("src/types/error.rs"), read("python/leaselock/errors.py"));
+    let (errors, raised) =
+        (read("crates/proto/src/types/error.rs"), read("python/leaselock/errors.py"));
     let (_, kinds) = errors.split_once("pub enum ErrorKind {").expect("is defined there");
     let (kinds, _) = kinds.split_once("\n}").expect("ends");
     let kinds = kinds.lines().filter_map(|line| line.strip_prefix("    ")).map(word);

@@ -6,11 +6,12 @@
 )]
 
 #[allow(dead_code, unreachable_pub, reason = "the fuzz targets' own library")]
-#[path = "../../fuzz/src/lib.rs"]
+#[path = "../../verify/fuzz/src/lib.rs"]
 mod checks;
 
 mod alerts;
 mod architecture;
+mod crowd;
 mod faults;
 mod format;
 mod primitives;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::clock::Clock as _;
-use leaselock::internals::record::Record;
 use leaselock::{LockGuard, ReleaseOutcome, Store, StoreBuilder};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::record::{record_in, tickets_in};
 use object_store::memory::InMemory;
+use proto::record::Record;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 

@@ -21,6 +21,8 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{EXPIRING_TTL, FAST_RENEWAL, PATIENT_TTL, SHORT_TTL};
 use object_store::path::Path;
 
+use crate::crowd::under_ticket;
+
 const TTL: Duration = PATIENT_TTL;
 /// Longer than the timeout of a request under [`TTL`], which is a sixth of it.
 const TOO_LATE: Duration = Duration::from_secs(TTL.as_secs() / 6 + 1);
@@ -35,7 +37,7 @@ on_every_http_store!(test_store => &ProxiedStore::new(Arc::new(test_store));
     read_without_an_etag_is_repeated,
     lease_survives_a_shorter_outage,
     web_page_confirms_no_write,
-    web_page_ends_no_session,
+    web_page_ends_no_ticket,
     missing_header_costs_no_extra_reads,
     denied_access_is_the_reason_of_the_loss,
     takeover_without_store_dates_is_only_slower,
@@ -293,17 +295,16 @@ async fn web_page_confirms_no_write(proxied: &ProxiedStore) {
     assert!(next.expect("takes over").token() > guard.token());
 }
 
-async fn web_page_ends_no_session(proxied: &ProxiedStore) {
-    let session = proxied.observer().await.session().ttl(TTL).open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
+async fn web_page_ends_no_ticket(proxied: &ProxiedStore) {
+    let guard = under_ticket(proxied.observer().await.rwlock("x").reader().ttl(TTL)).await;
     proxied.proxy.plan(|request| {
-        if request.path.contains("session") { Fault::Page(404) } else { Fault::Pass }
+        if request.path.ends_with(".ticket") { Fault::Page(404) } else { Fault::Pass }
     });
-    let attempt = proxied.open().await.lock("x").ttl(TTL).try_acquire().await;
+    let attempt = proxied.open().await.rwlock("x").writer().ttl(TTL).try_acquire().await;
     assert!(attempt.is_err(), "two holders");
     assert!(
         proxied.proxy.log().iter().any(|entry| entry.fault == "Page"),
-        "the session was not read"
+        "the ticket was not read"
     );
     guard.renew().await.expect("is still the holder");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);

@@ -6,21 +6,20 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::inspect::LockState;
-use leaselock::{
-    Break, ErrorKind, FencingToken, HolderId, LockGuard, LockOptions, ReleaseOutcome, Store,
-    TaskRuntime,
-};
+use leaselock::{Break, ErrorKind, FencingToken, LockGuard, ReleaseOutcome, Store, TaskRuntime};
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
+use leaselock_test_support::timing::SHORT_TTL;
+
+use crate::crowd::{under_one_ticket, under_ticket};
 
 on_every_store!(
-    locks_of_a_corrupt_session_are_taken_over,
+    readers_under_a_corrupt_ticket_are_taken_over,
     corrupt_ticket_does_not_block_the_queue,
-    session_of_a_newer_version_is_replaced_only_by_force,
+    ticket_of_a_newer_version_is_replaced_only_by_force,
     forced_release_replaces_the_unreadable_ticket_of_a_holder,
-    forced_release_of_a_corrupt_lock_ends_a_lease_under_a_session,
+    forced_release_of_a_corrupt_lock_ends_a_lease_under_a_ticket,
     repaired_record_issues_no_smaller_tokens,
     impossibly_large_counter_is_never_lowered,
     no_token_follows_the_last_one,
@@ -29,10 +28,16 @@ on_every_store!(
 /// Long enough for a slow host.
 const LONG: Duration = Duration::from_secs(60);
 /// A record in the format of a later version.
-const NEWER: &[u8] = b"{\"format\": 2, \"kind\": \"session\"}";
+const NEWER: &[u8] = b"{\"format\": 2, \"kind\": \"ticket\"}";
 
-fn key_of(session: HolderId) -> String {
-    format!(".leaselock/sessions/{session}.session")
+/// The key of the only ticket in the queue of the lock `name`.
+async fn only_ticket(test_store: &TestStore, name: &str) -> String {
+    let queue = format!(".leaselock/queue/{name}.lock");
+    let folder = test_store.path(&queue);
+    let tickets: Vec<_> =
+        test_store.object_store().list(Some(&folder)).try_collect().await.expect("lists");
+    assert_eq!(tickets.len(), 1);
+    format!("{queue}/{}", tickets[0].location.filename().expect("has a name"))
 }
 
 async fn release(guard: LockGuard) {
@@ -45,25 +50,22 @@ async fn acquire_at_once(store: &Store, name: &str) -> LockGuard {
     attempt.expect("is free")
 }
 
-async fn locks_of_a_corrupt_session_are_taken_over(test_store: TestStore) {
+async fn readers_under_a_corrupt_ticket_are_taken_over(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let check = async |folder: &str, corruption: &[u8]| {
-        let (a, b) = (format!("{folder}/a"), format!("{folder}/b"));
-        let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
-        let first = session.lock(&a).acquire().await.expect("acquires");
-        let second = session.lock(&b).acquire().await.expect("acquires");
-        test_store.put(&key_of(session.id()), corruption).await;
-        let next = tokio::time::timeout(LONG, other.lock(&a).acquire()).await.expect("in time");
+    let check = async |name: &str, corruption: &[u8]| {
+        let reader = store.rwlock(name).reader().ttl(SHORT_TTL);
+        let [first, second] = under_one_ticket([reader.clone(), reader]).await;
+        test_store.put(&only_ticket(&test_store, name).await, corruption).await;
+        let writer = other.rwlock(name).writer();
+        let next = tokio::time::timeout(LONG, writer.acquire()).await.expect("in time");
         let next = next.expect("acquires");
         assert!(!first.is_held() && !second.is_held(), "two holders");
-        assert!(next.token() > first.token());
-        // The first takeover has ended the session, so the second lock is free without a wait.
-        release(acquire_at_once(&other, &b).await).await;
+        assert!(next.token() > second.token());
         release(next).await;
     };
     // The checks run at the same time, because each waits for a lease to expire.
     tokio::join!(
-        check("torn", b"{\"format\": 1, \"kind\": \"sess"),
+        check("torn", b"{\"format\": 1, \"kind\": \"tick"),
         check("empty", b""),
         check("page", b"<html>"),
     );
@@ -81,10 +83,7 @@ async fn add_abandoned_ticket(test_store: &TestStore, ttl: Duration) -> String {
     eventually_async("it waits in the queue", waits).await;
     // We wait for its thread, which could otherwise still see that it was admitted, and release.
     tokio::task::spawn_blocking(move || drop(crashing)).await.expect("no panic");
-    let folder = test_store.path(".leaselock/queue");
-    let tickets: Vec<_> =
-        test_store.object_store().list(Some(&folder)).try_collect().await.expect("lists");
-    format!(".leaselock/queue/x.lock/{}", tickets[0].location.filename().expect("has a name"))
+    only_ticket(test_store, "x").await
 }
 
 async fn corrupt_ticket_does_not_block_the_queue(test_store: TestStore) {
@@ -99,29 +98,23 @@ async fn corrupt_ticket_does_not_block_the_queue(test_store: TestStore) {
     release(tokio::time::timeout(LONG, next).await.expect("in time").expect("no panic")).await;
 }
 
-async fn session_of_a_newer_version_is_replaced_only_by_force(test_store: TestStore) {
-    let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().open().await.expect("opens");
-    let broken = session.lock("a").acquire().await.expect("acquires");
-    let second = session.lock("b").acquire().await.expect("acquires");
-    let key = key_of(session.id());
+async fn ticket_of_a_newer_version_is_replaced_only_by_force(test_store: TestStore) {
+    let broken = under_ticket(test_store.open().await.rwlock("a").reader()).await;
+    let key = only_ticket(&test_store, "a").await;
     test_store.put(&key, NEWER).await;
-    let attempt = other.lock("a").try_acquire().await.map(drop);
-    let order = Break::expecting(broken.token());
-    let without_force = other.lock("a").break_lease(order).await.map(drop);
+    let writer = test_store.open().await.rwlock("a").writer();
+    let attempt = writer.try_acquire().await.map(drop);
+    let without_force = writer.break_lease(Break::expecting(broken.token())).await.map(drop);
     for error in [attempt.expect_err("is unreadable"), without_force.expect_err("needs force")] {
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
         assert!(error.to_string().contains(&key), "{error}");
         assert!(error.to_string().contains("forced break of \"a\""), "{error}");
     }
     assert_eq!(test_store.get(&key).await, NEWER, "it is unchanged");
-    let done = other.lock("a").break_lease(Break::force()).await.expect("repairs");
+    let done = writer.break_lease(Break::force()).await.expect("repairs");
     assert_eq!((done.repaired, done.holder.expect("has a holder").id), (true, broken.id()));
-    release(acquire_at_once(&other, "a").await).await;
-    release(acquire_at_once(&other, "b").await).await;
-    for guard in [&broken, &second] {
-        tokio::time::timeout(LONG, guard.lost()).await.expect("the holder is notified");
-    }
+    release(writer.try_acquire().await.expect("is free")).await;
+    tokio::time::timeout(LONG, broken.lost()).await.expect("the holder is notified");
 }
 
 async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: TestStore) {
@@ -141,22 +134,16 @@ async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: T
     release(next.expect("is free")).await;
 }
 
-/// An entry under a session is not renewed. The holder can therefore learn of the loss only through its
-/// session.
-async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_session(test_store: TestStore) {
-    let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store
-        .session()
-        .options(LockOptions::new().renew_every(FAST_RENEWAL))
-        .open()
-        .await
-        .expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
+/// An entry under a ticket is not renewed. The holder can therefore learn of the loss only through its
+/// ticket.
+async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_ticket(test_store: TestStore) {
+    let guard = under_ticket(test_store.open().await.rwlock("x").reader().ttl(SHORT_TTL)).await;
+    let writer = test_store.open().await.rwlock("x").writer();
     let mut corrupt = test_store.get("x.lock").await;
     corrupt.truncate(corrupt.len() - 1);
     test_store.put("x.lock", &corrupt).await;
-    assert!(other.lock("x").break_lease(Break::force()).await.expect("repairs").repaired);
-    let next = acquire_at_once(&other, "x").await;
+    assert!(writer.break_lease(Break::force()).await.expect("repairs").repaired);
+    let next = writer.try_acquire().await.expect("is free");
     tokio::time::timeout(LONG, guard.lost()).await.expect("the holder is notified");
     assert!(next.token() > guard.token());
     release(next).await;

@@ -8,15 +8,15 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
-use leaselock::internals::id_from_random;
-use leaselock::internals::record::{Kind, PendingBreak, Record};
-use leaselock::{Break, ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Result};
+use leaselock::{Break, ErrorKind, HolderId, LeasePhase, Lock, LockGuard, LossReason, Result};
 use leaselock_test_support::bucket::{FailKind, Fate, Request, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::record::tickets_in;
 use object_store::ObjectStoreExt;
+use proto::record::{Kind, PendingBreak, Record};
 use tokio::task::JoinHandle;
 
+use crate::crowd::under_one_ticket;
 use crate::queue_world::{Process, SECOND, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -66,9 +66,9 @@ impl World {
 
     /// The body of the ticket with this `name`.
     async fn ticket(&self, name: &str) -> Record {
-        let key = format!(".leaselock/queue/x.lock/{name}.session");
+        let key = format!(".leaselock/queue/x.lock/{name}.ticket");
         let body = self.raw.get(&key.into()).await.expect("is there").bytes().await.expect("reads");
-        Record::decode_of(Kind::Session, &body).expect("is valid")
+        Record::decode_of(Kind::Ticket, &body).expect("is valid")
     }
 }
 
@@ -170,23 +170,6 @@ async fn no_guard_is_made_before_the_extension_is_acknowledged() {
     readers[0].objects.fail_next_puts(0, FailKind::BeforeGeneric);
     let guards = world.within(10 * SECOND, try_join_all(waiting)).await.expect("joins");
     assert!(guards[0].as_ref().expect("acquires").remaining() > HOUR / 2);
-}
-
-#[tokio::test]
-async fn worker_of_shards_has_its_whole_ttl() {
-    let world = World::new(ROUND_TRIP);
-    let process = world.process().await;
-    let group = process.store.shards("x", 1).ttl(HOUR);
-    let worker = world.within(5 * SECOND, group.join()).await.expect("joins");
-
-    process.crash();
-    world.pass(3 * MINUTE).await;
-
-    let info = world.within(SECOND, world.process().await.store.lock("x").inspect()).await;
-    assert_eq!(info.expect("reads").state, leaselock::inspect::LockState::Held);
-    let ticket = world.record().holders[0].ticket.clone().expect("is under its ticket");
-    assert_eq!(world.ticket(&ticket).await.holders[0].ttl, HOUR);
-    drop(worker);
 }
 
 #[tokio::test]
@@ -395,24 +378,21 @@ async fn break_outlasts_failed_requests_of_every_kind() {
 }
 
 #[tokio::test]
-async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_session() {
+async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_ticket() {
     let world = World::new(ROUND_TRIP);
-    let holder = world.process().await;
-    let session = holder.store.session().ttl(6 * SECOND);
-    let session = world.within(SECOND, session.open()).await.expect("opens");
-    let hung = world.hold(session.lock("x")).await;
-    let other = world.hold(session.lock("y")).await;
+    let permit = world.process().await.store.semaphore("x", 6).permits(1).ttl(6 * SECOND);
+    let [other, hung] = world.within(5 * SECOND, under_one_ticket([permit.clone(), permit])).await;
 
     let operator = world.process().await;
     operator.objects.on_request(|request| {
         let is_for_lock = request.verb == Verb::Put && request.key.as_ref() == "x.lock";
         if is_for_lock { Fate::DENIED } else { Fate::Plain }
     });
-    let lock = operator.store.lock("x");
-    let error = world.within(MINUTE, lock.break_lease(Break::force())).await.expect_err("fails");
+    let (lock, order) = (operator.store.lock("x"), Break::expecting(hung.token()));
+    let error = world.within(MINUTE, lock.break_lease(order)).await.expect_err("fails");
     assert_eq!(error.kind(), ErrorKind::PermissionDenied);
 
-    let next = world.process().await.store.lock("x");
+    let next = world.process().await.store.semaphore("x", 6).permits(5);
     let guard = world.within(15 * SECOND, next.acquire()).await.expect("acquires");
     assert_eq!(guard.previous().expect("was held").ended, EndReason::Broken);
     assert!(is_broken(&hung) && other.is_held());
@@ -448,12 +428,12 @@ async fn break_of_the_largest_crowd_fits_into_one_ticket() {
     let text = Some("t".repeat(1024));
 
     for number in 0..1024 {
-        let id = id_from_random(number);
+        let id = HolderId::from_random(number);
         ticket.breaks.push(PendingBreak { id, by: text.clone(), reason: text.clone() });
     }
 
     let stored = ticket.encode().expect("fits");
-    assert_eq!(Record::decode_of(Kind::Session, &stored).expect("is valid"), ticket);
+    assert_eq!(Record::decode_of(Kind::Ticket, &stored).expect("is valid"), ticket);
 }
 
 #[tokio::test]

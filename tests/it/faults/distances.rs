@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use leaselock::inspect::EndReason;
-use leaselock::internals::record::Record;
 use leaselock::{
     Break, Lock, LockGuard, LockOptions, LossReason, ReleaseOutcome, Result, Store, TaskRuntime,
 };
@@ -18,8 +17,11 @@ use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::record::{record_in, tickets_in};
 use object_store::memory::InMemory;
+use proto::record::Record;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::crowd::under_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 const NEAR: Duration = Duration::from_millis(10);
@@ -304,22 +306,25 @@ async fn distant_reader_that_does_not_wait_is_admitted_by_those_who_beat_it() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
-    for is_under_session in [false, true] {
+    for is_under_ticket in [false, true] {
         let world = World::new();
         let (store, line) = world.process(NEAR).await;
-        let session = store.session().open().await.expect("opens");
-        let lock = if is_under_session { session.lock("x") } else { PLAIN(&store) };
-        let guard = lock.acquire().await.expect("is free");
+        let (guard, rival) = if is_under_ticket {
+            (under_ticket(READER(&store)).await, WRITER)
+        } else {
+            (PLAIN(&store).acquire().await.expect("is free"), FAIR)
+        };
         line.set_line(Line::Down);
 
         // Their clocks put them before the patient waiter, and none stays long enough to see an expiry.
         let mut patient = None;
         for _ in 0..5 {
             let (store, _) = world.process_behind(NEAR, SECOND * 3600).await;
-            tokio::spawn(async move { FAIR(&store).acquire_timeout(SECOND * 20).await.map(drop) });
+            tokio::spawn(async move { rival(&store).acquire_timeout(SECOND * 20).await.map(drop) });
             sleep(SECOND / 4).await;
             if patient.is_none() {
-                patient = Some(world.waiter().await);
+                let (store, _) = world.process(NEAR).await;
+                patient = Some(tokio::spawn(async move { rival(&store).acquire().await }));
             }
             sleep(SECOND * 10).await;
         }

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading};
-use leaselock::{ErrorKind, LockGuard, ReleaseOutcome, Session};
+use leaselock::{ErrorKind, LockGuard, ReleaseOutcome};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::ManualClock;
+
+use crate::crowd::under_ticket;
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -69,34 +71,32 @@ impl Clock for TrippingClock {
     }
 }
 
-/// Returns a guard whose clock and store can panic, and its session if it has one.
+/// Returns a guard whose clock and store can panic.
 async fn acquire(
     clock: &ManualClock,
     tripwire: &Arc<Tripwire>,
-    under_session: bool,
-) -> (LockGuard, Option<Session>) {
+    is_under_ticket: bool,
+) -> LockGuard {
     let objects = Bucket::in_memory();
     let tripping = Arc::clone(tripwire);
     objects.on_put(move |_, _, _| tripping.step());
     let tripping = TrippingClock(clock.clone(), Arc::clone(tripwire));
     let store = clock.process(objects.as_store()).clock(Arc::new(tripping));
     let store = store.open().await.expect("opens");
-    if !under_session {
-        return (store.lock("x").ttl(TTL).acquire().await.expect("acquires"), None);
+    if is_under_ticket {
+        return under_ticket(store.rwlock("x").reader().ttl(TTL)).await;
     }
-    let session = store.session().ttl(TTL).open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
-    (guard, Some(session))
+    store.lock("x").ttl(TTL).acquire().await.expect("acquires")
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn renewal_continues_after_a_panic_at_any_step() {
-    for under_session in [false, true] {
+    for is_under_ticket in [false, true] {
         let mut step = 0;
         loop {
             let (clock, tripwire) = (ManualClock::new(), Tripwire::new());
-            let (guard, _session) = acquire(&clock, &tripwire, under_session).await;
+            let guard = acquire(&clock, &tripwire, is_under_ticket).await;
             tripwire.set(step);
             // One renewal is due in this time.
             clock.pass(TTL * 2 / 5).await;

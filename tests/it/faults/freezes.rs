@@ -45,7 +45,7 @@ async fn freeze_after_a_release_raises_no_alarm() {
     run_ready_tasks().await;
     held.release().await.expect("releases");
     let guard = clock.passing(waiting).await.expect("no panic").expect("acquires");
-    assert!(other.inspect().await.expect("reads").holders[0].session.is_some());
+    assert!(other.inspect().await.expect("reads").holders[0].ticket.is_some());
     guard.release().await.expect("releases");
 
     clock.advance(TTL * 2);

@@ -439,20 +439,6 @@ async fn h17_lease_ends_at_its_maximum_hold() {
     assert_eq!(guard.lost().await, LossReason::MaxHold);
 }
 
-#[tokio::test]
-async fn h17_lease_is_lost_without_heartbeats() {
-    let world = World::new();
-    let lock = world.lock().await.heartbeat_every(Duration::from_secs(60));
-    let guard = lock.acquire().await.expect("acquires");
-    for _ in 0..3 {
-        world.pass(Duration::from_secs(50)).await;
-        assert!(guard.is_held());
-        guard.heartbeat();
-    }
-    world.pass(Duration::from_secs(61)).await;
-    assert_eq!(guard.lost().await, LossReason::NoProgress);
-}
-
 // ----------------------------------------------------------------- H18: two handles in one process
 
 #[tokio::test]

@@ -19,6 +19,8 @@ use leaselock_test_support::proxy::draw;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 
+use crate::crowd::{MAX_OWN_LEASES, under_ticket};
+
 const MS: Duration = Duration::from_millis(1);
 const STALL: Duration = Duration::from_secs(3);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -220,13 +222,13 @@ async fn h71_overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn h71_tickets_and_sessions_are_not_written_twice() {
+async fn h71_tickets_are_not_written_twice() {
     let world = World::new();
     let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
     connection.on_request(move |request| {
-        if request.verb != Verb::Put || !request.key.as_ref().ends_with(".session") {
+        if request.verb != Verb::Put || !request.key.as_ref().ends_with(".ticket") {
             return Fate::Plain;
         }
         seen.lock().expect("locks").push(request.body.clone());
@@ -241,25 +243,35 @@ async fn h71_tickets_and_sessions_are_not_written_twice() {
     };
     let (turn, ()) = tokio::join!(lock.acquire(), release);
     turn.expect("acquires").release().await.expect("releases");
-    waiter.session().open().await.expect("opens").close().await.expect("closes");
+    let reader = under_ticket(waiter.rwlock("table").reader()).await;
+    sleep(Duration::from_secs(20)).await;
+    reader.release().await.expect("releases");
     sleep(2 * STALL).await;
 
     assert_eq!(world.tickets().await, 0);
     let bodies = bodies.lock().expect("locks");
-    assert!(bodies.len() >= 4, "a ticket's creation and renewal, a session's creation and end");
+    assert!(bodies.len() >= 4, "the creation and a renewal of each ticket");
     assert_eq!(bodies.iter().collect::<HashSet<_>>().len(), bodies.len());
 }
 
 #[tokio::test(start_paused = true)]
-async fn read_finds_a_session_whose_answer_has_stalled() {
+async fn read_finds_a_ticket_whose_answer_has_stalled() {
     let world = World::new();
     let (store, connection) = world.process().await;
+    let reader = store.rwlock("x").reader();
+    let mut crowd = Vec::new();
+    for _ in 0..MAX_OWN_LEASES {
+        crowd.push(reader.acquire().await.expect("has room"));
+    }
+    connection.reset();
     script(&connection, Verb::Put, [Fate::Unanswered]);
 
-    let (session, took) = timed(store.session().open()).await;
+    let (guard, took) = timed(reader.acquire()).await;
 
-    assert_eq!(connection.counts().writes(), 1);
-    assert!(session.is_ok() && took < 250 * MS, "{took:?}");
+    assert!(guard.expect("has room").watch().is_under_ticket());
+    assert_eq!(connection.counts().writes(), 2, "the ticket and the record");
+    // A read of the record, the trial of a deletion, and the write of the record come on top.
+    assert!(took < (250 + 25 + 60 + 60) * MS, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]

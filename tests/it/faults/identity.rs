@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leaselock::internals::record::Record;
 use leaselock::{Break, HolderId, Lock, LockGuard, Result, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
+use proto::record::Record;
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(10);

@@ -7,8 +7,6 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
-use leaselock::internals::record::Record;
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::quorum::Quorum;
 use leaselock::{FencingToken, Store};
 use leaselock_test_support::bucket::Bucket;
@@ -16,6 +14,7 @@ use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::record::record_in;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use proto::record::Record;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -115,51 +114,22 @@ async fn h65_all_entries_of_a_late_creation_are_abandoned() {
 
 #[tokio::test]
 async fn h65_late_creation_of_a_dead_process_does_not_lower_the_counter() {
+    // A living process would clean up, so we only send the write that it has made in another bucket.
+    let elsewhere = World::new();
+    let _guard = elsewhere.process().await.lock("x").acquire().await.expect("is free");
+    let creation = elsewhere.record().encode().expect("is small");
     let world = World::new();
-    let leases = slow_leases(&world);
-    let acquiring = tokio::spawn(async move { leases.acquire(&LeaseRequest::lock("x")).await });
+    let slow = world.slow.clone();
+    let creating = tokio::spawn(async move { slow.put(&"x.lock".into(), creation.into()).await });
     let earlier = world.use_and_delete().await;
-    acquiring.abort();
-    assert!(acquiring.await.is_err());
 
-    assert!(matches!(world.slow.apply_abandoned().await[..], [Ok(_)]));
+    world.slow.release_puts();
+    creating.await.expect("no panic").expect("is applied");
     assert!(world.record().token < earlier);
     world.clock.advance(MINUTE);
 
     let next = world.hold_once().await;
     assert!(next > earlier, "{next} after {earlier}");
-}
-
-fn slow_leases(world: &World) -> Arc<LeaseStore> {
-    let clock = world.slow_clock.clone();
-    Arc::new(LeaseStore::with_clock(world.slow.as_store(), "", move || clock.now()))
-}
-
-#[tokio::test]
-async fn h65_lease_store_gives_up_the_entry_of_its_late_creation() {
-    for is_cancelled in [false, true] {
-        let world = World::new();
-        let leases = slow_leases(&world);
-        let acquire = || {
-            let leases = Arc::clone(&leases);
-            tokio::spawn(async move { leases.acquire(&LeaseRequest::lock("x")).await })
-        };
-        let mut acquiring = acquire();
-        let earlier = world.use_and_delete().await;
-
-        // The next call would adopt the entry of a call that was dropped.
-        if is_cancelled {
-            acquiring.abort();
-            assert!(acquiring.await.is_err());
-            assert!(matches!(world.slow.apply_abandoned().await[..], [Ok(_)]));
-            acquiring = acquire();
-        }
-        world.thaw();
-
-        let lease = acquiring.await.expect("no panic").expect("acquires");
-        assert!(lease.token() > earlier, "{} after {earlier}", lease.token());
-        assert_eq!(world.record().history[0].ended, EndReason::Abandoned);
-    }
 }
 
 #[tokio::test]

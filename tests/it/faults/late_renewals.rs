@@ -3,43 +3,43 @@
 use std::time::Duration;
 
 use leaselock::clock::Clock;
-use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome};
+use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
 
+use crate::crowd::under_ticket;
+
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn lock(objects: &Bucket, clock: &ManualClock) -> Lock {
-    let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
-    store.lock("x").ttl(TTL).store_clock(false)
+async fn process(objects: &Bucket, clock: &ManualClock) -> Store {
+    clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens")
 }
 
-/// A holder with a lease of its own, or under a session.
-async fn holder_of(under_session: bool) -> (Bucket, ManualClock, LockGuard) {
-    if !under_session {
+/// A holder with a lease of its own, or a reader under a ticket.
+async fn holder_of(is_under_ticket: bool) -> (Bucket, ManualClock, LockGuard) {
+    if !is_under_ticket {
         return holder(|lock| lock).await;
     }
     let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
-    let store = clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens");
-    let session = store.session().ttl(TTL).open().await.expect("opens");
-    // Only a session that has been renewed in time can be renewed late.
+    let guard = under_ticket(process(&objects, &clock).await.rwlock("x").reader().ttl(TTL)).await;
+    // Only a ticket that has been renewed in time can be renewed late.
     clock.pass(TTL / 2).await;
-    let guard = session.lock("x").acquire().await.expect("acquires");
     (objects, clock, guard)
 }
 
 async fn holder(with: impl Fn(Lock) -> Lock) -> (Bucket, ManualClock, LockGuard) {
     let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
-    let guard = with(lock(&objects, &clock).await).acquire().await.expect("acquires");
+    let lock = process(&objects, &clock).await.lock("x").ttl(TTL).store_clock(false);
+    let guard = with(lock).acquire().await.expect("acquires");
     (objects, clock, guard)
 }
 
 #[tokio::test]
 async fn h41_only_an_acknowledged_renewal_makes_an_overdue_lease_held() {
-    for under_session in [false, true] {
-        let (objects, clock, guard) = holder_of(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (objects, clock, guard) = holder_of(is_under_ticket).await;
         objects.hold_puts();
         clock.advance(100 * TTL);
         clock.pass(TTL).await;
@@ -54,10 +54,12 @@ async fn h41_only_an_acknowledged_renewal_makes_an_overdue_lease_held() {
 
 #[tokio::test]
 async fn h41_lease_is_lost_if_another_holder_came_and_went() {
-    for under_session in [false, true] {
-        let (objects, clock, guard) = holder_of(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (objects, clock, guard) = holder_of(is_under_ticket).await;
         let awake = ManualClock::new();
-        let other = awake.passing(lock(&objects, &awake).await.acquire()).await.expect("acquires");
+        let store = process(&objects, &awake).await;
+        let rival = if is_under_ticket { store.rwlock("x").writer() } else { store.lock("x") };
+        let other = awake.passing(rival.store_clock(false).acquire()).await.expect("acquires");
         other.release().await.expect("releases");
         clock.advance(3 * TTL);
         clock.pass(SECOND).await;
@@ -93,8 +95,8 @@ async fn maximum_hold_stays_final() {
 
 #[tokio::test]
 async fn wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held() {
-    for under_session in [false, true] {
-        let (objects, clock, guard) = holder_of(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (objects, clock, guard) = holder_of(is_under_ticket).await;
         objects.hold_puts();
         clock.move_wall(40_000_000);
         assert!(!guard.is_held());
@@ -112,8 +114,8 @@ async fn wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held() {
 /// The renewal was applied before the pause, so another holder may have come since.
 #[tokio::test]
 async fn answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back() {
-    for under_session in [false, true] {
-        let (objects, clock, guard) = holder_of(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (objects, clock, guard) = holder_of(is_under_ticket).await;
         objects.hold_put_answers();
         clock.passing(objects.wait_for_held(1)).await;
         let renewals = guard.watch().status().renewals;

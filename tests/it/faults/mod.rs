@@ -3,9 +3,9 @@
 mod ambiguity;
 mod connections;
 mod corruption;
-mod dead_sessions;
 mod dead_tickets;
 mod distances;
+mod ended_tickets;
 mod environment_faults;
 mod freezes;
 mod hazards;

@@ -9,10 +9,12 @@ use futures::FutureExt;
 use futures::future::{join, select};
 use leaselock::clock::Clock;
 use leaselock::election::Leadership;
-use leaselock::{ErrorKind, LeasePhase, LockGuard, Session, Store};
+use leaselock::{ErrorKind, LeasePhase, Lock, LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::is_held_after_pause;
+
+use crate::crowd::{under_one_ticket, under_ticket};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -21,27 +23,23 @@ struct World {
     /// The requests of the holder alone.
     own: Bucket,
     holder: Store,
-    other: Store,
-    session: Session,
+    /// The holder's lock, as another process would take it for itself alone.
+    rival: Lock,
 }
 
-async fn holding(under_session: bool) -> (World, LockGuard) {
+async fn holding(is_under_ticket: bool) -> (World, LockGuard) {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let own = Bucket::new(objects.as_store());
     let holder = clock.process(own.as_store()).late_renewals(true).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
-    let session = renewed_session(&holder, &clock).await;
-    let lock = if under_session { session.lock("x") } else { holder.lock("x") };
-    let guard = lock.acquire().await.expect("acquires");
-    (World { clock, own, holder, other, session }, guard)
-}
-
-/// A session that has just had its first renewal. It could not continue after a pause before that.
-async fn renewed_session(store: &Store, clock: &ManualClock) -> Session {
-    let session = store.session().open().await.expect("opens");
-    let mut watch = session.watch();
-    clock.passing(watch.changed()).await;
-    session
+    let (guard, rival) = if is_under_ticket {
+        (under_ticket(holder.rwlock("x").reader()).await, other.rwlock("x").writer())
+    } else {
+        (holder.lock("x").acquire().await.expect("acquires"), other.lock("x"))
+    };
+    // A ticket could not continue after a pause before its first renewal.
+    clock.pass(MINUTE / 5).await;
+    (World { clock, own, holder, rival }, guard)
 }
 
 impl World {
@@ -52,24 +50,24 @@ impl World {
 
 #[tokio::test]
 async fn guard_continues_with_its_token_after_each_sleep() {
-    for under_session in [false, true] {
-        let (world, guard) = holding(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (world, guard) = holding(is_under_ticket).await;
         for _ in 0..2 {
             world.clock.advance(MINUTE * 600);
             assert!(!guard.is_held());
             assert!(world.clock.passing(is_held_after_pause(&guard)).await);
         }
-        let info = world.other.lock("x").inspect().await.expect("reads");
+        let info = world.rival.inspect().await.expect("reads");
         assert_eq!(info.holders[0].token, guard.token());
     }
 }
 
 #[tokio::test]
 async fn guard_is_overdue_beside_its_successor_and_lost_once_the_store_answers() {
-    for under_session in [false, true] {
-        let (world, guard) = holding(under_session).await;
+    for is_under_ticket in [false, true] {
+        let (world, guard) = holding(is_under_ticket).await;
         world.cut_off(true);
-        let next = world.clock.passing(world.other.lock("x").acquire()).await.expect("acquires");
+        let next = world.clock.passing(world.rival.acquire()).await.expect("acquires");
         assert!(!guard.is_held());
         next.release().await.expect("releases");
         world.cut_off(false);
@@ -93,61 +91,36 @@ async fn run_fails_as_soon_as_the_lease_is_overdue() {
     assert_eq!(several.watch().status().phase, LeasePhase::Overdue);
 }
 
-/// The session survives the outage, so it would keep the entries and the shards for ever.
+/// The ticket survives the outage, so it would keep the entries for ever.
 #[tokio::test]
-async fn guards_that_end_while_overdue_free_their_locks_when_the_session_is_held_again() {
-    let (world, patient) = holding(true).await;
-    let dropped = world.session.lock("dropped").acquire().await.expect("acquires");
-    let released = world.session.lock("released").acquire().await.expect("acquires");
-    let worker = world.holder.shards("group", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("gets the shard");
-    let token = shard.guard().token();
+async fn guards_that_end_while_overdue_free_their_locks_when_the_ticket_is_held_again() {
+    let (world, _guard) = holding(false).await;
+    let reader = world.holder.rwlock("table").reader();
+    let [patient, dropped, released] = under_one_ticket([(); 3].map(|()| reader.clone())).await;
     world.clock.pass(MINUTE / 2).await;
 
     world.cut_off(true);
     world.clock.pass(MINUTE / 2).await;
-    assert_eq!(shard.guard().watch().status().phase, LeasePhase::Overdue);
-    drop((dropped, shard));
+    assert_eq!(dropped.watch().status().phase, LeasePhase::Overdue);
+    drop(dropped);
     assert_eq!(released.release().await.expect_err("is overdue").kind(), ErrorKind::Lost);
 
     world.cut_off(false);
     assert!(world.clock.passing(is_held_after_pause(&patient)).await);
     world.clock.pass(MINUTE / 2).await;
-    for name in ["dropped", "released"] {
-        let info = world.other.lock(name).inspect().await.expect("reads");
-        assert!(info.holders.is_empty(), "{info:?}");
-    }
-    assert!(worker.try_next().expect("gets the shard anew").guard().token() > token);
+    let info = reader.inspect().await.expect("reads");
+    assert_eq!(info.holders.len(), 1, "{info:?}");
     patient.confirm().await.expect("is still in the record");
-}
-
-/// The worker polls its group before the session is renewed.
-#[tokio::test]
-async fn shard_continues_after_a_sleep() {
-    let (world, _guard) = holding(false).await;
-    let worker = world.holder.shards("group", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("gets the shard");
-    let pass = |time| world.clock.sleep_until(world.clock.now().boot.plus(time));
-    // The worker's ticket has to be renewed once in time.
-    world.clock.passing(pass(MINUTE)).await;
-    world.cut_off(true);
-    world.clock.advance(MINUTE * 600);
-    world.clock.passing(pass(MINUTE / 6)).await;
-    assert!(!shard.guard().is_held());
-    world.cut_off(false);
-    world.clock.passing(pass(MINUTE)).await;
-    world.clock.passing(shard.guard().confirm()).await.expect("is still a member");
 }
 
 /// Others may have ended and deleted the ticket, and a delayed copy of its creation may have brought
 /// it back. A late renewal could not tell.
 #[tokio::test]
-async fn shard_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
+async fn reader_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     let (world, _guard) = holding(false).await;
-    let worker = world.holder.shards("group", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("gets the shard");
+    let reader = under_ticket(world.holder.rwlock("table").reader()).await;
     world.clock.advance(MINUTE * 600);
-    assert!(!world.clock.passing(is_held_after_pause(shard.guard())).await);
+    assert!(!world.clock.passing(is_held_after_pause(&reader)).await);
 }
 
 /// Work that never ends, and counts how often it is polled.
@@ -163,10 +136,9 @@ fn counted(steps: &AtomicU32) -> impl Future<Output = ()> {
 async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     let clock = ManualClock::new();
     let store = clock.process(Bucket::in_memory().as_store()).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
     let alone = store.lock("alone").acquire().await.expect("acquires");
     let selected = store.lock("selected").acquire().await.expect("acquires");
-    let under = session.lock("under").acquire().await.expect("acquires");
+    let under = under_ticket(store.rwlock("under").reader()).await;
     let several = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     let (lock, election) = (store.lock("with"), store.election("leader"));
     let steps: [AtomicU32; 6] = Default::default();

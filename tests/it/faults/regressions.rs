@@ -2,24 +2,25 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{
-    ErrorKind, Lock, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome, Store,
-    StoreBuilder, TaskRuntime,
+    ErrorKind, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store, StoreBuilder,
+    TaskRuntime,
 };
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, SHORT_TTL};
-use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use object_store::{ObjectStore, ObjectStoreExt};
+
+use crate::crowd::{under_one_ticket, under_ticket};
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -99,80 +100,83 @@ async fn shutdown_does_not_wait_for_an_unread_listing() {
     drop(listing);
 }
 
-/// Otherwise other processes would wait until the session ends, which may be never.
+/// Otherwise other processes would wait until the ticket ends, which may be never.
 #[tokio::test]
-async fn lock_under_a_session_is_released_at_its_maximum_hold() {
-    let objects = Bucket::in_memory();
-    let (store, other) = (open(&objects).await, open(&objects).await);
-    let limit = Duration::from_millis(10);
-    let session = store.session().open().await.expect("opens");
-    let writer = session.rwlock("x").writer().max_hold(limit).acquire().await.expect("writes");
-    let table = other.rwlock("x");
-    let other = tokio::time::timeout(LONG, table.writer().acquire()).await;
-    let other = other.expect("in time").expect("writes");
-    assert!(!writer.is_held(), "its guard still exists");
-    assert_eq!(other.release().await.expect("releases"), ReleaseOutcome::Released);
+async fn lock_under_a_ticket_is_released_at_its_maximum_hold() {
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
+    let permits = async |count| {
+        let store = clock.process(objects.as_store()).open().await.expect("opens");
+        store.semaphore("x", 6).permits(count)
+    };
+    let permit = permits(1).await;
+    let limited = permit.clone().max_hold(Duration::from_secs(1));
+    let [other, limited] = under_one_ticket([permit, limited]).await;
+
+    let next = clock.passing(permits(5).await.acquire_timeout(LONG)).await.expect("has room");
+
+    assert!(!limited.is_held(), "its guard still exists");
+    assert!(other.is_held());
+    assert_eq!(next.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
 #[tokio::test]
-async fn watch_of_a_lock_reports_the_loss_of_its_session() {
+async fn watch_of_a_lock_reports_the_loss_of_its_ticket() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
+    let guard = under_ticket(store.rwlock("x").reader()).await;
     let mut watch = guard.watch();
-    clock.advance(session.remaining());
-    assert!(!session.is_held());
+    clock.advance(guard.remaining());
     let phase = watch.changed().await.phase;
     assert!(matches!(phase, leaselock::LeasePhase::Lost(_)), "{phase:?}");
 }
 
-/// Contenders may take the locks of a deleted session at once, so its guards must not wait for their
+/// Contenders may take the lock from a deleted ticket at once, so its guards must not wait for their
 /// deadline. The test ends before that deadline, at which a guard would end by itself.
 #[tokio::test]
-async fn guard_is_lost_with_its_session_before_the_deadline() {
+async fn guard_is_lost_with_its_ticket_before_the_deadline() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
-    let key = format!(".leaselock/sessions/{}.session", session.id());
-    objects.delete(&key.into()).await.expect("deletes");
+    let guard = under_ticket(store.rwlock("x").reader()).await;
+    let ticket = objects.list(Some(&".leaselock/queue".into())).try_next().await.expect("lists");
+    objects.delete(&ticket.expect("is there").location).await.expect("deletes");
     assert!(guard.is_held(), "it cannot know yet");
     let lost = tokio::spawn(guard.lost());
 
-    // This is long enough for one renewal, which finds the session deleted.
+    // This is long enough for one renewal, which finds the ticket deleted.
     clock.pass(guard.remaining() / 2).await;
 
     assert!(lost.is_finished(), "without a call on the guard");
     assert!(!guard.is_held());
-    assert_eq!(lost.await.expect("no panic"), session.lost().await);
+    assert_eq!(lost.await.expect("no panic"), LossReason::TakenOver { by: None });
 }
 
 #[tokio::test]
-async fn failed_release_under_a_session_is_retried() {
-    let objects = Bucket::in_memory().ignoring(".session");
-    let (store, other) = (open(&objects).await, open(&objects).await);
-    let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
+async fn failed_release_under_a_ticket_is_retried() {
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".ticket"));
+    let permits = async |count| {
+        let store = clock.process(objects.as_store()).open().await.expect("opens");
+        store.semaphore("x", 6).permits(count)
+    };
+    let permit = permits(1).await;
+    let [other, guard] = under_one_ticket([permit.clone(), permit]).await;
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-    assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Unconfirmed);
+    let outcome = clock.passing(guard.release()).await;
+    assert_eq!(outcome.expect("is answered"), ReleaseOutcome::Unconfirmed);
     objects.fail_next_puts(0, FailKind::BeforeGeneric);
-    let fair = other.lock("x").fair();
-    let taken = tokio::time::timeout(LONG, fair.acquire()).await;
-    let taken = taken.expect("in time").expect("acquires");
-    assert!(session.is_held());
+
+    let taken = clock.passing(permits(5).await.acquire_timeout(LONG)).await.expect("has room");
+    assert!(other.is_held());
     assert_eq!(taken.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
 #[tokio::test]
 async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     let ttl = SHORT_TTL;
-    let objects = Bucket::in_memory().ignoring(".session");
+    let objects = Bucket::in_memory().ignoring(".ticket");
     let (store, other) = (open(&objects).await, open(&objects).await);
     let guard = other.lock("x").ttl(ttl * 30).acquire().await.expect("acquires");
-    let session = store.session().ttl(ttl).open().await.expect("opens");
     let waiting = tokio::spawn({
-        let lock = session.lock("x").fair();
+        let lock = store.lock("x").ttl(ttl).fair();
         async move { lock.acquire().await }
     });
     wait_for_a_ticket(&other.lock("x")).await;
@@ -180,25 +184,22 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     waiting.abort();
     // This is longer than an unrenewed lease lasts.
     tokio::time::sleep(ttl * 5 / 4).await;
-    assert!(session.is_held());
     objects.fail_next_puts(0, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     let fair = other.lock("x").fair();
     let next = tokio::time::timeout(LONG, fair.acquire()).await;
     let next = next.expect("in time").expect("acquires");
-    assert!(session.is_held());
     assert_eq!(next.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
 #[tokio::test]
-async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
+async fn waiter_for_a_lock_under_a_ticket_does_not_probe_the_store_clock() {
     let ttl = Duration::from_secs(2);
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".session"));
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".ticket"));
     objects.stamp_by(&clock);
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
-    let session = store.session().ttl(ttl).open().await.expect("opens");
-    let _held = session.rwlock("x").writer().acquire().await.expect("writes");
+    let _held = under_ticket(store.rwlock("x").reader().ttl(ttl)).await;
     clock.pass(ttl * 5).await;
     objects.reset();
     let waited = clock.passing(other.rwlock("x").ttl(ttl).writer().acquire_timeout(ttl * 2)).await;
@@ -227,54 +228,14 @@ async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
     assert_eq!(objects.counts().deletes, 2, "one probe in 30 s: {:?}", objects.counts());
 }
 
-/// Counts the library's clock reads.
+/// The host's clock, which a test can set ahead.
 #[derive(Debug, Default)]
-struct CountedClock(AtomicU64);
-
-impl Clock for CountedClock {
-    fn now(&self) -> ClockReading {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        SystemClock.now()
-    }
-
-    fn sleep_until(&self, at: BootTime) -> BoxFuture<'static, ()> {
-        SystemClock.sleep_until(at)
-    }
-}
-
-/// A lock under a session is at risk when its session is, which may be later than at half of its TTL.
-#[tokio::test]
-async fn loss_watcher_under_a_slowly_renewed_session_sleeps() {
-    let clock = Arc::new(CountedClock::default());
-    let objects = Bucket::in_memory();
-    let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
-    // Despite its jitter, the renewal comes after half of the TTL, and a stall before the deadline.
-    let (ttl, every) = (Duration::from_secs(14), Duration::from_millis(8200));
-    let session = store
-        .session()
-        .options(LockOptions::new().ttl(ttl).renew_every(every))
-        .open()
-        .await
-        .expect("opens");
-    let guard = session.lock("x").acquire().await.expect("acquires");
-    let _lost = tokio::time::timeout(every * 6 / 5, guard.lost()).await.expect_err("is kept");
-    let reads = clock.0.load(Ordering::Relaxed);
-    assert!(reads < 5_000, "{reads} reads of the clock");
-}
-
-/// Drops a guard on another thread while the thread `closer` reads the clock to close the guard's session.
-#[derive(Debug, Default)]
-struct MeddlingClock {
+struct JumpingClock {
     ahead: Mutex<Duration>,
-    victim: Mutex<Option<LockGuard>>,
 }
 
-impl Clock for MeddlingClock {
+impl Clock for JumpingClock {
     fn now(&self) -> ClockReading {
-        if thread::current().name() == Some("closer") {
-            let victim = self.victim.lock().expect("no panic").take();
-            thread::spawn(move || drop(victim)).join().expect("no panic");
-        }
         let ahead = *self.ahead.lock().expect("no panic");
         let now = SystemClock.now();
         ClockReading { boot: now.boot.plus(ahead), wall: now.wall.plus(ahead) }
@@ -289,7 +250,7 @@ impl Clock for MeddlingClock {
 /// The host sleeps while the first write of the lock is on its way.
 #[tokio::test]
 async fn lease_that_begins_too_late_is_reported_as_unavailable() {
-    let clock = Arc::new(MeddlingClock::default());
+    let clock = Arc::new(JumpingClock::default());
     let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
     let failing = objects.clone();
@@ -301,29 +262,6 @@ async fn lease_that_begins_too_late_is_reported_as_unavailable() {
     let tried = tokio::time::timeout(LONG, store.semaphore("x", 1).permits(1).try_acquire()).await;
     let error = tried.expect("does not hang").expect_err("finds its own expired entry");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-}
-
-#[test]
-fn guard_dropped_during_the_close_of_its_session_does_not_block_it() {
-    let clock = Arc::new(MeddlingClock::default());
-    let objects = Bucket::in_memory();
-    let opened = async {
-        let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
-        let session = store.session().open().await.expect("opens");
-        let guard = session.lock("x").acquire().await.expect("acquires");
-        (session, guard)
-    };
-    let (session, guard) = futures::executor::block_on(opened);
-    *clock.victim.lock().expect("no panic") = Some(guard);
-    // The host has slept for an hour, so that the lease is lost and its watchers end.
-    *clock.ahead.lock().expect("no panic") = Duration::from_secs(3600);
-    let (send, closed) = mpsc::channel();
-    let closer = thread::Builder::new().name("closer".into()).spawn(move || {
-        let _ = send.send(futures::executor::block_on(session.close()));
-    });
-    let closed = closed.recv_timeout(LONG).expect("does not hang");
-    assert_eq!(closed.expect_err("is lost").kind(), ErrorKind::Lost);
-    closer.expect("starts").join().expect("no panic");
 }
 
 async fn wait_for_a_ticket(lock: &Lock) {
@@ -376,20 +314,6 @@ async fn semaphore_can_be_acquired_after_a_resize() {
 }
 
 #[tokio::test]
-async fn session_closes_although_a_record_cannot_be_read() {
-    let objects = Bucket::in_memory();
-    let store = open(&objects).await;
-    let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
-    // The record is too large for the cache.
-    let payload = Payload::from_serialize(&"x".repeat(4000)).expect("is small");
-    let guard = session.lock("x").payload(payload).acquire().await.expect("acquires");
-    objects.fail_gets(true);
-    let closed = tokio::time::timeout(LONG, session.close()).await.expect("ends");
-    assert_eq!(closed.expect("is answered"), ReleaseOutcome::Released);
-    assert!(!guard.is_held());
-}
-
-#[tokio::test]
 async fn timeout_includes_the_creation_of_a_ticket() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let semaphore = async || {
@@ -409,18 +333,13 @@ async fn timeout_includes_the_creation_of_a_ticket() {
 }
 
 #[tokio::test]
-async fn guard_under_a_session_is_lost_with_its_record() {
+async fn guard_under_a_ticket_is_lost_with_its_record() {
     let raw = Arc::new(InMemory::new());
     let objects = Bucket::new(Arc::clone(&raw) as _);
-    let session = open(&objects).await.session().open().await.expect("opens");
-    // The first record fits into the cache. The second one does not, and is read again.
-    for payload in [1, 4000] {
-        let payload = Payload::from_serialize(&"x".repeat(payload)).expect("is small");
-        let guard = session.lock("x").payload(payload).acquire().await.expect("acquires");
-        raw.delete(&"x.lock".into()).await.expect("deletes");
-        assert_eq!(guard.renew().await.expect_err("is gone").kind(), ErrorKind::Lost);
-        assert!(!guard.is_held());
-    }
+    let guard = under_ticket(open(&objects).await.rwlock("x").reader()).await;
+    raw.delete(&"x.lock".into()).await.expect("deletes");
+    assert_eq!(guard.renew().await.expect_err("is gone").kind(), ErrorKind::Lost);
+    assert!(!guard.is_held());
 }
 
 #[tokio::test]

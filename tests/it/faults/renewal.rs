@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::clock::{Clock, ClockReading};
 use leaselock::inspect::LockState;
-use leaselock::internals::record::Record;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
 };
@@ -18,6 +17,8 @@ use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use proto::record::Record;
+use proto::types::holder::Nonce;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -81,9 +82,7 @@ fn renew_as_a_clone(raw: &InMemory) {
     record.holders[0].renewals += 1;
     // The clone's clock never shows the very same microsecond.
     record.holders[0].renewed_at = record.holders[0].renewed_at.plus(Duration::from_micros(1));
-    record.nonce = leaselock::internals::record::Nonce::from_random(
-        0x0c10_0000 + u128::from(record.holders[0].renewals),
-    );
+    record.nonce = Nonce::from_random(0x0c10_0000 + u128::from(record.holders[0].renewals));
     let body = record.encode().expect("is small").into();
     raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
 }
@@ -91,7 +90,7 @@ fn renew_as_a_clone(raw: &InMemory) {
 /// Writes the record again with a new nonce, as a process does that changes nothing for the holder.
 fn rewrite(raw: &InMemory, nonce: u128) {
     let mut record = record_in(raw, "x.lock").expect("is there");
-    record.nonce = leaselock::internals::record::Nonce::from_random(nonce);
+    record.nonce = Nonce::from_random(nonce);
     let body = record.encode().expect("is small").into();
     raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
 }

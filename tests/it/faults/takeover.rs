@@ -84,17 +84,17 @@ impl Pair {
         let taken = self.clock.passing(waiting).await.expect("no panic").expect("acquires");
         let after = self.clock.now().boot.since(last);
         assert!(!guard.is_held());
-        let is_under_session =
-            self.lock(&waiter).inspect().await.expect("reads").holders[0].session.is_some();
+        let is_under_ticket =
+            self.lock(&waiter).inspect().await.expect("reads").holders[0].ticket.is_some();
         taken.release().await.expect("releases");
         let minutes = (until_crash - until_wait).div_duration_f64(Duration::from_secs(60));
-        (after, (reads as f64 / minutes) as u64, is_under_session)
+        (after, (reads as f64 / minutes) as u64, is_under_ticket)
     }
 
     async fn assert_in_time(&self, until_wait: Duration, until_crash: Duration) {
-        let (after, reads, is_under_session) = self.time_to_takeover(until_wait, until_crash).await;
-        // The waiter sees the last renewal with its next poll. It reads a session once for each renewal.
-        let poll = if is_under_session { self.ttl / 30 * 11 } else { self.ttl.min(seconds(5.0)) };
+        let (after, reads, is_under_ticket) = self.time_to_takeover(until_wait, until_crash).await;
+        // The waiter sees the last renewal with its next poll. It reads a ticket once for each renewal.
+        let poll = if is_under_ticket { self.ttl / 30 * 11 } else { self.ttl.min(seconds(5.0)) };
         let bound = self.ttl * 102 / 100 + Duration::from_millis(100) + poll + STEPS;
         assert!(
             after <= bound && after >= self.ttl,

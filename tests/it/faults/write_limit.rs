@@ -119,16 +119,21 @@ async fn record_that_was_just_written_is_updated_by_anybody() {
 }
 
 #[tokio::test]
-async fn closed_session_leaves_no_record() {
+async fn waiter_that_gives_up_at_once_leaves_no_ticket() {
     let strict = StrictStore::new();
-    let store = strict.process().await;
+    let holder = strict.process().await.lock("x");
+    let _held = strict.clock.passing(holder.acquire()).await.expect("is free");
+    let lock = strict.process().await.lock("x").fair();
+    let tickets =
+        async || strict.keys().await.iter().filter(|key| key.ends_with(".ticket")).count();
 
-    let work = async {
-        store.session().open().await.expect("opens").close().await.expect("closes");
-    };
-    strict.run(work).await;
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    strict.clock.pass(SECOND / 4).await;
+    assert_eq!(tickets().await, 1);
+    waiting.abort();
+    strict.run(strict.clock.sleep_until(strict.clock.now().boot.plus(5 * SECOND))).await;
 
-    assert_eq!(strict.keys().await, Vec::<String>::new());
+    assert_eq!(tickets().await, 0);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use crate::checks;
 
 /// Runs a check on every input of the target's corpus.
 fn replay(target: &str, check: fn(&[u8])) {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("verify/fuzz/corpus").join(target);
     let mut inputs = 0;
     for entry in fs::read_dir(&corpus).expect("there is a corpus") {
         let path = entry.expect("is readable").path();

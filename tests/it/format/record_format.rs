@@ -1,6 +1,6 @@
 //! The wire format: files that every later version must read, write and refuse in the same way.
 
-use leaselock::internals::record::{Kind, Mode, Record, RecordError, Ticket};
+use proto::record::{Kind, Mode, Record, RecordError};
 
 const FREE: &str = include_str!("golden/free.json");
 const HELD: &str = include_str!("golden/held.json");
@@ -8,9 +8,7 @@ const UNKNOWN_FIELDS: &str = include_str!("golden/unknown_fields.json");
 const QUEUED: &str = include_str!("golden/queued.json");
 const RWLOCK: &str = include_str!("golden/rwlock.json");
 const SEMAPHORE: &str = include_str!("golden/semaphore.json");
-const LATCH: &str = include_str!("golden/latch.json");
-const LATCH_OPEN: &str = include_str!("golden/latch_open.json");
-const SESSION: &str = include_str!("golden/session.json");
+const TICKET: &str = include_str!("golden/ticket.json");
 const ONCE_RUNNING: &str = include_str!("golden/once_running.json");
 const ONCE_DONE: &str = include_str!("golden/once_done.json");
 
@@ -24,8 +22,7 @@ fn value(text: &str) -> serde_json::Value {
 
 #[test]
 fn golden_files_survive_a_rewrite() {
-    let others = [FREE, HELD, UNKNOWN_FIELDS, QUEUED, RWLOCK, SEMAPHORE];
-    for text in others.into_iter().chain([LATCH, LATCH_OPEN]) {
+    for text in [FREE, HELD, UNKNOWN_FIELDS, QUEUED, RWLOCK, SEMAPHORE] {
         let record = decode(text).expect("is a record");
         let written = String::from_utf8(record.encode().expect("is small")).expect("is text");
         assert_eq!(value(&written), value(text));
@@ -76,105 +73,23 @@ fn golden_files_of_shared_locks_are_read_correctly() {
     let queued = read(QUEUED);
     assert_eq!((queued.kind, queued.holders.len()), (Kind::Lock, 1));
     assert!(queued.wanted_since.is_some());
-    let name = queued.holders[0].ticket.as_deref().expect("has come from the queue");
-    let ticket = Ticket::from_name(name).expect("is the name of a ticket");
+    let ticket = queued.holders[0].ticket.as_ref().expect("has come from the queue");
     assert_eq!(queued.entry_from_ticket(ticket.id), Some(&queued.holders[0]));
-    assert_eq!(queued.holders[0].session_address(), Some(ticket.address()));
 
     let rwlock = read(RWLOCK);
     assert!(rwlock.holders.iter().all(|lease| lease.mode == Mode::Shared));
-    assert_eq!(rwlock.holders[0].session, rwlock.holders[1].session);
+    assert!(rwlock.holders[0].ticket.is_some());
+    assert_eq!(rwlock.holders[0].ticket, rwlock.holders[1].ticket);
     assert!(!rwlock.holders[0].is_final && rwlock.holders[1].is_final);
 
     let semaphore = read(SEMAPHORE);
     assert_eq!((semaphore.limit, semaphore.permits_held()), (5, 4));
     assert_eq!(semaphore.holders[0].ticket_id(), None);
-    assert_eq!(semaphore.holders[1].ticket_id(), semaphore.holders[1].session);
+    assert!(semaphore.holders[1].ticket_id().is_some());
 
-    let session = Record::decode_of(Kind::Session, SESSION.as_bytes()).expect("is a record");
-    assert_eq!((session.kind, session.holders[0].renewals), (Kind::Session, 12));
-    assert!(decode(SESSION).is_err());
-}
-
-#[test]
-fn golden_files_of_latches_are_read_correctly() {
-    let read = |text| decode(text).expect("is a record");
-    let latch = read(LATCH);
-    assert_eq!((latch.kind, latch.limit), (Kind::Latch, 3));
-    assert_eq!(latch.arrived, []);
-    let open = read(LATCH_OPEN);
-    let names: Vec<_> = open.arrived.iter().map(|arrival| &arrival.member).collect();
-    assert_eq!(names, ["shard-07", "shard \"é\""]);
-    // In a lock's record, this is an unknown field, which stays.
-    let mut strange = value(HELD);
-    strange["arrived"] = "strange".into();
-    let record = decode(&strange.to_string()).expect("is a record");
-    assert_eq!(record.arrived, []);
-    let written = record.encode().expect("is small");
-    assert_eq!(serde_json::from_slice::<serde_json::Value>(&written).expect("is JSON"), strange);
-}
-
-#[test]
-fn invalid_latches_are_refused_with_the_path() {
-    let long = format!("{:?}", "m".repeat(129));
-    let faults = [
-        (LATCH, "/limit", "0", "limit: 0 is out of range (1 to 1024)"),
-        (LATCH, "/limit", "1025", "limit: 1025 is out of range (1 to 1024)"),
-        (LATCH_OPEN, "/limit", "1", "arrived: 2 is out of range (at most `limit` members)"),
-        (LATCH_OPEN, "/arrived", "[]", "arrived: expected `limit` members, found 0"),
-        (LATCH_OPEN, "/limit", "3", "arrived: expected `limit` members, found 2"),
-        (LATCH_OPEN, "/arrived", "{}", "arrived: expected a list, found an object"),
-        (LATCH_OPEN, "/arrived/1", "7", "arrived[1]: expected an object, found 7"),
-        (LATCH_OPEN, "/arrived/0/at", "\"then\"", "arrived[0].at: expected an RFC 3339 time"),
-        (LATCH_OPEN, "/arrived/0/member", "null", "arrived[0].member: expected a text, found null"),
-        (
-            LATCH_OPEN,
-            "/arrived/0/member",
-            &long,
-            "arrived[0].member: 129 bytes are more than the 128",
-        ),
-        (
-            LATCH_OPEN,
-            "/arrived/0/member",
-            "\"\"",
-            "arrived[0].member: expected a member's name, found",
-        ),
-        (
-            LATCH_OPEN,
-            "/arrived/0/member",
-            "\"\\u0001\"",
-            "arrived[0].member: expected a member's name",
-        ),
-        (
-            LATCH_OPEN,
-            "/arrived/1/member",
-            "\"shard-07\"",
-            "arrived[1].member: expected another member, found \"shard-07\" again",
-        ),
-        (LATCH, "/holders", "[1]", "holders: 1 is out of range (no holders)"),
-        (LATCH, "/kind", "\"session\"", "kind: this is a \"session\", not a lock"),
-    ];
-    for (text, place, wrong, message) in faults {
-        let mut document = value(text);
-        *document.pointer_mut(place).expect("is there") = value(wrong);
-        let error = decode(&document.to_string()).expect_err(place).to_string();
-        assert!(error.starts_with(message), "{error}");
-    }
-    let mut document = value(LATCH);
-    document.as_object_mut().expect("is an object").remove("limit").expect("was there");
-    let error = decode(&document.to_string()).expect_err("has no limit");
-    assert_eq!(error.to_string(), "limit: missing");
-    let mut full = value(LATCH);
-    full["limit"] = 1024.into();
-    full["arrived"] = (0..1024)
-        .map(|number| serde_json::json!({"member": format!("{number:0>128}"), "at": "2026-11-21T02:25:59Z"}))
-        .collect();
-    let record = decode(&full.to_string()).expect("is a record");
-    assert_eq!(decode_again(&record), record, "the largest latch fits");
-}
-
-fn decode_again(record: &Record) -> Record {
-    Record::decode(&record.encode().expect("fits")).expect("is a record")
+    let ticket = Record::decode_of(Kind::Ticket, TICKET.as_bytes()).expect("is a record");
+    assert_eq!((ticket.kind, ticket.holders[0].renewals), (Kind::Ticket, 12));
+    assert!(decode(TICKET).is_err());
 }
 
 #[test]
@@ -182,13 +97,11 @@ fn invalid_holders_and_tickets_are_refused_with_the_path() {
     let faults = [
         (RWLOCK, "/holders/0/mode", "\"exclusive\"", "holders[0].mode: expected \"shared\""),
         (RWLOCK, "/holders/0/permits", "2", "holders[0].permits: 2 is out of range (1)"),
-        (RWLOCK, "/holders/0/session", "\"me\"", "holders[0].session: expected a UUID"),
         (SEMAPHORE, "/holders/0/mode", "\"exclusive\"", "holders[0].mode: expected \"shared\""),
         (SEMAPHORE, "/holders/0/permits", "0", "holders[0].permits: 0 is out of range"),
         (SEMAPHORE, "/limit", "65537", "limit: 65537 is out of range (1 to 65536)"),
         (SEMAPHORE, "/limit", "0", "limit: 0 is out of range (1 to 65536)"),
-        (QUEUED, "/holders/0/session", "null", "holders[0].ticket: expected the name of the"),
-        (QUEUED, "/holders/0/ticket", "\"other\"", "holders[0].ticket: expected the name of the"),
+        (QUEUED, "/holders/0/ticket", "\"other\"", "holders[0].ticket: expected the name of a"),
         (QUEUED, "/holders/0/ticket", "7", "holders[0].ticket: expected a text"),
         (QUEUED, "/wanted_since", "\"now\"", "wanted_since: expected an RFC 3339 time"),
         (QUEUED, "/holders", "[1, 2]", "holders: 2 is out of range (at most one holder)"),

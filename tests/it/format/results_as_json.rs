@@ -15,12 +15,10 @@ async fn holder(store: &Store, name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn leader_and_member_have_the_owner_and_the_time_of_their_holder() {
+async fn leader_has_the_owner_and_the_time_of_its_holder() {
     let store = memory().await;
     let election = store.election("x").owner("ada");
     let _leadership = election.campaign().await.expect("is elected");
-    let group = store.shards("group", 2).owner("grace");
-    let _worker = group.join().await.expect("joins");
 
     let of_leader = holder(&store, "x").await;
     let leader = json!({
@@ -31,16 +29,6 @@ async fn leader_and_member_have_the_owner_and_the_time_of_their_holder() {
         "since": of_leader["acquired_at"],
     });
     assert_eq!(json!(election.leader().await.expect("reads")), leader);
-
-    let of_worker = holder(&store, "group").await;
-    let member = json!({
-        "id": of_worker["id"],
-        "owner": of_worker["owner"],
-        "since": of_worker["acquired_at"],
-        "payload": null,
-        "shards": [0, 1],
-    });
-    assert_eq!(json!(group.members().await.expect("reads")), json!([member]));
 }
 
 #[tokio::test]

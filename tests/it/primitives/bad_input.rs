@@ -327,8 +327,6 @@ async fn h49_names_that_look_like_others_are_refused() {
                     assert!(error.to_string().contains(fault), "{error}");
                 }
             }
-            let error = store.latch("all", 2).arrive(*part).await.expect_err(part);
-            assert!(error.to_string().contains(fault), "{error}");
         }
     }
     for name in ["a b", "café", "夜間/バッチ", "하나", "हिन्दी"] {

@@ -9,6 +9,8 @@ use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store, block_on};
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::timing::FAST_RENEWAL;
 
+use crate::crowd::under_ticket;
+
 struct Directory {
     _files: tempfile::TempDir,
     url: String,
@@ -70,9 +72,8 @@ fn check_returns_the_reason_of_the_loss() {
 #[test]
 fn max_hold_ends_a_lease_without_a_runtime() {
     let directory = Directory::new();
-    let session = block_on(directory.open().session().open()).expect("opens");
-    let lock = session.lock("x").max_hold(Duration::from_millis(100));
-    let guard = block_on(lock.acquire()).expect("acquires");
+    let lock = directory.open().rwlock("x").reader().max_hold(Duration::from_millis(100));
+    let guard = block_on(under_ticket(lock));
     assert_eq!(block_on(guard.lost()), LossReason::MaxHold);
 }
 
@@ -98,11 +99,6 @@ fn unused_guards_cause_a_warning() {
     #[expect(unused_must_use)]
     {
         Store::builder(&directory.url);
-        store.session();
-    }
-    #[expect(unused_must_use)]
-    {
-        block_on(store.session().open()).expect("opens");
     }
     #[expect(unused_must_use)]
     {

@@ -13,6 +13,8 @@ use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
 use tokio::task::JoinHandle;
 
+use crate::crowd::{PASSER_BY, under_one_ticket, under_ticket};
+
 const TTL: Duration = Duration::from_secs(30);
 /// The longest time between two renewals.
 const RENEWAL: Duration = Duration::from_secs(12);
@@ -24,18 +26,24 @@ enum Kind {
     Plain,
     Unshared,
     Fair,
-    UnderSession,
+    UnderTicket,
     Writer,
     Permit,
     Several,
     Leader,
-    Shard,
 }
 
-const KINDS: [Kind; 9] = {
-    use Kind::{Fair, Leader, Permit, Plain, Several, Shard, UnderSession, Unshared, Writer};
-    [Plain, Unshared, Fair, UnderSession, Writer, Permit, Several, Leader, Shard]
+const KINDS: [Kind; 8] = {
+    use Kind::{Fair, Leader, Permit, Plain, Several, UnderTicket, Unshared, Writer};
+    [Plain, Unshared, Fair, UnderTicket, Writer, Permit, Several, Leader]
 };
+
+impl Kind {
+    /// What has to wait for a holder of this kind.
+    fn rival(self) -> Self {
+        if matches!(self, Self::UnderTicket) { Self::Writer } else { self }
+    }
+}
 
 /// Holds `x` until the box is dropped.
 async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
@@ -49,9 +57,9 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
         Kind::Plain => held!(store.lock("x").acquire()),
         Kind::Unshared => held!(store.lock("x").local_handoff(false).acquire()),
         Kind::Fair => held!(store.lock("x").fair().acquire()),
-        Kind::UnderSession => {
-            let session = store.session().open().await.expect("opens");
-            held!(session.lock("x").acquire())
+        Kind::UnderTicket => {
+            let guard = under_ticket(store.rwlock("x").reader()).await;
+            (guard.watch(), Box::new(guard))
         }
         Kind::Writer => held!(store.rwlock("x").writer().acquire()),
         Kind::Permit => held!(store.semaphore("x", 1).permits(1).acquire()),
@@ -59,11 +67,6 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
         Kind::Leader => {
             let leader = store.election("x").campaign().await.expect("leads");
             (leader.guard().watch(), Box::new(leader))
-        }
-        Kind::Shard => {
-            let worker = store.shards("x", 1).join().await.expect("joins");
-            let shard = worker.next().await.expect("is a member");
-            (shard.guard().watch(), Box::new((shard, worker)))
         }
     }
 }
@@ -91,7 +94,7 @@ impl World {
         self.process().await.lock("x").break_lease(order).await.expect("breaks")
     }
 
-    /// Starts a break whose writes of the lock's record wait until the test lets them go. Those of sessions do not.
+    /// Starts a break whose writes of the lock's record wait until the test lets them go. Those of tickets do not.
     async fn start_slow_break<F>(
         &self,
         order: impl FnOnce(Store) -> F,
@@ -108,7 +111,8 @@ impl World {
     }
 
     async fn assert_ended_as_broken(&self) {
-        let past = &self.info().await.history[0];
+        let history = self.info().await.history;
+        let past = history.iter().find(|past| past.owner.label != PASSER_BY).expect("has ended");
         assert_eq!((past.ended.as_str(), past.by.as_deref()), ("broken", Some("ops")));
     }
 }
@@ -124,7 +128,7 @@ async fn h47_waiter_acquires_only_when_the_broken_holder_has_stopped() {
         let store = world.process().await;
         let (watch, guard) = hold(store.clone(), kind).await;
         let other = if same_process { store } else { world.process().await };
-        let next = tokio::spawn(hold(other, kind));
+        let next = tokio::spawn(hold(other, kind.rival()));
         run_ready_tasks().await;
         let deadline = watch.status().boot_deadline;
         assert_eq!(world.break_first().await.pending, Some(TTL), "{kind:?}");
@@ -145,8 +149,8 @@ async fn h47_holder_that_never_stops_keeps_the_lock_until_its_time_is_over() {
     for kind in KINDS {
         let world = World::new();
         let (_, _hangs) = hold(world.process().await, kind).await;
-        let next = tokio::spawn(hold(world.process().await, kind));
-        // The waiter has seen an entry under a session unchanged for longer than its TTL.
+        let next = tokio::spawn(hold(world.process().await, kind.rival()));
+        // The waiter has seen an entry under a ticket unchanged for longer than its TTL.
         world.clock.pass(TTL + POLL).await;
         world.break_first().await;
         world.clock.pass(TTL - RENEWAL).await;
@@ -171,18 +175,19 @@ async fn shutdown_releases_a_broken_lock() {
 }
 
 #[tokio::test]
-async fn h48_other_locks_of_the_session_stay_held() {
-    for (order, stays) in [(Break::force(), 1), (Break::force().now(), 0)] {
+async fn h48_other_holders_under_the_ticket_stay_held() {
+    for (is_now, stay) in [(false, 2), (true, 1)] {
         let world = World::new();
-        let session = world.process().await.session().open().await.expect("opens");
-        let guard = session.lock("x").acquire().await.expect("is free");
-        let other = session.lock("y").acquire().await.expect("is free");
-        world.process().await.lock("x").break_lease(order.by("ops")).await.expect("breaks");
+        let reader = world.process().await.rwlock("x").reader();
+        let [other, guard] = under_one_ticket([reader.clone(), reader.clone()]).await;
+        let order = Break::expecting(guard.token()).by("ops");
+        let order = if is_now { order.now() } else { order };
+        world.process().await.lock("x").break_lease(order).await.expect("breaks");
         world.clock.pass(RENEWAL).await;
         assert!(!guard.is_held());
-        assert_eq!(world.info().await.holders.len(), stays);
+        assert_eq!(world.info().await.holders.len(), stay);
         assert_eq!(loss_of(guard.release().await), broken());
-        let again = session.lock("x").try_acquire().await.expect("is free");
+        let again = under_ticket(reader).await;
         world.clock.pass(TTL).await;
         other.confirm().await.expect("is held");
         again.confirm().await.expect("is held");
@@ -335,12 +340,11 @@ async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
 }
 
 #[tokio::test]
-async fn h48_history_shows_a_break_that_has_reached_only_the_session() {
+async fn h48_history_shows_a_break_that_has_reached_only_the_ticket() {
     let world = World::new();
     let line = Bucket::new(world.objects.as_store()).ignoring(".leaselock");
     let store = world.clock.process(line.as_store()).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("is free");
+    let guard = under_ticket(store.rwlock("x").reader()).await;
     let _never_applied = world.start_slow_break(force_lock).await;
     // The holder would otherwise copy the break into the lock's record itself.
     line.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
@@ -369,23 +373,20 @@ async fn broken_holder_that_stops_after_its_deadline_still_releases() {
     }
 }
 
-/// The end of its session would let the others take its shards at once, before their wait for the lease is over.
+/// The end of its ticket would let a writer in at once, before its wait for the lease is over.
 #[tokio::test]
-async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
+async fn h47_broken_reader_leaves_its_ticket_open_while_its_work_goes_on() {
     let world = World::new();
-    let worker = world.process().await.shards("x", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("is a member");
+    let guard = under_ticket(world.process().await.rwlock("x").reader()).await;
     world.break_first().await;
     world.clock.pass(RENEWAL).await;
-    assert_eq!(shard.guard().watch().status().phase, LeasePhase::Lost(broken()));
+    assert_eq!(guard.watch().status().phase, LeasePhase::Lost(broken()));
 
-    // The task of the worker ends at the deadline, and drops the last handle of the session.
-    drop(worker);
+    // By then the deadline of the guard has passed.
     world.clock.pass(TTL - RENEWAL).await;
-    let group = world.process().await.shards("x", 1);
-    assert_eq!(group.members().await.expect("reads").len(), 1, "its session was released");
+    let writer = world.process().await.rwlock("x").writer();
+    assert!(writer.try_acquire().await.is_busy(), "its ticket was closed");
 
-    let next = group.join().await.expect("joins");
-    let moved = world.clock.passing(next.next()).await.expect("is a member");
-    assert!(moved.guard().token() > shard.guard().token());
+    let next = world.clock.passing(writer.acquire()).await.expect("takes over");
+    assert!(next.token() > guard.token());
 }

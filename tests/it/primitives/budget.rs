@@ -12,6 +12,8 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
+use crate::crowd::under_one_ticket;
+
 const TTL: Duration = Duration::from_secs(30);
 
 async fn process(objects: &Bucket, clock: &ManualClock) -> Store {
@@ -80,33 +82,19 @@ async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn ten_thousand_locks_under_a_session_cost_one_renewal() {
+async fn hundred_readers_under_a_ticket_cost_one_renewal() {
     let clock = ManualClock::new();
     let objects = Bucket::in_memory().ignoring(".leaselock/time");
-    let store = process(&objects, &clock).await;
+    let reader = process(&objects, &clock).await.rwlock("x").reader().ttl(TTL);
+    let guards = under_one_ticket([(); 100].map(|()| reader.clone())).await;
     objects.reset();
-    let session = store.session().ttl(TTL).open().await.expect("opens");
-    assert_eq!(objects.counts(), counts(0, 1, 0), "a session");
-    objects.reset();
-    let mut guards = Vec::new();
-    for number in 0..10_000 {
-        let lock = session.lock(format!("many/{number}"));
-        guards.push(lock.acquire().await.expect("acquires"));
-    }
-    let cold = objects.counts();
-    assert_eq!((cold.gets, cold.updates), (10_000, 0), "{cold:?}");
-    objects.reset();
-    for _ in 0..60 {
-        clock.advance(Duration::from_secs(1));
-        run_background_tasks().await;
-    }
+    clock.pass(Duration::from_secs(60)).await;
     let minute = objects.counts();
     assert_eq!((minute.reads(), minute.creates), (0, 0), "{minute:?}");
     assert!((5..=7).contains(&minute.updates), "every 10 s ± 10 %: {minute:?}");
     assert!(guards.iter().all(leaselock::LockGuard::is_held));
     objects.reset();
-    let guard = guards.pop().expect("there are some");
+    let [guard, _others @ ..] = guards;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     assert_eq!(objects.counts(), counts(0, 0, 1), "a release");
 }

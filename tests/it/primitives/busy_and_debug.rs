@@ -3,11 +3,9 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::once::Start;
 use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Store};
-use object_store::memory::InMemory;
 
 async fn memory() -> Store {
     leaselock::open("memory:///").await.expect("opens")
@@ -42,10 +40,6 @@ async fn busy_lock_of_every_kind_is_an_error_that_carries_the_holder() {
     assert_names_the_holder(store.semaphore("s", 1).permits(1).try_acquire().await);
     assert_names_the_holder(store.once("o").try_start().await);
     assert_names_the_holder(quorum.lock("q").try_acquire().await);
-
-    let leases = LeaseStore::new(std::sync::Arc::new(InMemory::new()), "");
-    let _lease = leases.acquire(&LeaseRequest::lock("x").owner("first")).await.expect("is free");
-    assert_names_the_holder(leases.acquire(&LeaseRequest::lock("x")).await);
 }
 
 #[tokio::test]
@@ -55,15 +49,10 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
     let fence = guard.fence(&store.objects());
     let mut claimed = fence.claim("manifest").await.expect("claims");
     claimed.put("content ".repeat(100)).await.expect("writes");
-    let session = store.session().open().await.expect("opens");
-    let worker = store.shards("group", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("is assigned");
     let Start::Run(run) = store.once("key").start().await.expect("starts") else {
         panic!("is new")
     };
     let quorum = Quorum::new([memory().await, memory().await, memory().await]).expect("are three");
-    let leases = LeaseStore::new(std::sync::Arc::new(InMemory::new()), "locks");
-    let request = LeaseRequest::lock("x");
     #[cfg(unix)]
     let directory = tempfile::tempdir().expect("is made");
 
@@ -77,10 +66,6 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
         &store.lock_all(["a", "b"]),
         &store.election("x"),
         &store.once("x"),
-        &store.latch("x", 2),
-        &store.barrier("x", 2),
-        &store.shards("x", 2),
-        &store.session(),
         &store.objects().read("manifest").await.expect("reads"),
         &store.rwlock("rw").writer().acquire().await.expect("is free"),
         &store.lock_all(["a", "b"]).acquire().await.expect("are free"),
@@ -89,15 +74,9 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
         &guard.watch(),
         &fence,
         &claimed,
-        &session,
-        &worker,
-        &shard,
         &run,
         &quorum,
         &quorum.lock("x"),
-        &leases,
-        &request,
-        &leases.acquire(&request).await.expect("is free"),
         #[cfg(unix)]
         &leaselock::directory::DirectoryStore::open(directory.path()).expect("opens"),
     ];

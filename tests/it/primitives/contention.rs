@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
-use leaselock::internals::record::Ticket;
 use leaselock::{LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, Counted, Counts};
 use leaselock_test_support::busy::BusyResult;
@@ -17,6 +16,7 @@ use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::test_store::TestStore;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt};
+use proto::record::Ticket;
 use tokio::task::JoinHandle;
 
 const ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -366,7 +366,7 @@ async fn lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_r
 
     clock.pass(ttl / 2).await;
     assert!(guard.is_held());
-    assert_eq!((holder().session, holder().ticket), (None, None));
+    assert_eq!(holder().ticket, None);
     assert_eq!(tickets_in(&raw), []);
 }
 
@@ -399,7 +399,7 @@ async fn ticket_whose_creation_was_slow_is_replaced() {
     let (first_key, frozen) = (Arc::clone(&slow_key), clock.clone());
     objects.on_put(move |path, _, _| {
         // As in a frozen virtual machine, only the wall clock shows that over half a TTL has passed.
-        if path.as_ref().ends_with(".session") && first_key.set(path.to_string()).is_ok() {
+        if path.as_ref().ends_with(".ticket") && first_key.set(path.to_string()).is_ok() {
             frozen.move_wall(16_000_000);
         }
     });
@@ -432,7 +432,7 @@ async fn lock_is_free_again_after_its_first_renewal_was_never_confirmed() {
     clock.pass(guard.remaining()).await;
     assert!(!guard.is_held());
     let entry = record_in(&raw, "x.lock").expect("is there").holders.remove(0);
-    assert_eq!((entry.id, entry.session), (guard.id(), None), "the renewal has been applied");
+    assert_eq!((entry.id, entry.ticket_id()), (guard.id(), None), "the renewal has been applied");
     let _next = clock.passing(other.acquire_timeout(entry.ttl * 3 / 2)).await.expect("has expired");
 }
 
@@ -447,7 +447,7 @@ async fn waiters_that_give_up_do_not_stop_the_queue() {
     contention.pass(Duration::from_secs(30)).await;
     assert_eq!(contention.tickets(), []);
     let lock = contention.stores[0].lock("x");
-    // An entry may stay whose session has ended.
+    // An entry may stay whose ticket has ended.
     let soon = Duration::from_secs(20);
     let next = contention.clock.passing(lock.acquire_timeout(soon)).await;
     let guard = next.expect("nobody uses the lock");

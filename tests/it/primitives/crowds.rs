@@ -9,10 +9,9 @@ use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, LockState};
-use leaselock::internals::id_from_random;
-use leaselock::internals::record::{Record, Ticket};
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result, TaskRuntime,
+    Break, ErrorKind, HolderId, LeasePhase, LockGuard, LossReason, ReleaseOutcome, Result,
+    TaskRuntime,
 };
 use leaselock_test_support::bucket::{Bucket, Counted, FailKind};
 use leaselock_test_support::busy::BusyResult;
@@ -23,6 +22,7 @@ use leaselock_test_support::record::tickets_in;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 use object_store::ObjectStoreExt;
+use proto::record::{Record, Ticket};
 use tokio::task::JoinHandle;
 
 use crate::queue_world::{Process, SECOND, World};
@@ -165,6 +165,54 @@ async fn crowd_gets_a_plain_lock_in_the_order_of_arrival() {
     assert_eq!(world.tickets(), 0);
 }
 
+/// Holders in a crowd release by deleting their tickets, which only a listing shows. On S3 Standard,
+/// a thousand reads cost $0.0004, and as many writes or listings $0.005.
+#[tokio::test]
+async fn first_waiter_behind_16_permits_costs_under_10_dollars_for_1000_hours() {
+    const PERMITS: u32 = 16;
+    let world = World::new(ROUND_TRIP);
+    let ask = |process: &Process| {
+        let permit = process.store.semaphore("x", PERMITS).permits(1);
+        tokio::spawn(async move { permit.acquire().await.expect("acquires") })
+    };
+    let holders = world.processes(PERMITS as usize).await;
+    let acquiring = try_join_all(holders.iter().map(ask));
+    let mut guards = world.within(5 * SECOND, acquiring).await.expect("no panic");
+
+    // Its pauses are shorter at first.
+    let waiter = world.process().await;
+    let mut waiting = ask(&waiter);
+    world.pass(120 * SECOND).await;
+    waiter.objects.reset();
+    let measured = 600 * SECOND;
+    world.pass(measured).await;
+
+    let counts = waiter.objects.counts();
+    let expensive = counts.writes() + counts.lists;
+    let dollars = (counts.reads() as f64 * 0.0004 + expensive as f64 * 0.005) / 1000.0;
+    let price = dollars * (1000 * 3600 * SECOND).div_duration_f64(measured);
+    println!("${price:.2} for 1,000 hours: {counts:?}");
+    assert!(price <= 10.0, "${price:.2}: {counts:?}");
+    assert!(counts.lists >= 150 && counts.updates >= 50, "it lists and renews: {counts:?}");
+
+    // Each release comes after a long standstill, and at another moment between two polls.
+    let mut gaps = Vec::new();
+    for round in 0..12 {
+        let leaving = guards.iter().position(|guard| guard.watch().is_under_ticket());
+        let leaving = guards.remove(leaving.expect("is a crowd"));
+        assert!(!waiting.is_finished());
+        let began = world.clock.now();
+        world.release(leaving).await;
+        guards.push(world.within(TTL, waiting).await.expect("no panic"));
+        gaps.push(world.clock.now().since(began));
+
+        waiting = ask(&world.process().await);
+        world.pass(60 * SECOND + SECOND * round / 4).await;
+    }
+    println!("a mean hand-off of {:?}", gaps.iter().sum::<Duration>() / gaps.len() as u32);
+    assert!(gaps.iter().all(|gap| *gap <= SECOND * 7 / 2), "{gaps:?}");
+}
+
 /// The store answers 429 to more than one write a second of an object, and counts refused ones too.
 #[tokio::test]
 async fn throttled_record_is_no_outage() {
@@ -236,7 +284,7 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
 
     let token = first.token();
     world.release(first).await;
-    assert_eq!(world.record().holders[0].session, Some(gone));
+    assert_eq!(world.record().holders[0].ticket_id(), Some(gone));
     let guard = world.within(5 * SECOND, waiting).await.expect("no panic").expect("acquires");
     let history =
         world.within(SECOND, holder.store.lock("x").inspect()).await.expect("reads").history;
@@ -254,13 +302,13 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
         crowd.iter().map(async |process| process.store.rwlock("x").reader().acquire().await);
     let mut readers = world.within(TTL, try_join_all(reads)).await.expect("acquire");
     let failing = readers.pop().expect("is a crowd");
-    assert!(failing.watch().is_under_session(), "it could release by deleting its ticket");
+    assert!(failing.watch().is_under_ticket(), "it could release by deleting its ticket");
 
     failing.mark_failed("exit 3");
     world.release(failing).await;
     // The first few readers have leases of their own, and would write their releases.
     let (ticketed, own): (Vec<_>, Vec<_>) =
-        readers.into_iter().partition(|reader| reader.watch().is_under_session());
+        readers.into_iter().partition(|reader| reader.watch().is_under_ticket());
     assert!(ticketed.len() > 16, "they would fill the history");
     for reader in ticketed.into_iter().chain(own) {
         world.release(reader).await;
@@ -271,6 +319,37 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
     let history = world.record().history;
     let count = |ended| history.iter().filter(|hold| hold.ended == ended).count();
     assert_eq!((count(EndReason::Failed), count(EndReason::Released)), (1, 15), "{history:?}");
+}
+
+/// Deleting the ticket would do for a release, but would hide that work was cut short.
+#[tokio::test]
+async fn reader_that_is_shut_down_in_a_crowd_counts_as_interrupted() {
+    let world = World::new(ROUND_TRIP);
+    let _others = read_together(&world, &world.crowd().await, 2 * SECOND).await;
+    let store = world.process().await.store;
+    let guard = world.within(TTL, store.rwlock("x").reader().acquire()).await.expect("has room");
+    assert!(guard.watch().is_under_ticket());
+
+    world.within(TTL, store.shutdown()).await;
+
+    let ended = world.record().history_entry(guard.id()).expect("has ended").ended.clone();
+    assert_eq!(ended, EndReason::Interrupted);
+}
+
+#[tokio::test]
+async fn label_that_is_too_long_for_a_ticket_is_not_cut_in_a_crowd() {
+    let label = "/".repeat(128);
+    let world = World::new(ROUND_TRIP);
+    let readers = world.processes(8).await;
+
+    // They start together, so some of them admit others from their tickets.
+    let read =
+        async |reader: &Process| reader.store.rwlock("x").reader().owner(&label).acquire().await;
+    let _guards = world.within(TTL, try_join_all(readers.iter().map(read))).await.expect("acquire");
+
+    let holders = world.record().holders;
+    assert!(holders.iter().all(|entry| entry.owner.label == label), "{holders:?}");
+    assert!(holders.iter().any(|entry| entry.renewals > 0), "none had to mend its entry");
 }
 
 /// The next holder may have to repair what the crashed one has left half done.
@@ -331,7 +410,7 @@ async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
     let table = process.store.rwlock("x").reader();
     let reading = try_join_all((0..6).map(|_| table.acquire()));
     let readers = world.within(5 * SECOND, reading).await.expect("is free");
-    let under_ticket = readers.iter().find(|reader| reader.watch().is_under_session());
+    let under_ticket = readers.iter().find(|reader| reader.watch().is_under_ticket());
     let under_ticket = under_ticket.expect("six readers are a crowd");
     world.pass(TTL / 2).await;
     process.crash();
@@ -469,7 +548,7 @@ async fn check_paused_readers_after_a_takeover(backend: Backend) {
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
     let table = store.rwlock("x").ttl(EXPIRING_TTL).reader();
     let readers = try_join_all((0..6).map(|_| table.acquire())).await.expect("is free");
-    assert!(readers.iter().any(|reader| reader.watch().is_under_session()));
+    assert!(readers.iter().any(|reader| reader.watch().is_under_ticket()));
 
     let other = test_store.open().await;
     let writer = other.rwlock("x").writer().acquire_timeout(60 * SECOND).await.acquired();
@@ -496,29 +575,6 @@ async fn paused_readers_in_a_crowd_cannot_continue_after_a_takeover() {
 #[ignore = "needs an emulator"]
 async fn paused_readers_in_a_crowd_on_minio_cannot_continue_after_a_takeover() {
     check_paused_readers_after_a_takeover(Backend::Minio).await;
-}
-
-#[tokio::test]
-async fn restarted_holder_takes_over_at_once_although_others_wait() {
-    let world = World::new(ROUND_TRIP);
-    let crashed = world.process().await;
-    let lock = crashed.store.lock("x").identity("worker-7");
-    let first = world.within(SECOND, lock.acquire()).await.expect("is free");
-    let (_standby, waiting) = world.waiter().await;
-    crashed.crash();
-
-    // All stores of this test are in one process, so we make the entry that of another.
-    let mut record = world.record();
-    assert!(record.wanted_since.is_some());
-    let identity = record.holders[0].identity.as_mut().expect("has one");
-    identity.process = id_from_random(1);
-    let body = record.encode().expect("is valid");
-    world.within(SECOND, world.objects.put(&"x.lock".into(), body.into())).await.expect("writes");
-
-    let lock = world.process().await.store.lock("x").identity("worker-7");
-    let second = world.within(SECOND, lock.acquire()).await.expect("takes over");
-    assert!(second.token() > first.token());
-    assert!(!waiting.is_finished());
 }
 
 #[tokio::test]
@@ -572,8 +628,8 @@ async fn dead_holder_under_a_ticket_is_shown_as_expired() {
     // This store tells its time only by what was written last, here the ticket of a new waiter.
     world.pass(TTL * 3 / 2).await;
     let old = tickets_in(&world.raw).remove(0);
-    let new = Ticket::new(old.since, id_from_random(1), TTL, old.mode, 1, &old.owner());
-    let key = format!(".leaselock/queue/x.lock/{}.session", new.name());
+    let new = Ticket::new(old.since, HolderId::from_random(1), TTL, old.mode, 1, &old.owner());
+    let key = format!(".leaselock/queue/x.lock/{}.ticket", new.name());
     world.within(SECOND, world.objects.put(&key.into(), "".into())).await.expect("writes");
     assert_eq!(state().await, LockState::Expired);
 }

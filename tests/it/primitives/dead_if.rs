@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leaselock::clock::Clock as _;
 use leaselock::inspect::{HolderInfo, LockInfo};
-use leaselock::lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
 use leaselock::once::Start;
 use leaselock::{LockOptions, LossReason, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+
+use crate::crowd::under_one_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -160,11 +160,11 @@ async fn waiter_asks_again_if_the_store_refuses_the_release() {
 }
 
 #[tokio::test]
-async fn h48_wrong_answer_ends_one_guard_of_a_session() {
+async fn h48_wrong_answer_ends_one_guard_of_a_ticket() {
     let world = World::new();
-    let session = world.process().await.session().open().await.unwrap();
-    let wronged = session.rwlock("x").owner("dead").reader().acquire().await.unwrap();
-    let other = session.rwlock("x").owner("alive").reader().acquire().await.unwrap();
+    let reader = world.process().await.rwlock("x").reader();
+    let [wronged, other] =
+        under_one_ticket(["dead", "alive"].map(|it| reader.clone().owner(it))).await;
     assert!(hold(&world, "writer", "next", Duration::ZERO).await.is_none());
     assert_eq!(world.info().await.holders.len(), 1);
     world.clock.pass(SECOND * 12).await;
@@ -214,52 +214,6 @@ async fn h54_resumed_lease_outlives_the_job_that_detached_it() {
         guard.confirm().await.unwrap();
         let owner = world.info().await.holders.remove(0).owner;
         assert_eq!((&*owner.label, owner.note), (label.unwrap_or_default(), None));
-    }
-}
-
-/// The next process with the former identity would take the lock at once.
-#[tokio::test]
-async fn h54_resumed_lease_has_the_identity_of_its_new_holder() {
-    for identity in [Some("pod-2"), None] {
-        let world = World::new();
-        let first = world.process().await.lock("x").identity("pod-1");
-        let lease = first.acquire().await.unwrap().detach().await.unwrap();
-
-        let mut second = world.process().await.lock("x");
-        if let Some(identity) = identity {
-            second = second.identity(identity);
-        }
-        let _guard = second.resume(lease.holder).await.unwrap();
-
-        assert_eq!(world.info().await.holders[0].identity.as_deref(), identity);
-    }
-}
-
-#[tokio::test]
-async fn h54_restored_grant_outlives_the_job_that_stored_it() {
-    for begins_with in ["confirm", "renew"] {
-        let world = World::new();
-        let process = || {
-            let clock = world.clock.clone();
-            LeaseStore::with_clock(world.objects.as_store(), "", move || clock.now())
-        };
-        let request = LeaseRequest::lock("x").owner("dead");
-        let grant = process().acquire(&request).await.unwrap();
-        let stored = serde_json::to_string(&grant).unwrap();
-
-        let restored: LeaseGrant = serde_json::from_str(&stored).unwrap();
-        match begins_with {
-            "confirm" => process().confirm(&restored).await.unwrap(),
-            _ => process().renew(&restored).await.unwrap(),
-        }
-        assert!(!world.gets_the_lock().await, "{begins_with}");
-
-        let named = restored.owner("alive");
-        process().confirm(&named).await.unwrap();
-        assert_eq!(world.info().await.holders[0].owner.label, "alive");
-        world.objects.reset();
-        process().confirm(&named).await.unwrap();
-        assert_eq!(world.objects.counts().writes(), 0, "the record describes it already");
     }
 }
 

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::inspect::LockState;
-use leaselock::internals::id_from_random;
-use leaselock::internals::record::Record;
 use leaselock::{
     Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LossReason, Payload, ReleaseOutcome,
 };
@@ -19,6 +17,7 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use proto::record::Record;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -381,22 +380,30 @@ async fn expired_lease_cannot_be_detached() {
 async fn shared_lease_is_released_instead_of_detached() {
     let world = World::new();
     let store = world.clock.process(world.objects.as_store()).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    for lock in [store.lock("x"), session.lock("x")] {
-        let guard = lock.acquire().await.expect("free");
-        let holder = guard.id();
-        let error = guard.detach().await.expect_err("is shared");
-        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.to_string().contains("auto_renew(false)"), "{error}");
-        eventually("the lease is released", || world.record().entry(holder).is_none()).await;
-    }
-    let guard = session.lock("x").acquire().await.expect("free");
+    let guard = store.lock("x").acquire().await.expect("free");
+    let holder = guard.id();
+    let error = guard.detach().await.expect_err("is shared");
+    assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+    assert!(error.to_string().contains("auto_renew(false)"), "{error}");
+    eventually("the lease is released", || world.record().entry(holder).is_none()).await;
+}
+
+#[tokio::test]
+async fn lease_under_a_ticket_is_neither_resumed_nor_released_by_its_id() {
+    let world = World::new();
+    let first = world.lock().await.acquire().await.expect("free");
+    let store = world.clock.process(world.objects.as_store()).open().await.expect("opens");
+    let waiting = tokio::spawn(async move { store.lock("x").fair().acquire().await });
+    world.clock.pass(Duration::from_secs(1)).await;
+    first.release().await.expect("releases");
+    let guard = world.clock.passing(waiting).await.expect("no panic").expect("is admitted");
+
     for error in [
         world.resume_error(guard.id()).await,
-        world.lock().await.release_detached(guard.id()).await.expect_err("is under a session"),
+        world.lock().await.release_detached(guard.id()).await.expect_err("is under a ticket"),
     ] {
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.to_string().contains("session"), "{error}");
+        assert!(error.to_string().contains("ticket"), "{error}");
     }
     assert!(guard.is_held());
     guard.renew().await.expect("is unchanged");
@@ -423,12 +430,12 @@ async fn resume_refuses_another_ttl_and_sets_the_payload() {
 async fn resume_refuses_another_kind_of_record() {
     let world = World::new();
     let store = world.clock.process(world.objects.as_store()).open().await.expect("opens");
-    store.latch("x", 2).arrive("a").await.expect("arrives");
-    let holder = id_from_random(1);
+    store.rwlock("x").reader().with(async |_| ()).await.expect("is free");
+    let holder = HolderId::from_random(1);
     let lock = world.lock().await;
     for error in [
-        lock.resume(holder).await.map(drop).expect_err("is a latch"),
-        lock.release_detached(holder).await.expect_err("is a latch"),
+        lock.resume(holder).await.map(drop).expect_err("is no plain lock"),
+        lock.release_detached(holder).await.expect_err("is no plain lock"),
     ] {
         assert_eq!(error.kind(), ErrorKind::WrongKind);
     }

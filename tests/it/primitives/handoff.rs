@@ -510,7 +510,6 @@ async fn waiter_with_other_options_acquires_through_the_store() {
         lock(&store).owner("another"),
         lock(&store).payload(payload),
         lock(&store).max_hold(SECOND),
-        lock(&store).heartbeat_every(SECOND),
         lock(&store).auto_renew(false),
     ];
     for other in others {
@@ -641,7 +640,7 @@ async fn leader_with_a_ticket_hands_off_as_well() {
     let (store, mut waiting, rival) = leader_with_a_ticket(&world).await;
     release(rival).await;
     let mut guard = world.clock.passing(waiting.remove(0)).await.expect("no panic");
-    assert!(lock(&store).inspect().await.expect("reads").holders[0].session.is_some());
+    assert!(lock(&store).inspect().await.expect("reads").holders[0].ticket.is_some());
     world.objects.reset();
     for next in waiting {
         let token = guard.token();
@@ -659,7 +658,7 @@ async fn leader_with_a_ticket_hands_off_as_well() {
 
 #[tokio::test]
 async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
-    // The writes of sessions fail as well.
+    // The writes of tickets fail as well.
     let objects = Bucket::in_memory().ignoring(".leaselock/time");
     let world = World { clock: ManualClock::new(), objects };
     let (_store, mut waiting, rival) = leader_with_a_ticket(&world).await;

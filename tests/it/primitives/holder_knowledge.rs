@@ -9,6 +9,8 @@ use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
+use crate::crowd::under_ticket;
+
 on_every_store!(
     confirmation_proves_that_the_guard_is_in_the_record,
     guard_knows_how_the_hold_before_ended,
@@ -17,10 +19,9 @@ on_every_store!(
 
 async fn confirmation_proves_that_the_guard_is_in_the_record(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
-    let session = store.session().open().await.expect("opens");
     for guard in [
         store.lock("own").acquire().await.expect("free"),
-        session.lock("under").acquire().await.expect("free"),
+        under_ticket(store.rwlock("under").reader()).await,
     ] {
         guard.confirm().await.expect("is held");
         guard.renew().await.expect("renews");

@@ -48,7 +48,7 @@ mod on_any_store {
 
         assert!(check(&store, "job").await.is_ok);
         assert_eq!(store.listing("j").since(HOUR).history().await.expect("lists").ended.len(), 1);
-        assert!(store.waits("").await.expect("lists").locks.is_empty());
+        assert!(store.waiters("").await.expect("lists").is_empty());
     }
 }
 

@@ -10,7 +10,6 @@ use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::inspect::{EndReason, LockState};
-use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockOptions, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };
@@ -21,6 +20,7 @@ use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use proto::record::Record;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, because hosts are slow and busy.

@@ -47,7 +47,7 @@ async fn every_kind_of_work_is_refused_the_name_that_it_holds() {
     store.lock(NAME).with(async |_| inner().await).await.expect("is held");
     store.election(NAME).lead(async |_| inner().await).await.expect("is held");
 
-    // The name is the last of more than a waiter's notice can list.
+    // The name is the last of many.
     let names = (0..100).map(|number| format!("b/{number}")).chain([NAME.to_owned()]);
     let all = store.lock_all(names).acquire().await.expect("is free");
     all.run(inner()).await.expect("is held");

@@ -1,14 +1,16 @@
-//! Calls and guards of one process that share a record, or a session.
+//! Calls and guards of one process that share a record, or a ticket.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::{ReleaseOutcome, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
+
+use crate::crowd::under_one_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,13 +64,11 @@ async fn endless_operations_let_other_acquisitions_succeed() {
     }
 }
 
-/// Most of these records are packed.
 #[tokio::test]
-async fn many_releases_under_a_session_end_with_its_lease() {
+async fn many_releases_under_a_ticket_end_with_its_lease() {
     let (clock, objects, store) = process().await;
-    let session = store.session().open().await.expect("opens");
-    let acquire = async |number| session.lock(format!("x{number}")).acquire().await;
-    let mut guards = try_join_all((0..400).map(acquire)).await.expect("acquire");
+    let readers = [(); 40].map(|()| store.rwlock("x").reader());
+    let mut guards = Vec::from(under_one_ticket(readers).await);
     objects.reset();
     let last = guards.pop().expect("is there").release().await;
     assert_eq!((last.expect("releases"), objects.counts().total()), (ReleaseOutcome::Released, 1));

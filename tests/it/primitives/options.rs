@@ -3,23 +3,21 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::clock::Clock;
 use leaselock::election::Leadership;
 use leaselock::inspect::{EndReason, LockInfo};
 use leaselock::once::{Outcome, Run, Start};
 use leaselock::quorum::Quorum;
-use leaselock::shards::ShardWorker;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard, Payload,
-    PollPolicy, ReleaseOutcome, Result, Session, Store,
+    PollPolicy, ReleaseOutcome, Result, Store,
 };
 use leaselock_test_support::bucket::Bucket;
-use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use self::Primitive::*;
+use crate::crowd::under_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_IN_MICROS: i64 = 3_600_000_000;
@@ -34,22 +32,19 @@ enum Primitive {
     QuorumOfOne,
     Election,
     Once,
-    UnderSession,
-    OwnSession,
-    Worker,
+    /// A reader that has joined a crowd.
+    UnderTicket,
 }
 
-/// The primitives that give a guard.
-const LOCKS: [Primitive; 9] =
-    [Plain, Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once, UnderSession];
+/// The primitives that users choose from.
+const LOCKS: [Primitive; 8] =
+    [Plain, Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once];
 
 enum Held {
     One(LockGuard),
     All(MultiLockGuard),
     Leader(Leadership),
     Run(Run),
-    Session(#[expect(dead_code, reason = "it keeps the lease")] Session),
-    Worker(#[expect(dead_code, reason = "it keeps the lease")] ShardWorker),
 }
 
 impl Held {
@@ -59,7 +54,6 @@ impl Held {
             Self::All(all) => &all.guards()[0],
             Self::Leader(leadership) => leadership.guard(),
             Self::Run(run) => run.guard(),
-            Self::Session(_) | Self::Worker(_) => panic!("this is not one of the locks"),
         }
     }
 }
@@ -72,7 +66,10 @@ impl Primitive {
             Reader => store.rwlock("x").options(options).reader(),
             Writer => store.rwlock("x").options(options).writer(),
             Permits => store.semaphore("x", 1).options(options).permits(1),
-            UnderSession => store.session().open().await?.lock("x").options(options),
+            UnderTicket => {
+                let reader = store.rwlock("x").options(options).reader();
+                return Ok(Held::One(under_ticket(reader).await));
+            }
             LockAll => {
                 let all = store.lock_all(["x"]).options(options);
                 return all.acquire_timeout(limit).await.map(Held::All);
@@ -89,15 +86,13 @@ impl Primitive {
                 Start::Run(run) => return Ok(Held::Run(run)),
                 Start::Done(_) => panic!("no test finishes the work"),
             },
-            OwnSession => return store.session().options(options).open().await.map(Held::Session),
-            Worker => return store.shards("x", 2).options(options).join().await.map(Held::Worker),
         };
         lock.acquire_timeout(limit).await.map(Held::One)
     }
 
     /// What has to be held to keep this primitive waiting.
     fn rival(self) -> Self {
-        if self == Reader { Writer } else { self }
+        if matches!(self, Reader | UnderTicket) { Writer } else { self }
     }
 }
 
@@ -155,48 +150,19 @@ impl World {
 async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
     let new = LockOptions::new;
     let payload = Payload::from_json_str("1").expect("is JSON");
-    let table: [(LockOptions, &[Primitive]); 10] = [
+    let table: [(LockOptions, &[Primitive]); 8] = [
         (new().ttl(30 * SECOND).owner("o").note("n").store_clock(false).local_handoff(false), &[]),
-        (new().max_hold(60 * SECOND), &[OwnSession, Worker]),
-        (new().heartbeat_every(60 * SECOND), &[OwnSession, Worker, LockAll]),
-        (new().dead_if(async |_| false), &[OwnSession, Worker, QuorumOfOne]),
-        (new().polling(PollPolicy::fast()), &[OwnSession, QuorumOfOne]),
-        (new().fair(), &[OwnSession, QuorumOfOne, Election, Once]),
-        (new().renew_every(SECOND), &[Reader, Permits, Worker, UnderSession]),
-        (new().payload(payload), &[Reader, Permits, LockAll, Once, OwnSession, Worker]),
-        (
-            new().identity("pod"),
-            &[
-                Reader,
-                Writer,
-                Permits,
-                LockAll,
-                QuorumOfOne,
-                Once,
-                UnderSession,
-                OwnSession,
-                Worker,
-            ],
-        ),
-        (
-            new().auto_renew(false),
-            &[
-                Reader,
-                Writer,
-                Permits,
-                LockAll,
-                QuorumOfOne,
-                Election,
-                Once,
-                UnderSession,
-                OwnSession,
-                Worker,
-            ],
-        ),
+        (new().max_hold(60 * SECOND), &[]),
+        (new().dead_if(async |_| false), &[QuorumOfOne]),
+        (new().polling(PollPolicy::fast()), &[QuorumOfOne]),
+        (new().fair(), &[QuorumOfOne, Election, Once]),
+        (new().renew_every(SECOND), &[Reader, Permits]),
+        (new().payload(payload), &[Reader, Permits, LockAll, Once]),
+        (new().auto_renew(false), &[Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once]),
     ];
 
     for (options, refusing) in table {
-        for primitive in LOCKS.into_iter().chain([OwnSession, Worker]) {
+        for primitive in LOCKS {
             let world = World::new();
             let store = world.process().await;
             world.bucket.reset();
@@ -205,8 +171,7 @@ async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
 
             let expected = refusing.contains(&primitive).then_some(ErrorKind::InvalidOptions);
             assert_eq!(error.map(|error| error.kind()), expected, "{primitive:?}: {options:?}");
-            // The test has opened a session for that lock.
-            if expected.is_some() && primitive != UnderSession {
+            if expected.is_some() {
                 assert_eq!(world.bucket.counts().total(), 0, "{primitive:?}: {options:?}");
             }
         }
@@ -230,28 +195,14 @@ async fn without_the_stores_clock_two_wrong_clocks_end_no_lease() {
 }
 
 #[tokio::test]
-async fn locks_of_a_session_inherit_its_distrust_of_the_stores_clock() {
+async fn without_the_stores_clock_two_wrong_clocks_end_no_holder_under_a_ticket() {
     let world = World::new();
-    let _held = world.process_with_own_clock().await.lock("x").acquire().await.expect("is free");
+    let _held = under_ticket(world.process_with_own_clock().await.rwlock("x").reader()).await;
     world.clock.move_wall(HOUR_IN_MICROS);
 
-    let session = world.process().await.session().store_clock(false).open().await.expect("opens");
-    assert!(session.lock("x").try_acquire().await.is_busy());
-}
-
-#[tokio::test]
-async fn without_the_stores_clock_two_wrong_clocks_end_no_worker() {
-    for (store_clock, members) in [(false, 2), (true, 1)] {
-        let world = World::new();
-        let group = world.process_with_own_clock().await.shards("x", 2);
-        let _first = group.join().await.expect("joins");
-        world.clock.move_wall(HOUR_IN_MICROS);
-
-        let _second = world.acquire(Worker, LockOptions::new().store_clock(store_clock)).await;
-        world.clock.pass(20 * SECOND).await;
-
-        assert_eq!(world.inspect(Worker).await.holders.len(), members, "{store_clock}");
-    }
+    let careful = world.try_acquire(Writer, LockOptions::new().store_clock(false)).await;
+    assert_eq!(careful.err().map(|error| error.kind()), Some(ErrorKind::Busy));
+    world.acquire(Writer, LockOptions::new()).await;
 }
 
 /// The waiter may be admitted at any moment, and then holds the lock under its ticket.
@@ -286,7 +237,7 @@ async fn retention_is_refused_without_the_stores_clock() {
 
 #[tokio::test]
 async fn maximum_hold_ends_every_lock() {
-    for primitive in LOCKS {
+    for primitive in LOCKS.into_iter().chain([UnderTicket]) {
         let world = World::new();
         let held = world.acquire(primitive, LockOptions::new().max_hold(40 * SECOND)).await;
 
@@ -294,27 +245,6 @@ async fn maximum_hold_ends_every_lock() {
         assert!(held.guard().is_held(), "{primitive:?}");
         world.clock.pass(2 * SECOND).await;
         assert!(!held.guard().is_held(), "{primitive:?}");
-    }
-}
-
-#[tokio::test]
-async fn lock_lasts_for_as_long_as_its_heartbeats() {
-    for primitive in LOCKS.into_iter().filter(|primitive| *primitive != LockAll) {
-        let world = World::new();
-        let held = world.acquire(primitive, LockOptions::new().heartbeat_every(5 * SECOND)).await;
-        for _ in 0..10 {
-            world.clock.pass(4 * SECOND).await;
-            held.guard().heartbeat();
-        }
-        assert!(held.guard().is_held(), "{primitive:?}");
-
-        let began = world.clock.now().boot;
-        world.clock.passing(held.guard().lost()).await;
-        assert!(world.clock.now().boot.since(began) < 7 * SECOND, "{primitive:?}");
-
-        // The lost lease must not be renewed any more.
-        world.clock.pass(70 * SECOND).await;
-        world.acquire(primitive.rival(), LockOptions::new()).await;
     }
 }
 
@@ -363,15 +293,11 @@ async fn fair_waiter_for_several_locks_queues_at_once() {
 }
 
 #[tokio::test]
-async fn writer_sets_a_payload_and_a_worker_a_note() {
+async fn writer_sets_a_payload() {
     let world = World::new();
     let payload = Payload::from_json_str("7").expect("is JSON");
     let _writer = world.acquire(Writer, LockOptions::new().payload(payload.clone())).await;
     assert_eq!(world.inspect(Writer).await.payload, Some(payload));
-
-    let world = World::new();
-    let _worker = world.acquire(Worker, LockOptions::new().note("zone b")).await;
-    assert_eq!(world.inspect(Worker).await.holders[0].owner.note.as_deref(), Some("zone b"));
 }
 
 /// Whole options replace those of the handle, which must not make a candidate an ordinary waiter.
@@ -437,7 +363,7 @@ async fn reader_and_permits_run_work_and_can_be_broken() {
 
 #[tokio::test]
 async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
-    for primitive in LOCKS.into_iter().filter(|primitive| *primitive != Once) {
+    for primitive in LOCKS.into_iter().filter(|primitive| *primitive != Once).chain([UnderTicket]) {
         let world = World::new();
         let held = world.acquire(primitive, LockOptions::new()).await;
         let watch = held.guard().watch();
@@ -492,16 +418,6 @@ async fn hold_that_may_have_had_work_is_never_released_as_unused() {
 }
 
 #[tokio::test]
-async fn shard_that_another_task_has_released_is_revoked() {
-    let worker = World::new().process().await.shards("x", 1).join().await.expect("joins");
-    let shard = worker.next().await.expect("has the shard");
-
-    shard.guard().release_shared().await.expect("releases");
-
-    assert!(shard.is_revoked());
-}
-
-#[tokio::test]
 async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
     let world = World::new();
     let permit = world.process().await.semaphore("x", 4).permits(1);
@@ -529,10 +445,10 @@ async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
 }
 
 #[tokio::test]
-async fn confirmations_show_a_lock_under_a_session_that_its_record_is_gone() {
+async fn confirmations_show_a_lock_under_a_ticket_that_its_record_is_gone() {
     for (confirms, is_held) in [(false, true), (true, false)] {
         let world = World::new();
-        let held = world.acquire(UnderSession, LockOptions::new()).await;
+        let held = world.acquire(UnderTicket, LockOptions::new()).await;
         let confirming = confirms.then(|| tokio::spawn(held.guard().confirm_at_each_renewal()));
 
         world.bucket.as_store().delete(&world.record_key().await).await.expect("deletes");

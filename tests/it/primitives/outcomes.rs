@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use leaselock::inspect::{EndReason, PastHolder};
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
+use leaselock::inspect::PastHolder;
 use leaselock::once::Start;
 use leaselock::quorum::Quorum;
 use leaselock::{LockGuard, LockOptions, Store};
 use leaselock_test_support::bucket::Bucket;
-use leaselock_test_support::clock::{ManualClock, eventually_async, run_ready_tasks};
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use object_store::memory::InMemory;
+
+use crate::crowd::under_ticket;
 
 async fn memory() -> Store {
     leaselock::open("memory:///").await.expect("opens")
@@ -36,13 +37,12 @@ async fn next_is_told(store: &Store, name: &str) -> String {
 async fn mark_reaches_the_next_holder_of_every_kind_of_lock() {
     let stores = [memory().await, memory().await, memory().await];
     let store = &stores[0];
-    let session = store.session().open().await.expect("opens");
     let quorum = Quorum::new(stores.clone()).expect("are three");
     let acquire = async |kind: &str| -> LockGuard {
         let guard = match kind {
             "plain" => store.lock(kind).acquire().await,
             "fair" => store.lock(kind).fair().acquire().await,
-            "session" => session.lock(kind).acquire().await,
+            "ticket" => Ok(under_ticket(store.rwlock(kind).reader()).await),
             "reader" => store.rwlock(kind).reader().acquire().await,
             "writer" => store.rwlock(kind).writer().acquire().await,
             "permit" => store.semaphore(kind, 1).permits(1).acquire().await,
@@ -51,7 +51,7 @@ async fn mark_reaches_the_next_holder_of_every_kind_of_lock() {
         guard.expect("acquires")
     };
 
-    for kind in ["plain", "fair", "session", "reader", "writer", "permit", "quorum"] {
+    for kind in ["plain", "fair", "ticket", "reader", "writer", "permit", "quorum"] {
         let first = acquire(kind).await;
         first.mark_interrupted("replaced by the next mark");
         first.mark_failed("exit 3");
@@ -223,40 +223,31 @@ async fn work_that_returns_is_released_whatever_it_returns() {
 }
 
 #[tokio::test]
-async fn shutdown_interrupts_every_hold_and_closing_a_session_only_running_work() {
+async fn shutdown_interrupts_every_hold() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let (store, other) = (open().await, open().await);
-
-    let session = store.session().open().await.expect("opens");
-    let _idle = session.lock("idle").acquire().await.expect("is free");
-    let working = session.lock("working").acquire().await.expect("is free");
-    let mut work = Box::pin(working.run(pending::<()>()));
-    assert!(work.as_mut().now_or_never().is_none());
-    session.close().await.expect("closes");
 
     let _held = store.lock("held").acquire().await.expect("is free");
     let marked = store.lock("marked").acquire().await.expect("is free");
     marked.mark_failed("exit 3");
     store.shutdown().await;
 
-    assert_eq!(next_is_told(&other, "idle").await, "released");
-    assert_eq!(next_is_told(&other, "working").await, "interrupted: the work did not finish");
     assert_eq!(next_is_told(&other, "held").await, "interrupted: the store was shut down");
     assert_eq!(next_is_told(&other, "marked").await, "failed: exit 3");
 }
 
 /// These entries do not expire, but are removed by their own process.
 #[tokio::test]
-async fn lost_lease_under_a_session_or_in_a_quorum_does_not_count_as_released() {
+async fn lost_lease_under_a_ticket_or_in_a_quorum_does_not_count_as_released() {
     let clock = ManualClock::new();
     let open = async || clock.process(Arc::new(InMemory::new())).open().await.expect("opens");
     let stores = [open().await, open().await, open().await];
     let max_hold = Duration::from_secs(5);
-    let session = stores[0].session().open().await.expect("opens");
+    let table = stores[0].rwlock("x");
     let quorum = Quorum::new(stores.clone()).expect("are three");
     let guards = [
-        clock.passing(session.lock("x").max_hold(max_hold).acquire()).await.expect("is free"),
+        clock.passing(under_ticket(table.reader().max_hold(max_hold))).await,
         clock
             .passing(quorum.lock("q").options(LockOptions::new().max_hold(max_hold)).acquire())
             .await
@@ -267,14 +258,14 @@ async fn lost_lease_under_a_session_or_in_a_quorum_does_not_count_as_released() 
     assert!(!guards.iter().any(LockGuard::is_held));
     drop(guards);
 
-    let lost = "interrupted: the lease was lost";
-    assert_eq!(clock.passing(next_is_told(&stores[0], "x")).await, lost);
+    let writer = clock.passing(table.writer().acquire()).await.expect("acquires");
+    assert_eq!(told(writer.previous()), "interrupted: the lease was lost");
     let next = clock.passing(quorum.lock("q").acquire()).await.expect("acquires");
     assert!(next.previous().expect("was held").ended.may_be_half_done());
 }
 
 #[tokio::test]
-async fn detached_lease_and_lease_store_can_fail_too() {
+async fn detached_lease_can_fail_too() {
     let store = memory().await;
     let lock = store.lock("x").auto_renew(false);
     let lease = lock.acquire().await.expect("is free").detach().await.expect("detaches");
@@ -282,13 +273,6 @@ async fn detached_lease_and_lease_store_can_fail_too() {
         lock.release_detached_as_failed(lease.holder, "step 2").await.expect("may be repeated");
     }
     assert_eq!(next_is_told(&store, "x").await, "failed: step 2");
-
-    let leases = LeaseStore::new(Arc::new(InMemory::new()), "");
-    let lease = leases.acquire(&LeaseRequest::lock("x")).await.expect("is free");
-    lease.mark_interrupted("compaction was cancelled");
-    leases.release(&lease).await.expect("releases");
-    let past = leases.current("x").await.expect("reads").history.pop();
-    assert_eq!(told(past), "interrupted: compaction was cancelled");
 }
 
 #[tokio::test]
@@ -307,50 +291,4 @@ async fn run_of_once_names_the_type_of_its_error_and_is_interrupted_by_a_drop() 
 
     drop(run);
     assert_eq!(told(start().await.guard().previous()), "interrupted: the work did not finish");
-}
-
-#[tokio::test]
-async fn failure_stays_with_its_shard_until_work_on_it_has_ended_well() {
-    let store = memory().await;
-    let group = store.shards("x", 2);
-    let worker = group.join().await.expect("joins");
-    let unaffected = worker.next().await.expect("is a member");
-    let shard = worker.next().await.expect("is a member");
-    let number = shard.number();
-    assert_eq!(told(shard.guard().previous()), "nothing");
-
-    // The shard comes back to this worker, which leaves without having looked at it.
-    shard.guard().mark_failed("bad row");
-    shard.release().await.expect("is given up");
-    drop(unaffected);
-    worker.leave().await.expect("leaves");
-
-    let worker = group.join().await.expect("joins");
-    let mut shards = Vec::new();
-    for _ in 0..2 {
-        let shard = worker.next().await.expect("is a member");
-        let expected = if shard.number() == number { "failed: bad row" } else { "nothing" };
-        assert_eq!(told(shard.guard().previous()), expected);
-        shards.push(shard);
-    }
-    let repaired = shards.remove(shards.iter().position(|it| it.number() == number).unwrap());
-    repaired.release().await.expect("is given up");
-    assert_eq!(told(worker.next().await.expect("is a member").guard().previous()), "released");
-}
-
-#[tokio::test]
-async fn next_worker_learns_that_a_shutdown_took_its_shard_away() {
-    let objects = Arc::new(InMemory::new());
-    let open = async || Store::from_object_store(objects.clone()).open().await.expect("opens");
-    let (store, other) = (open().await, open().await);
-    let worker = store.shards("x", 1).join().await.expect("joins");
-    let _shard = worker.next().await.expect("is a member");
-
-    store.shutdown().await;
-    let group = other.shards("x", 1);
-    eventually_async("has left", async || group.members().await.expect("reads").is_empty()).await;
-
-    let next = group.join().await.expect("joins");
-    let previous = next.next().await.expect("is a member").guard().previous().expect("was held");
-    assert_eq!((previous.ended, previous.shards), (EndReason::Interrupted, vec![0]));
 }

@@ -11,12 +11,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 use leaselock::testing::FakeStore;
-use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Session, Store};
+use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Store};
 use leaselock_test_support::bucket::{Fate, Verb};
 use leaselock_test_support::clock::run_ready_tasks;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutMode};
 
+use crate::crowd::under_ticket;
 use crate::primitives::prune::world::World;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -27,7 +28,7 @@ fn options() -> PruneOptions {
 }
 
 fn everything() -> PruneOptions {
-    options().payloads(true).crashes(true).latches(true)
+    options().payloads(true).crashes(true)
 }
 
 fn counts<K: Ord, const N: usize>(pairs: [(K, u64); N]) -> BTreeMap<K, u64> {
@@ -70,7 +71,6 @@ async fn world_with_everything() -> World {
     let _long = store.lock("long-lease").ttl(DAY).acquire().await.expect("acquires");
     let cursor = store.lock("cursor").payload(Payload::from_json_str("7").expect("is JSON"));
     cursor.with(async |_| ()).await.expect("acquires");
-    store.latch("latch", 1).arrive("member").await.expect("arrives");
 
     run_once(&store, "past", Some(HOUR)).await;
     run_once(&store, "retained", Some(DAY)).await;
@@ -120,7 +120,6 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
         KeptReason::ResultForever,
         KeptReason::Payload,
         KeptReason::Crashed,
-        KeptReason::Latch,
         KeptReason::Unreadable,
     ];
     assert_eq!(report.kept, counts(kept.map(|reason| (reason, 1))));
@@ -130,7 +129,7 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
 
     let report = prune(&world, everything()).await;
 
-    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 2), (PrunedKind::Latch, 1)]));
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 2)]));
     let left = [
         ".leaselock/checked-1",
         "Cargo.lock",
@@ -145,8 +144,8 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
 
 #[tokio::test]
 async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
-    let (with_sessions, _holds) = world_with_sessions().await;
-    for world in [world_with_everything().await, with_sessions.after(HOUR * 2)] {
+    let (with_tickets, _holds) = world_with_tickets().await;
+    for world in [world_with_everything().await, with_tickets.after(HOUR * 2)] {
         let before = world.objects();
 
         let dry = prune(&world, everything().dry_run(true)).await;
@@ -297,55 +296,54 @@ async fn store_of_the_callers_own_keeps_its_records() {
     assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("no conditional delete"));
 }
 
-/// What keeps the processes of [`world_with_sessions`] from releasing anything.
-type Holds = (Vec<Session>, Vec<LockGuard>, tokio::task::JoinHandle<()>);
+/// What keeps the processes of [`world_with_tickets`] from releasing anything.
+type Holds = ([LockGuard; 2], tokio::task::JoinHandle<()>);
 
-/// A bucket with two sessions and their locks, and with a waiter for the second. The session of the
-/// lock `short` has the usual TTL, and that of `long` lasts for a day.
-async fn world_with_sessions() -> (World, Holds) {
+/// A bucket with two locks whose readers are under tickets, and a waiter for the second. The ticket
+/// of `short` has the usual TTL, and that of `long` lasts for a day.
+async fn world_with_tickets() -> (World, Holds) {
     let world = World::new();
     let store = world.process().await;
-    let short = store.session().open().await.expect("opens");
-    let long = store.session().ttl(DAY).open().await.expect("opens");
-    let guards = vec![
-        short.lock("short").acquire().await.expect("acquires"),
-        long.lock("long").acquire().await.expect("acquires"),
+    let guards = [
+        under_ticket(store.rwlock("short").reader()).await,
+        under_ticket(store.rwlock("long").reader().ttl(DAY)).await,
     ];
 
-    let lock = world.process().await.lock("long").fair();
+    let lock = world.process().await.rwlock("long").writer();
     let waiter = tokio::spawn(async move { drop(lock.acquire().await) });
-    until(|| world.keys().iter().any(|key| key.starts_with(".leaselock/queue/"))).await;
-    (world, (vec![short, long], guards, waiter))
+    until(|| world.keys().iter().filter(|key| key.ends_with(".ticket")).count() == 3).await;
+    (world, (guards, waiter))
 }
 
 #[tokio::test]
-async fn h61_old_record_stays_while_its_session_lives() {
-    let (world, _holds) = world_with_sessions().await;
+async fn h61_old_record_stays_while_its_ticket_lives() {
+    let (world, _holds) = world_with_tickets().await;
     let world = world.after(HOUR * 2);
 
     let report = prune(&world, options()).await;
 
-    assert_eq!(report.deleted, counts([(PrunedKind::Session, 1), (PrunedKind::Ticket, 1)]));
-    assert_eq!(report.kept, counts([(KeptReason::Held, 2), (KeptReason::Crashed, 1)]));
+    assert_eq!(report.deleted, counts([(PrunedKind::Ticket, 1)]), "that of the waiter");
+    assert_eq!(report.kept, counts([(KeptReason::Held, 2), (KeptReason::Crashed, 2)]));
 
     let report = prune(&world, everything()).await;
 
-    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
-    let busy = world.process().await.lock("long").try_acquire().await.expect_err("is held");
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
+    let busy =
+        world.process().await.rwlock("long").writer().try_acquire().await.expect_err("is held");
     assert_eq!(busy.kind(), ErrorKind::Busy);
 }
 
 #[tokio::test]
-async fn live_sessions_and_tickets_stay() {
-    let (world, _holds) = world_with_sessions().await;
+async fn live_tickets_stay() {
+    let (world, _holds) = world_with_tickets().await;
     let report = prune(&world, everything()).await;
     assert_eq!(report.deleted, counts([]));
     assert_eq!(report.kept, counts([(KeptReason::Recent, 5)]));
 }
 
 #[tokio::test]
-async fn h64_sessions_stay_where_a_late_renewal_would_create_them_again() {
-    let (world, _holds) = world_with_sessions().await;
+async fn h64_shared_tickets_stay_where_a_late_renewal_would_create_them_again() {
+    let (world, _holds) = world_with_tickets().await;
     let world = world.after(DAY * 2);
     world.bucket.configure(|profile| profile.updates_create = true);
 
@@ -356,12 +354,14 @@ async fn h64_sessions_stay_where_a_late_renewal_would_create_them_again() {
     assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 4)]));
 }
 
-/// Without its ticket, the entry of the worker would look released.
+/// Without its ticket, the entry of the reader would look released.
 #[tokio::test]
 async fn ticket_that_shows_a_crash_stays_with_its_record() {
     let world = World::new();
-    let group = world.process().await.shards("ingest", 2);
-    let _worker = world.clock.passing(group.join()).await.expect("joins");
+    let table = world.process().await.rwlock("table");
+    let writer = table.writer().payload(Payload::from_json_str("7").expect("is JSON"));
+    writer.with(async |_| ()).await.expect("acquires");
+    let _reader = under_ticket(table.reader()).await;
     let world = world.after(DAY);
 
     for _ in 0..2 {
@@ -379,27 +379,6 @@ async fn ticket_that_shows_a_crash_stays_with_its_record() {
         assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
     }
     assert_eq!(world.keys(), [""; 0]);
-}
-
-#[tokio::test]
-async fn closed_latch_goes_with_its_arrivals_unless_one_is_recent() {
-    let world = World::new();
-    let store = world.process().await;
-    for name in ["abandoned", "slow", "half-pruned"] {
-        store.latch(name, 3).arrive("first").await.expect("arrives");
-    }
-    let world = world.after(DAY);
-    let store = world.process().await;
-    store.latch("slow", 3).arrive("second").await.expect("arrives");
-    // A run was interrupted after it had deleted this record.
-    world.remove("half-pruned.lock").await;
-    assert_eq!(prune(&world, options()).await.deleted, counts([]));
-
-    let report = prune(&world, options().latches(true)).await;
-
-    assert_eq!(report.deleted, counts([(PrunedKind::Latch, 1), (PrunedKind::Arrival, 2)]));
-    assert_eq!(world.keys().len(), 3, "{:?}", world.keys());
-    assert!(store.latch("slow", 3).arrive("third").await.expect("arrives").is_open);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Read-write locks, semaphores, the queue and sessions, on every store.
+//! Read-write locks, semaphores and the queue, on every store.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -10,11 +10,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::inspect::LockState;
-use leaselock::internals::record::Record;
-use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, ReleaseOutcome, Store,
-    TaskRuntime,
-};
+use leaselock::{Break, ErrorKind, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
@@ -22,9 +18,13 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
+use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use proto::record::Record;
+use proto::types::holder::Nonce;
+
+use crate::crowd::{under_one_ticket, under_ticket};
 
 on_every_store!(
     readers_share_the_lock_and_a_writer_excludes_them,
@@ -40,10 +40,8 @@ on_every_store!(
     cancelled_waiter_leaves_the_queue,
     new_reader_does_not_overtake_the_queue,
     fair_lock_loses_no_increment,
-    session_holds_many_locks,
-    closed_session_releases_everything,
-    break_of_a_lock_under_a_session_leaves_the_others_held,
-    locks_of_a_crashed_session_are_taken_over,
+    break_of_a_lock_under_a_ticket_leaves_the_others_held,
+    crashed_readers_under_a_ticket_are_taken_over,
     crashed_waiter_does_not_block_the_queue,
     ticket_from_before_the_start_of_the_queue_does_not_wait,
     shutdown_releases_everything,
@@ -387,75 +385,16 @@ async fn fair_lock_loses_no_increment(test_store: TestStore) {
     assert_eq!(counter.load(Ordering::SeqCst), 20);
 }
 
-async fn session_holds_many_locks(test_store: TestStore) {
-    let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().open().await.expect("opens");
-    let mut guards = Vec::new();
-    for number in 0..5 {
-        let lock = session.lock(format!("shards/{number}"));
-        guards.push(lock.acquire().await.expect("acquires"));
-    }
-    let info = other.lock("shards/0").inspect().await.expect("reads");
-    assert_eq!(info.holders[0].session, Some(session.id()));
-    assert!(other.lock("shards/0").try_acquire().await.is_busy());
-    let remaining: Vec<_> = guards.iter().map(LockGuard::remaining).collect();
-    assert!(remaining.iter().all(|time| *time > Duration::from_secs(20)), "{remaining:?}");
-    release(guards.remove(0)).await;
-    let attempt = other.lock("shards/0").try_acquire().await;
-    release(attempt.expect("is free")).await;
-    let permit = session.semaphore("licences", 1).permits(1).acquire().await.expect("acquires");
-    let reader = session.rwlock("table").reader().acquire().await.expect("reads");
-    assert!(guards.iter().chain([&permit, &reader]).all(LockGuard::is_held));
-    drop(guards);
-    let again = other.lock("shards/4").acquire_timeout(LONG).await;
-    release(again.expect("was dropped")).await;
-    let another = session.lock("x").ttl(SHORT_TTL).acquire().await.expect_err("has another TTL");
-    assert_eq!(another.kind(), ErrorKind::InvalidOptions);
-}
-
-async fn closed_session_releases_everything(test_store: TestStore) {
-    let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().open().await.expect("opens");
-    let guards = join_all(
-        (0..5)
-            .map(|number| session.lock(format!("shards/{number}")))
-            .map(|lock| async move { lock.acquire().await.expect("acquires") }),
-    )
-    .await;
-    let watch = session.watch();
-    assert_eq!(watch.status().phase, LeasePhase::Held);
-    assert!(!session.is_closed());
-    assert_eq!(session.clone().close().await.expect("closes"), ReleaseOutcome::Released);
-    assert!(session.is_closed());
-    assert_eq!(session.close().await.expect("has the same outcome"), ReleaseOutcome::Released);
-    assert_eq!(watch.status().phase, LeasePhase::Released);
-    assert!(!session.is_held() && guards.iter().all(|guard| !guard.is_held()));
-    for number in 0..5 {
-        let attempt = other.lock(format!("shards/{number}")).try_acquire().await;
-        release(attempt.expect("is free")).await;
-    }
-    let error = session.lock("late").acquire().await.expect_err("is closed");
-    assert_eq!(error.kind(), ErrorKind::Lost);
-}
-
-async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: TestStore) {
-    let (store, operator) = (test_store.open().await, test_store.open().await);
-    let session = store
-        .session()
-        .options(LockOptions::new().renew_every(FAST_RENEWAL))
-        .open()
-        .await
-        .expect("opens");
-    let broken = session.lock("a").acquire().await.expect("acquires");
-    let second = session.lock("b").acquire().await.expect("acquires");
-    let order = Break::expecting(broken.token());
-    operator.lock("a").break_lease(order).await.expect("breaks");
+async fn break_of_a_lock_under_a_ticket_leaves_the_others_held(test_store: TestStore) {
+    let permit = test_store.open().await.semaphore("x", 6).permits(1).ttl(SHORT_TTL);
+    let [other, broken] = under_one_ticket([permit.clone(), permit]).await;
+    let rest = test_store.open().await.semaphore("x", 6).permits(5);
+    rest.break_lease(Break::expecting(broken.token())).await.expect("breaks");
     let reason = tokio::time::timeout(LONG, broken.lost()).await.expect("is lost");
     assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
     broken.release().await.expect_err("is broken");
-    let attempt = operator.lock("a").try_acquire().await;
-    release(attempt.expect("is free")).await;
-    second.confirm().await.expect("is held");
+    release(rest.try_acquire().await.expect("are free")).await;
+    other.confirm().await.expect("is held");
 }
 
 /// A simulated process that can crash. All its tasks then stop at once.
@@ -483,23 +422,18 @@ impl CrashingProcess {
     }
 }
 
-async fn locks_of_a_crashed_session_are_taken_over(test_store: TestStore) {
+async fn crashed_readers_under_a_ticket_are_taken_over(test_store: TestStore) {
     let process = CrashingProcess::new();
     process
         .run(&test_store, async |store| {
-            let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
-            for name in ["a", "b"] {
-                std::mem::forget(session.lock(name).acquire().await.expect("acquires"));
-            }
+            let reader = store.rwlock("x").reader().ttl(SHORT_TTL);
+            std::mem::forget(under_one_ticket([reader.clone(), reader]).await);
         })
         .await;
     process.crash();
-    let store = test_store.open().await;
-    let guard = tokio::time::timeout(LONG, store.lock("a").acquire()).await.expect("in time");
+    let writer = test_store.open().await.rwlock("x").writer();
+    let guard = tokio::time::timeout(LONG, writer.acquire()).await.expect("in time");
     release(guard.expect("acquires")).await;
-    // The first takeover has ended the session, so the second lock is free without a wait.
-    let attempt = store.lock("b").try_acquire().await;
-    release(attempt.expect("is free")).await;
 }
 
 async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
@@ -533,7 +467,7 @@ async fn ticket_from_before_the_start_of_the_queue_does_not_wait(test_store: Tes
     wait_for_queue(&store, "x", 1).await;
 
     let name = "0000000005000000=0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21=60000=x1===";
-    test_store.put(&format!(".leaselock/queue/x.lock/{name}.session"), b"{}").await;
+    test_store.put(&format!(".leaselock/queue/x.lock/{name}.ticket"), b"{}").await;
 
     assert_eq!(store.lock("x").inspect().await.expect("reads").waiters.len(), 1);
 
@@ -555,9 +489,8 @@ async fn ticket_from_before_the_start_of_the_queue_does_not_wait(test_store: Tes
 
 async fn shutdown_releases_everything(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().open().await.expect("opens");
     let guards = [
-        session.lock("a").acquire().await.expect("acquires"),
+        under_ticket(store.rwlock("a").reader()).await,
         store.lock("b").fair().acquire().await.expect("acquires"),
         store.semaphore("c", 1).permits(1).acquire().await.expect("acquires"),
         store.rwlock("d").reader().acquire().await.expect("reads"),
@@ -572,7 +505,7 @@ async fn shutdown_releases_everything(test_store: TestStore) {
     }
 }
 
-/// While its session lives, only a release frees a permit. The release must therefore not give up when other
+/// While its ticket lives, only a release frees a permit. The release must therefore not give up when other
 /// processes change the record again and again (hazard H26).
 #[tokio::test]
 async fn h26_release_outlasts_repeated_conflicts() {
@@ -580,10 +513,8 @@ async fn h26_release_outlasts_repeated_conflicts() {
     let objects = Bucket::new(Arc::clone(&raw) as _);
     let store = Store::from_object_store(objects.as_store()).check_preconditions(false);
     let store = store.open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    let licences = session.semaphore("licences", 2);
-    let (other, guard) = (licences.permits(1).acquire().await, licences.permits(1).acquire().await);
-    let (other, guard) = (other.expect("acquires"), guard.expect("acquires"));
+    let permit = store.semaphore("licences", 6).permits(1);
+    let [other, guard] = under_one_ticket([permit.clone(), permit.clone()]).await;
     // Before each of the next writes, the hook changes the record, so that the write is refused.
     let conflicts = AtomicU32::new(12);
     objects.on_put(move |key, _, _| {
@@ -596,11 +527,11 @@ async fn h26_release_outlasts_repeated_conflicts() {
         let body = object.bytes().now_or_never().expect("at once").expect("is there");
         let mut record = Record::decode(&body).expect("is a record");
         let nonce = conflicts.load(Ordering::SeqCst).into();
-        record.nonce = leaselock::internals::record::Nonce::from_random(nonce);
+        record.nonce = Nonce::from_random(nonce);
         let body = record.encode().expect("is small").into();
         raw.put(key, body).now_or_never().expect("at once").expect("is written");
     });
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Released);
-    assert_eq!(licences.permits(1).inspect().await.expect("reads").holders.len(), 1);
+    assert_eq!(permit.inspect().await.expect("reads").holders.len(), 1);
     assert!(other.is_held());
 }

@@ -11,7 +11,6 @@ use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::inspect::LockState;
-use leaselock::internals::record::Record;
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{
     Break, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome,
@@ -28,6 +27,7 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use proto::record::Record;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);

@@ -8,6 +8,8 @@ use leaselock::once::{Outcome, Start};
 use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome};
 
+use crate::crowd::under_ticket;
+
 /// So long that a test which waited for it in real time would never end, and that no stall of the
 /// machine matters beside it.
 const TTL: Duration = Duration::from_secs(600);
@@ -38,21 +40,18 @@ async fn loss_is_visible_at_once_for_each_kind_of_lock() {
     for _ in 0..20 {
         let fake = FakeStore::new();
         let store = fake.store();
-        let session = store.session().open().await.unwrap();
-        let bystander = session.lock("bystander").acquire().await.unwrap();
-        let under_session = session.lock("under-session").acquire().await.unwrap();
+        let reader = under_ticket(store.rwlock("crowd").reader()).await;
         let plain = store.lock("plain").acquire().await.unwrap();
         let fair = store.lock("fair").fair().acquire().await.unwrap();
         let permit = store.semaphore("permit", 2).permits(1).acquire().await.unwrap();
         let Start::Run(run) = store.once("key").start().await.unwrap() else { panic!("is new") };
 
-        for guard in [&plain, &under_session, &fair, &permit, run.guard()] {
+        for guard in [&plain, &reader, &fair, &permit, run.guard()] {
             assert!(guard.is_held());
             fake.lose_lease(guard.name()).await.unwrap();
             let phase = phase(guard);
             assert!(matches!(phase, LeasePhase::Lost(LossReason::Broken { .. })), "{phase:?}");
         }
-        assert!(bystander.is_held(), "it only shares a session");
         assert!(fake.make_busy("plain").await.unwrap().token() > plain.token());
     }
 }

@@ -213,21 +213,14 @@ async fn h52_fenced_write_that_shows_the_change_is_not_confirmed() {
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn h52_no_shard_is_delivered_and_no_lease_resumed_after_the_change() {
+async fn h52_no_lease_is_resumed_after_the_change() {
     let bucket = Bucket::new();
-    let (store, other) = (bucket.process().await, bucket.process().await);
-    let lock = other.lock("x").ttl(Duration::from_secs(600)).auto_renew(false);
+    let store = bucket.process().await;
+    let lock = store.lock("x").ttl(Duration::from_secs(600)).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     let holder = guard.detach().await.expect("detaches").holder;
-    // The only worker gets each shard back that it releases.
-    let worker = store.shards("group", 1).join().await.expect("joins");
-    worker.next().await.expect("has a shard").release().await.expect("releases");
-    let shard = worker.next().await.expect("has it again");
 
     bucket.turn_versioning_on_like_ceph();
-    shard.release().await.expect("releases");
-    bucket.wait_until_the_pass_is_withdrawn().await;
 
-    assert!(worker.is_member() && worker.try_next().is_none());
-    assert_unfit(other.lock("x").resume(holder).await);
+    assert_unfit(store.lock("x").resume(holder).await);
 }

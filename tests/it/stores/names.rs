@@ -5,9 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::internals::record::Kind;
-use leaselock::internals::record::key::key_of;
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
+use leaselock::internals::key::key_of;
 use leaselock::once::Outcome;
 use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Lock, Store, escape};
@@ -18,6 +16,7 @@ use leaselock_test_support::test_store::TestStore;
 use object_store::path::Path;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+use proto::record::Kind;
 
 /// Says which store would refuse or change `key`. This includes kinds of stores that have no profile.
 fn trouble_with(key: &str) -> Option<&'static str> {
@@ -106,8 +105,6 @@ async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool
         let once = store.once(name).trust_key(true);
         let outcome = once.run(async |_| Ok::<_, Error>(1)).await.expect("runs");
         assert!(matches!(outcome, Outcome::Ran(1)));
-        let _session = store.session().open().await.expect("opens");
-        store.latch("latch", 2).arrive("m".repeat(128)).await.expect("arrives");
     };
     world.clock.passing(others).await;
 
@@ -217,15 +214,10 @@ fn assert_refused(error: Option<Error>, kind: ErrorKind, reason: &str) {
 async fn h49_what_azure_would_change_is_refused_wherever_it_becomes_a_key() {
     let world = World::new();
     let store = world.process("p").await.expect("opens");
-    let leases = LeaseStore::new(world.bucket.as_store(), "p");
     let name = "Acme Inc./7";
     let errors = [
         store.lock(name).try_acquire().await.err(),
         store.once(name).try_start().await.err(),
-        store.shards(name, 2).join().await.err(),
-        store.latch(name, 1).arrive("member").await.err(),
-        store.barrier("Acme Inc.", 1).wait(7, "member").await.err(),
-        leases.acquire(&LeaseRequest::lock(name)).await.err(),
         listed(&store, "Acme Inc./").await.err(),
         store.objects().read(name).await.err(),
         store.objects().put_new(name, "").await.err(),
@@ -258,12 +250,6 @@ async fn prefix_that_some_store_would_change_or_refuse_is_refused() {
         (&"p/".repeat(33), "33 parts"),
     ] {
         assert_refused(world.process(prefix).await.err(), ErrorKind::InvalidUrl, reason);
-
-        let path = Path::parse(prefix).expect("is a path");
-        let leases = LeaseStore::new(world.bucket.as_store(), path);
-        let error = leases.acquire(&LeaseRequest::lock("x")).await.err();
-        assert_refused(error, ErrorKind::InvalidUrl, reason);
-        assert_refused(leases.objects().read("x").await.err(), ErrorKind::InvalidUrl, reason);
     }
     let error = leaselock::open("memory:///Acme%20Inc./locks").await.err();
     assert_refused(error, ErrorKind::InvalidUrl, "ends in a dot");

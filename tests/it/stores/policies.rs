@@ -18,6 +18,8 @@ use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
+use crate::crowd::under_ticket;
+
 const PREFIX: &str = "PREFIX";
 /// An identity on S3 that may do everything.
 const ADMINISTRATOR: &str =
@@ -64,14 +66,9 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     store.rwlock("APP/table").reader().acquire().await?.release().await?;
     store.semaphore("APP/licences", 2).permits(1).acquire().await?.release().await?;
     store.election("APP/leader").campaign().await?.resign().await?;
-    store.latch("APP/latch", 1).arrive_and_wait("only").await?;
-    store.latch("APP/closed", 2).arrive("first").await?;
-    store.barrier("APP/barrier", 1).wait(0, "only").await?;
     let once = store.once("APP/close").run(async |_| Ok::<_, ()>(7)).await?;
     assert!(matches!(once, leaselock::once::Outcome::Ran(7)));
-    let session = store.session().open().await?;
-    session.lock("APP/under").acquire().await?.release().await?;
-    session.close().await?;
+    under_ticket(store.rwlock("APP/under").reader()).await.release().await?;
     store.shutdown().await;
     Ok(())
 }
@@ -114,8 +111,6 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     store.lock("APP/never-used").inspect().await?;
     store.once("APP/close").inspect().await?;
     assert!(store.check("APP/nightly").succeeded_within(Duration::MAX).await?.is_ok);
-    store.latch("APP/latch", 1).inspect().await?;
-    assert_eq!(store.latch("APP/closed", 2).inspect().await?.arrived, 1);
     assert!(store.election("APP/leader").leader().await?.is_none());
     Ok(())
 }
@@ -126,9 +121,8 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     let held = holder.lock("APP/nightly").acquire().await?;
     let order = Break::expecting(held.token()).reason("hangs");
     store.lock("APP/nightly").break_lease(order).await?;
-    // This holder has a session, which a break ends as well.
-    let session = holder.session().open().await?;
-    let held = session.rwlock("APP/table").reader().acquire().await?;
+    // This holder is under a ticket, which a break writes as well.
+    let held = under_ticket(holder.rwlock("APP/table").reader()).await;
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
     store.once("APP/close").forget(leaselock::once::Forget::force()).await?;
@@ -201,9 +195,7 @@ async fn observer_policy_grants_exactly_what_observers_need() {
         work_as_observer(&store).await.unwrap_or_else(|error| panic!("{what}: {error}"));
         let queued = store.lock("APP/queued").inspect().await.expect("reads");
         assert_eq!(queued.waiters.len(), 1, "{what}");
-        // A real notice would only be written after some seconds.
-        bucket.put(&"PREFIX/.leaselock/waits/1".into(), "{}".into()).await.expect("writes");
-        assert_eq!(store.waits("").await.expect("reads").locks.len(), 1, "{what}");
+        assert_eq!(store.waiters("").await.expect("reads").len(), 1, "{what}");
         let crowd = store.lock("APP/crowd").inspect().await.expect("reads");
         assert_eq!(crowd.state, LockState::Free, "{what}");
         waiting.abort();
@@ -338,7 +330,7 @@ fn only_the_pruner_deletes_records_and_only_on_a_condition() {
                 assert!(!policy.permits(plain, key), "{role}: {plain:?} {key}");
             }
         }
-        let ticket = "PREFIX/.leaselock/queue/APP/nightly.lock/waiter.session";
+        let ticket = "PREFIX/.leaselock/queue/APP/nightly.lock/waiter.ticket";
         assert!(policy.permits(Operation::Delete, ticket), "{role}");
     }
 }

@@ -9,6 +9,8 @@ use leaselock_test_support::recorder::RecordingProxy;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
+use crate::crowd::under_ticket;
+
 /// Prefixes as the store has them, without any encoding.
 const PREFIXES: [&str; 9] =
     ["", "prod", "a/b/c", "s3", "lake/lake", "a.b/.c", "100%/a%2Fb", "a b+c&d=e", "é?#@:"];
@@ -315,33 +317,29 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
     };
     let (outer, inner) = (open("p").await, open("p/a").await);
 
-    for (store, first, second) in
-        [(&outer, outer.lock("a/x"), inner.lock("x")), (&inner, inner.lock("x"), outer.lock("a/x"))]
-    {
-        let session = store.session().open().await.expect("opens");
-        let guard = session.lock(first.name()).acquire().await.expect("is free");
-        for contender in [second.clone(), second.clone().fair()] {
-            let error = contender.try_acquire().await.expect_err("is held");
-            assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-            assert!(format!("{error:#}").contains("another prefix"), "{error:#}");
-            // A break would replace a record that is sound and held.
-            assert!(error.hint().is_some_and(|hint| !hint.contains("break")), "{error:?}");
-        }
+    let (long, short) = (outer.rwlock("a/x"), inner.rwlock("x"));
+    for (first, second) in [(&long, short.writer()), (&short, long.writer())] {
+        let guard = under_ticket(first.reader()).await;
+        let error = second.try_acquire().await.expect_err("is held");
+        assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+        assert!(format!("{error:#}").contains("another prefix"), "{error:#}");
+        // A break would replace a record that is sound and held.
+        assert!(error.hint().is_some_and(|hint| !hint.contains("break")), "{error:?}");
         guard.confirm().await.expect("was not touched");
         guard.release().await.expect("releases");
 
-        // Without a session, both names mean the same lock.
-        let guard = first.acquire().await.expect("is free");
+        // Without a ticket, both names mean the same lock.
+        let guard = first.writer().acquire().await.expect("is free");
         assert_eq!(second.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
         guard.release().await.expect("releases");
     }
 
-    // Readers in a crowd are under tickets, which are below their own prefix too.
+    // While the crowd lasts, a contender looks for its tickets by a listing.
     let mut readers = Vec::new();
     for _ in 0..6 {
         readers.push(outer.rwlock("a/table").reader().acquire().await.expect("has room"));
     }
-    assert!(readers[5].watch().is_under_session());
+    assert!(readers[5].watch().is_under_ticket());
     let error = inner.rwlock("table").writer().try_acquire().await.expect_err("is held");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
@@ -382,7 +380,7 @@ async fn h56_links_never_give_one_record_two_holders() {
             guard.release().await.expect("releases");
             let guard = waiting.await.expect("does not panic").expect("is admitted");
             let holders = first.inspect().await.expect("reads").holders;
-            assert!(holders[0].session.is_some(), "the holder is under its ticket");
+            assert!(holders[0].ticket.is_some(), "the holder is under its ticket");
 
             let error = contender.try_acquire().await.expect_err("is held");
             assert_eq!(error.kind(), ErrorKind::UnreadableRecord);

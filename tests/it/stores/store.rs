@@ -19,6 +19,8 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
 
+use crate::crowd::under_ticket;
+
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -326,10 +328,9 @@ async fn shutdown_ends_a_listing_with_an_error() {
 }
 
 #[tokio::test]
-async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
+async fn work_is_dropped_when_a_shutdown_releases_the_lock() {
     let store = leaselock::open("memory:///").await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    let under = session.lock("a").acquire().await.expect("acquires");
+    let under = under_ticket(store.rwlock("a").reader()).await;
     let alone = store.lock("b").acquire().await.expect("acquires");
     let several = store.lock_all(["c", "d"]).acquire().await.expect("acquires");
     let work = std::future::pending::<()>;
@@ -337,7 +338,6 @@ async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
         [under.run(work()).boxed(), alone.run(work()).boxed(), several.run(work()).boxed()];
     let mut ends = || runs.each_mut().map(|run| run.now_or_never().map(error_kind));
     assert_eq!(ends(), [None; 3]);
-    session.close().await.expect("closes");
     store.shutdown().await;
     assert_eq!(ends(), [Some(Some(ErrorKind::ShutDown)); 3]);
     let answers = [under.check(), alone.check(), alone.run(async {}).await];

@@ -15,6 +15,8 @@ use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use leaselock_test_support::test_store::TestStore;
 use object_store::{Attribute, Attributes, PutOptions};
 
+use crate::crowd::under_ticket;
+
 async fn open(url: &str) -> Store {
     Store::builder(url).check_preconditions(false).open().await.expect("opens")
 }
@@ -191,18 +193,6 @@ async fn write_to_a_full_server_is_not_repeated() {
     let error = store.objects().put_new("report", "1").await.expect_err("is full");
 
     assert_says(&error, ErrorKind::Unconfirmed, &["the store is full"]);
-    assert_eq!(faults(&proxy, "Code"), 1);
-}
-
-#[tokio::test]
-#[ignore = "needs an emulator"]
-async fn arrival_at_a_full_bucket_is_not_repeated() {
-    let (proxy, store) = proxied(Backend::Ministack).await;
-    proxy.on_all_puts(Fault::Code(400, "XMinioAdminBucketQuotaExceeded"));
-
-    let error = store.latch("x", 2).arrive("a").await.expect_err("is full");
-
-    assert_says(&error, ErrorKind::Unavailable, &["the store is full"]);
     assert_eq!(faults(&proxy, "Code"), 1);
 }
 
@@ -531,9 +521,7 @@ async fn headers_that_a_policy_demands_are_signed_and_go_only_with_writes() {
         .option("storage_class", "STANDARD")
         .option("AWS_TAGGING", "team=etl");
     let store = store.check_preconditions(false).open().await.expect("opens");
-    let session = store.session().open().await.expect("opens");
-    session.lock("x").with(async |_| ()).await.expect("acquires");
-    session.close().await.expect("closes");
+    under_ticket(store.rwlock("x").reader()).await.release().await.expect("releases");
     store.objects().put_new("report", "1").await.expect("writes");
 
     assert!(proxy.requests("DELETE") > 0);
@@ -610,26 +598,26 @@ async fn lock_may_be_named_like_an_answer() {
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn h67_only_the_stores_own_404_ends_a_session() {
+async fn h67_only_the_stores_own_404_ends_a_ticket() {
     let test_store = TestStore::on(Backend::Ministack);
-    let session = test_store.open().await.session().open().await.expect("opens");
+    let holder = test_store.open().await;
     let (cache, url) = test_store.url().expect("has a URL").proxied();
     let (front, url) = FaultProxy::in_front_of(&url);
 
     for (name, is_cached) in [("behind-a-login-page", false), ("behind-a-cache", true)] {
-        let guard = session.lock(name).acquire().await.expect("acquires");
+        let guard = under_ticket(holder.rwlock(name).reader()).await;
         let age = if is_cached { "7" } else { "0" };
         let answer = if is_cached { Fault::Code(404, "NoSuchKey") } else { Fault::Page(404) };
-        let for_sessions = |fault: Fault| {
+        let for_tickets = |fault: Fault| {
             move |it: &RequestView| {
-                if it.path.ends_with(".session") { fault.clone() } else { Fault::Pass }
+                if it.path.ends_with(".ticket") { fault.clone() } else { Fault::Pass }
             }
         };
-        cache.plan(for_sessions(answer));
-        front.plan(for_sessions(Fault::AddResponseHeader("age", age.into())));
+        cache.plan(for_tickets(answer));
+        front.plan(for_tickets(Fault::AddResponseHeader("age", age.into())));
 
         // The calls would go on retrying, so we end them when they have asked a few times.
-        let lock = open(&url).await.lock(name);
+        let lock = open(&url).await.rwlock(name).writer();
         let calls = async {
             lock.break_lease(Break::force()).await.expect_err("cannot tell the holder");
             lock.acquire().await.expect_err("cannot tell whether the holder lives");
@@ -638,7 +626,7 @@ async fn h67_only_the_stores_own_404_ends_a_session() {
         let has_asked_again = || faults(&cache, "Page") + faults(&cache, "Code") >= 3;
         tokio::select! {
             () = calls => {}
-            () = eventually("the session is read again", has_asked_again) => {}
+            () = eventually("the ticket is read again", has_asked_again) => {}
         }
         guard.confirm().await.expect(name);
     }

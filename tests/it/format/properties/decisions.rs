@@ -1,28 +1,25 @@
 //! What the protocol decides, for any record and any evidence.
 //!
 //! Each property draws a random record, makes one decision, and checks both what has changed and
-//! that nothing else has. The unit tests in `src/protocol/lock.rs` show the same rules by example.
+//! that nothing else has. The unit tests in `protocol/lock.rs` show the same rules by example.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, WallTime};
 use leaselock::inspect::Owner;
-use leaselock::internals::id_from_random;
-use leaselock::internals::protocol::admission::Access;
-use leaselock::internals::protocol::expiry::{Expiry, ExpiryRule, check_expiry};
-use leaselock::internals::protocol::lock::{
-    AcquireDecision, AcquireParams, EntryLost, OwnEntry, Renewal, acquire, break_lease, release,
-    remove, renew,
-};
-use leaselock::internals::record::{
-    EndReason, Identity, Kind, PendingBreak, Record, SharedHistoryEntry,
-};
-use leaselock::{FencingToken, Payload};
+use leaselock::{FencingToken, HolderId, Payload};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+use proto::protocol::admission::Access;
+use proto::protocol::expiry::{Expiry, ExpiryRule, check_expiry};
+use proto::protocol::lock::{
+    AcquireDecision, AcquireParams, EntryLost, OwnEntry, Renewal, acquire, break_lease, release,
+    remove, renew,
+};
+use proto::record::{EndReason, Kind, PendingBreak, Record, SharedHistoryEntry};
 
 use super::cases;
 use super::generators::{
@@ -36,14 +33,13 @@ prop_compose! {
         payload in option::of(payload()), token_floor in token(),
         reserve in 0..100_000_u64, renews_in in option::of(ttl()),
     ) -> AcquireParams {
-        let identity = note.clone().map(|name| Identity { name, process: id });
         let mut owner = owner_with(label, note);
         owner.host = "here".into();
         owner.pid = Some(7);
         let kind = Kind::Lock;
         let access = Access::EXCLUSIVE;
         AcquireParams {
-            kind, access, id, ttl, owner, identity, payload, token_floor, reserve, renews_in,
+            kind, access, id, ttl, owner, payload, token_floor, reserve, renews_in,
         }
     }
 }
@@ -96,7 +92,7 @@ proptest! {
         match decision {
             AcquireDecision::AlreadyHeld => prop_assert!(current.entry(params.id).is_some()),
             other @ (AcquireDecision::Done
-            | AcquireDecision::CheckSessions(_)
+            | AcquireDecision::CheckTickets(_)
             | AcquireDecision::WrongKind(_)
             | AcquireDecision::LimitMismatch(_)) => prop_assert!(false, "{:?}", other),
             AcquireDecision::BusyUntil(end) => {
@@ -116,7 +112,6 @@ proptest! {
                     let is_on = match rule {
                         ExpiryRule::Observation => knowledge.seen.is_some(),
                         ExpiryRule::StoreClock => knowledge.store.is_some(),
-                        ExpiryRule::SameIdentity => knowledge.crashed,
                     };
                     prop_assert!(is_on);
                 }
@@ -165,9 +160,9 @@ proptest! {
     fn renewal_changes_only_its_own_entry(
         (current, own) in record_and_own_entry(), payload in option::of(payload()),
         reserve in 0..100_000_u64, next_in in option::of(ttl()),
-        leaves_session in any::<bool>(), now in wall_time(),
+        leaves_ticket in any::<bool>(), now in wall_time(),
     ) {
-        let with = Renewal { payload: payload.as_ref(), reserve, next_in, extends_to: None, leaves_session };
+        let with = Renewal { payload: payload.as_ref(), reserve, next_in, extends_to: None, leaves_ticket };
         match renew(&current, own, with, now) {
             Err(lost) => check_reason(&current, own, &lost)?,
             Ok(written) => {
@@ -183,7 +178,7 @@ proptest! {
                 expected.holders[0].renewed_at = now;
                 expected.holders[0].renews_at = next_in.map(|by| now.plus(by));
                 expected.holders[0].expires_at = now.plus(entry.ttl);
-                expected.holders[0].session = entry.session.filter(|_| !leaves_session);
+                expected.holders[0].ticket = if leaves_ticket { None } else { entry.ticket.clone() };
                 // Now and then a renewal removes the sign of a waiter, which may have died.
                 if renewed.renewals % 360 == 0 {
                     expected.wanted_since = None;
@@ -400,15 +395,13 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         },
         seen: None,
         store: None,
-        crashed: false,
     };
     let params = AcquireParams {
         kind: Kind::Lock,
         access: Access::EXCLUSIVE,
-        id: id_from_random(1),
+        id: HolderId::from_random(1),
         ttl: Duration::from_secs(30),
         owner: Owner::default(),
-        identity: None,
         payload: None,
         token_floor: token,
         reserve: 7,
@@ -463,7 +456,6 @@ fn every_kind_of_decision_is_taken() {
         "renew",
         "write None",
         "write Some(Observation)",
-        "write Some(SameIdentity)",
         "write Some(StoreClock)",
     ];
     assert_eq!(kinds, expected);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::inspect::Owner;
-use leaselock::internals::id_from_random;
-use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
-use leaselock::internals::record::{Identity, Nonce, Record};
 use leaselock::{FencingToken, HolderId};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use serde_json::{Map, Value, json};
+use proto::protocol::expiry::{Evidence, Observations, StoreTime, TicketStatuses};
+use proto::record::Record;
+use proto::types::holder::Nonce;
+use serde_json::{Map, Value};
 
 /// The largest generated token. A record can still carry its successors and the tokens reserved
 /// after it.
@@ -63,7 +63,7 @@ fn time() -> impl Strategy<Value = Value> {
 
 pub(crate) fn holder_id() -> impl Strategy<Value = HolderId> {
     // Few ids, so that a contender is sometimes the holder.
-    prop_oneof![3 => 0..4_u128, 1 => any::<u128>()].prop_map(id_from_random)
+    prop_oneof![3 => 0..4_u128, 1 => any::<u128>()].prop_map(HolderId::from_random)
 }
 
 pub(crate) fn nonce() -> impl Strategy<Value = Nonce> {
@@ -132,8 +132,6 @@ prop_compose! {
         map.insert("acquired_at".into(), times.0);
         map.insert("renewed_at".into(), times.1);
         map.insert("expires_at".into(), times.2);
-        let identity = json!({ "name": "pod", "process": id_from_random(1) });
-        map.insert("identity".into(), identity);
         map.insert("owner".into(), owner);
         map
     }
@@ -216,8 +214,6 @@ pub(crate) struct Knowledge {
     /// How long ago the contender first read the record in its current version.
     pub seen: Option<Duration>,
     pub store: Option<StoreTime>,
-    /// Whether the contender has the holder's identity.
-    pub crashed: bool,
 }
 
 impl Knowledge {
@@ -240,11 +236,8 @@ impl Knowledge {
             observations.observe(record, BootTime::new(since));
         }
         let Self { now, store, .. } = *self;
-        let sessions = &Sessions::new();
-        let before = record.holders.first().and_then(|entry| entry.identity.clone());
-        let next = before.map(|before| Identity { process: id_from_random(0), ..before });
-        let identity = next.as_ref().filter(|_| self.crashed);
-        decide(&Evidence { now, observations: &observations, store, identity, sessions })
+        let tickets = &TicketStatuses::new();
+        decide(&Evidence { now, observations: &observations, store, tickets })
     }
 }
 
@@ -281,13 +274,7 @@ pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + u
     now(entry.map(|entry| entry.expires_at)).prop_flat_map(move |now| {
         let seen = option::weighted(0.8, around(ttl));
         let store = option::of(store_time(now, ttl));
-        let crashed = prop::bool::weighted(0.1);
-        (seen, store, crashed).prop_map(move |(seen, store, crashed)| Knowledge {
-            now,
-            seen,
-            store,
-            crashed,
-        })
+        (seen, store).prop_map(move |(seen, store)| Knowledge { now, seen, store })
     })
 }
 

@@ -10,15 +10,12 @@ use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::inspect::Owner;
-use leaselock::internals::id_from_random;
-use leaselock::internals::protocol::admission::Access;
-use leaselock::internals::protocol::admission::quorum::{is_vote, join};
-use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, takeover_delay};
-use leaselock::internals::protocol::lock::{
-    AcquireDecision, AcquireParams, OwnEntry, acquire, release, remove,
-};
-use leaselock::internals::record::{EndReason, Kind, Record};
 use leaselock::{FencingToken, HolderId};
+use proto::protocol::admission::Access;
+use proto::protocol::admission::quorum::{is_vote, join};
+use proto::protocol::expiry::{Evidence, Observations, TicketStatuses, takeover_delay};
+use proto::protocol::lock::{AcquireDecision, AcquireParams, OwnEntry, acquire, release, remove};
+use proto::record::{EndReason, Kind, Record};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -274,7 +271,7 @@ impl World {
         token_floor: FencingToken,
         decide: impl FnOnce(Option<&Record>, &Evidence<'_>, &AcquireParams) -> AcquireDecision,
     ) -> (AcquireDecision, HolderId) {
-        let id = id_from_random(self.random.u128(..));
+        let id = HolderId::from_random(self.random.u128(..));
         let current = self.members[member].as_ref();
         let mut observations = Observations::default();
         if let Some(current) = current {
@@ -288,8 +285,7 @@ impl World {
             now,
             observations: &observations,
             store: None,
-            identity: None,
-            sessions: &Sessions::new(),
+            tickets: &TicketStatuses::new(),
         };
         let params = AcquireParams {
             kind: Kind::Lock,
@@ -297,7 +293,6 @@ impl World {
             id,
             ttl: TTL,
             owner: Owner::default(),
-            identity: None,
             payload: None,
             token_floor,
             reserve: 0,

@@ -1,7 +1,7 @@
 //! Records survive a rewrite, and decoding refuses implausible ones.
 
-use leaselock::internals::record::{Record, RecordError};
 use proptest::prelude::*;
+use proto::record::{HistoryEntry, Kind, Record, RecordError};
 use serde_json::Value;
 
 use super::cases;
@@ -113,9 +113,9 @@ proptest! {
 }
 
 /// An upper bound of what a history entry adds to its record.
-fn history_entry_size(hold: &leaselock::internals::record::HistoryEntry) -> usize {
+fn history_entry_size(hold: &HistoryEntry) -> usize {
     let token = leaselock::FencingToken::LAST;
-    let mut record = Record::free(leaselock::internals::record::Kind::Lock, 1, token);
+    let mut record = Record::free(Kind::Lock, 1, token);
     let without = record.encode().expect("is small").len();
     record.history.push(hold.clone().into());
     record.encode().expect("is small").len() - without + 1

@@ -5,38 +5,32 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::internals::id_from_random;
-use leaselock::internals::protocol::admission::Access;
-use leaselock::internals::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
-use leaselock::internals::protocol::expiry::{
-    Evidence, Expiry, ExpiryRule, Observations, SessionStatus, Sessions, session,
+use leaselock::{FencingToken, HolderId, Payload};
+use proto::protocol::admission::Access;
+use proto::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
+use proto::protocol::expiry::{
+    Evidence, Expiry, ExpiryRule, Observations, TicketStatus, TicketStatuses, ticket,
 };
-use leaselock::internals::protocol::latch::{Count, open};
-use leaselock::internals::protocol::lock::{
+use proto::protocol::lock::{
     AcquireDecision, AcquireParams, OwnEntry, Renewal, acquire, break_lease, downgrade, release,
     remove, renew, resize,
 };
-use leaselock::internals::protocol::once::{Completion, finish};
-use leaselock::internals::record::{
-    EndReason, Kind, Mode, PendingBreak, Record, StoredResult, Ticket,
-};
-use leaselock::{FencingToken, HolderId, Payload};
+use proto::protocol::once::{Completion, finish};
+use proto::record::{EndReason, Kind, Mode, PendingBreak, Record, StoredResult, Ticket};
 use serde_json::Value;
 
 use super::generators::owner_with;
 use super::record::pointers;
 
-const GOLDEN: [&str; 11] = [
+const GOLDEN: [&str; 9] = [
     include_str!("../golden/free.json"),
     include_str!("../golden/held.json"),
-    include_str!("../golden/latch.json"),
-    include_str!("../golden/latch_open.json"),
     include_str!("../golden/once_done.json"),
     include_str!("../golden/once_running.json"),
     include_str!("../golden/queued.json"),
     include_str!("../golden/rwlock.json"),
     include_str!("../golden/semaphore.json"),
-    include_str!("../golden/session.json"),
+    include_str!("../golden/ticket.json"),
     include_str!("../golden/unknown_fields.json"),
 ];
 const NOW: ClockReading = ClockReading {
@@ -76,7 +70,6 @@ fn readable_record_can_be_rewritten_by_every_operation() {
         "downgrade",
         "end",
         "finish",
-        "open",
         "release",
         "remove",
         "renew",
@@ -88,7 +81,7 @@ fn readable_record_can_be_rewritten_by_every_operation() {
 }
 
 fn decoded(bytes: &[u8]) -> Option<Record> {
-    [Kind::Lock, Kind::Session].into_iter().find_map(|kind| Record::decode_of(kind, bytes).ok())
+    [Kind::Lock, Kind::Ticket].into_iter().find_map(|kind| Record::decode_of(kind, bytes).ok())
 }
 
 /// Checks that the written record can be read again. Only a newcomer may be refused, if no token is
@@ -162,16 +155,10 @@ fn extremes(value: &Value) -> Vec<Value> {
 fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
     let mut written = vec![("remove", remove(current, new_id(), EndReason::Abandoned, wall))];
-    if current.kind == Kind::Latch {
-        let members = (0..current.limit).map(|number| (format!("{number:0>128}"), wall));
-        let count = Count { folder: current.nonce, members: members.collect() };
-        written.extend(open(Some(current), &count).map(|record| ("open", record)));
-        return written;
-    }
     let pending_break = |id| PendingBreak { id, by: None, reason: None };
     let breaks: Vec<_> = current.holders.iter().map(|entry| pending_break(entry.id)).collect();
     written.push(("break", break_lease(current, &breaks, |_| true, wall)));
-    written.push(("end", session::end(current, wall)));
+    written.push(("end", ticket::end(current, wall)));
     if current.kind == Kind::Semaphore {
         written.push(("resize", resize(current, 65_536)));
     }
@@ -220,7 +207,7 @@ fn result_of_admission(current: &Record) -> Record {
     ];
     let mut tickets = Vec::new();
     for (number, (since, mode, permits)) in (1..).zip(wishes) {
-        let id = id_from_random(number << 64);
+        let id = HolderId::from_random(number << 64);
         let ticket = Ticket::new(WallTime::from_micros(since), id, ttl, mode, permits, &owner);
         tickets.push(ListedTicket { ticket, age: None });
     }
@@ -234,7 +221,7 @@ fn result_of_admission(current: &Record) -> Record {
 }
 
 fn new_id() -> HolderId {
-    id_from_random(99)
+    HolderId::from_random(99)
 }
 
 fn payload() -> Payload {
@@ -244,15 +231,13 @@ fn payload() -> Payload {
 /// The results for a contender that finds all others alive, and for one that finds them all
 /// expired.
 fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
-    let has_no_queue = matches!(current.kind, Kind::Once | Kind::Session);
+    let has_no_queue = matches!(current.kind, Kind::Once | Kind::Ticket);
     let shares = current.kind == Kind::Semaphore;
     let access = Access {
         mode: if shares { Mode::Shared } else { Mode::Exclusive },
         permits: 1,
         limit: current.limit,
-        session: (!has_no_queue).then(|| id_from_random(98)),
         queue: !has_no_queue,
-        keeps_ticket: false,
     };
     let params = AcquireParams {
         kind: current.kind,
@@ -260,30 +245,24 @@ fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
         id: new_id(),
         ttl: Duration::from_secs(24 * 60 * 60),
         owner: owner_with("\u{1}".repeat(128), Some("n".repeat(1024))),
-        identity: None,
         payload: Some(payload()),
         token_floor: FencingToken::new(0).expect("is in range"),
         reserve: RESERVE,
         renews_in: Some(Duration::MAX),
     };
-    let ended = SessionStatus::Ended;
-    let alive = SessionStatus::Open(Expiry::AliveUntil(BootTime::new(Duration::MAX)));
+    let ended = TicketStatus::Ended;
+    let alive = TicketStatus::Open(Expiry::AliveUntil(BootTime::new(Duration::MAX)));
     let mut written = Vec::new();
     for status in [ended, alive] {
-        let holders = current.holders.iter().filter_map(|entry| entry.session);
-        let sessions: Sessions = holders.map(|id| (id, status)).collect();
+        let holders = current.holders.iter().filter_map(|entry| entry.ticket_id());
+        let tickets: TicketStatuses = holders.map(|id| (id, status)).collect();
         let mut observations = Observations::default();
         if status == ended {
             observations.observe(current, BootTime::default());
         }
         let now = ClockReading { boot: BootTime::new(Duration::from_secs(200_000)), ..NOW };
-        let evidence = Evidence {
-            now,
-            observations: &observations,
-            store: None,
-            identity: None,
-            sessions: &sessions,
-        };
+        let evidence =
+            Evidence { now, observations: &observations, store: None, tickets: &tickets };
         match acquire(Some(current), &evidence, &params) {
             AcquireDecision::Write { record, takeover: Some(ExpiryRule::Observation) } => {
                 written.push(("take over", *record));

@@ -8,14 +8,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::internals::protocol::expiry::{
-    Evidence, Expiry, ExpiryRule, Observations, Sessions, StoreTime, check_expiry, holder_validity,
-    remaining,
-};
-use leaselock::internals::record::Record;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+use proto::protocol::expiry::{
+    Evidence, Expiry, ExpiryRule, Observations, StoreTime, TicketStatuses, check_expiry,
+    holder_validity, remaining,
+};
+use proto::record::Record;
 
 use super::cases;
 use super::generators::ttl;
@@ -150,9 +150,8 @@ impl Scenario {
             let rule = loop {
                 let boot = BootTime::new(self.contender.timestamp_at(real));
                 let now = ClockReading { boot, wall: WallTime::from_micros(0) };
-                let sessions = &Sessions::new();
-                let evidence =
-                    Evidence { now, observations: &observations, store, identity: None, sessions };
+                let tickets = &TicketStatuses::new();
+                let evidence = Evidence { now, observations: &observations, store, tickets };
                 match check_expiry(&record.holders[0], &evidence) {
                     Expiry::Expired(rule) => break rule,
                     Expiry::AliveUntil(end) => {
@@ -348,8 +347,7 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
 fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     let kept = Duration::from_secs(30);
     let (stamp, at) = (WallTime::from_micros(1_795_000_000_000_000), BootTime::new(kept));
-    let probe =
-        leaselock::internals::machine::StoreTimeBounds { at_least: stamp, at_most: stamp, at };
+    let probe = proto::storage::StoreTimeBounds { at_least: stamp, at_most: stamp, at };
     let passed = kept - Duration::from_millis(1);
     let now = probe.extrapolate_to(at.plus(passed)).expect("is kept");
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");

@@ -17,6 +17,7 @@ use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
 
+use crate::crowd::under_ticket;
 use crate::primitives::prune::{DAY, HOUR, counts, options, use_lock};
 
 on_every_http_store!(
@@ -79,8 +80,7 @@ async fn old_records_go_unless_the_server_ignores_conditions(test_store: TestSto
     for name in NAMES {
         tokens.push(use_lock(&today, name).await);
     }
-    let session = today.session().ttl(DAY).open().await.expect("opens");
-    let held = session.lock("pay/held").acquire().await.expect("acquires");
+    let held = under_ticket(today.rwlock("pay/held").reader().ttl(DAY)).await;
     test_store.put(".leaselock/time-1", b"left over").await;
 
     let (_proxy, tomorrow) = open_tomorrow(&test_store, |_| None).await;
@@ -99,7 +99,7 @@ async fn old_records_go_unless_the_server_ignores_conditions(test_store: TestSto
 
     assert!(report.unfit.is_none(), "{report:?}");
     assert_eq!(report.deleted[&PrunedKind::Lock], 3, "{report:?}");
-    assert_eq!(report.kept, counts([(KeptReason::Held, 2)]), "the lock and its session");
+    assert_eq!(report.kept, counts([(KeptReason::Held, 2)]), "the lock and its ticket");
     held.renew().await.expect("is still held");
     for (name, token) in NAMES.into_iter().zip(tokens) {
         assert!(today.lock(name).inspect().await.expect("reads").history.is_empty());
@@ -257,9 +257,7 @@ async fn server_that_knows_no_conditional_delete_is_unfit() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn empty_folders_of_arrivals_and_old_queues_go() {
-    use leaselock_test_support::clock::eventually;
-
+async fn empty_folders_of_old_queues_go() {
     let root = tempfile::tempdir().expect("is created");
     let store = leaselock::open(&format!("file://{}", root.path().display())).await.expect("opens");
     let own = root.path().join(".leaselock");
@@ -267,13 +265,6 @@ async fn empty_folders_of_arrivals_and_old_queues_go() {
         let entries = std::fs::read_dir(folder).expect("exists");
         entries.map(|entry| entry.expect("is listed").path()).collect()
     };
-
-    for round in 0..3 {
-        store.latch(format!("round/{round}"), 1).arrive("a").await.expect("arrives");
-    }
-    let are_empty = || inside(&own.join("arrivals")).iter().all(|it| inside(it).is_empty());
-    eventually("the arrival objects are deleted", are_empty).await;
-    store.latch("closed", 2).arrive("a").await.expect("arrives");
 
     std::fs::create_dir_all(own.join("queue/etl/old.lock")).expect("is created");
     std::fs::create_dir_all(own.join("queue/recent.lock")).expect("is created");
@@ -283,10 +274,8 @@ async fn empty_folders_of_arrivals_and_old_queues_go() {
     }
 
     store.prune("", &options().dry_run(true)).await.expect("prunes");
-    assert_eq!(inside(&own.join("arrivals")).len(), 4);
+    assert_eq!(inside(&own.join("queue")).len(), 2);
 
-    store.prune("", &options().latches(true)).await.expect("prunes");
-    assert_eq!(inside(&own.join("arrivals")).len(), 1);
+    store.prune("", &options()).await.expect("prunes");
     assert_eq!(inside(&own.join("queue")), [own.join("queue/recent.lock")]);
-    assert!(store.latch("closed", 2).arrive("b").await.expect("arrives").is_open);
 }

@@ -61,11 +61,6 @@ impl World {
         self.objects().into_iter().map(|object| object.location.into()).collect()
     }
 
-    pub(super) async fn remove(&self, key: &str) {
-        self.raw.head(&key.into()).await.expect("exists");
-        self.raw.delete(&key.into()).await.expect("is deleted");
-    }
-
     pub(super) async fn create(&self, key: &str, body: &'static str) {
         self.bucket.put(&key.into(), body.into()).await.expect("is written");
     }

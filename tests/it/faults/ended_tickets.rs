@@ -1,12 +1,10 @@
-//! Whoever ends the session of a dead process also deletes its record.
+//! Whoever ends the ticket of a dead holder also deletes it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
 use leaselock::{Break, LockGuard, LossReason, Store, TaskRuntime};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
@@ -18,21 +16,23 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 use object_store::{ObjectStore, ObjectStoreExt};
 
+use crate::crowd::under_ticket;
+
 const TTL: Duration = Duration::from_secs(30);
 const MINUTE: Duration = Duration::from_secs(60);
 
-async fn sessions_in(objects: &dyn ObjectStore, folder: &object_store::path::Path) -> usize {
+async fn tickets_in(objects: &dyn ObjectStore, folder: &object_store::path::Path) -> usize {
     objects.list(Some(folder)).try_collect::<Vec<_>>().await.expect("lists").len()
 }
 
-/// A process that has held the locks "a" and "b" under a session, and has been silent for a minute.
+/// A process that has held the lock "x" under a ticket, and has been silent for a minute.
 struct World {
     clock: ManualClock,
     objects: Bucket,
     /// Its clock stands still, so it renews nothing.
     silent_clock: ManualClock,
-    guards: Vec<LockGuard>,
-    /// The first write of the session's record, with its key.
+    guard: LockGuard,
+    /// The first write of the ticket's record, with its key.
     creation: (object_store::path::Path, Vec<u8>),
 }
 
@@ -45,7 +45,9 @@ impl World {
         let first_write = Arc::new(OnceLock::new());
         let seen = Arc::clone(&first_write);
         objects.on_put(move |key, _, body| {
-            seen.get_or_init(|| (key.clone(), body.to_vec()));
+            if key.as_ref().ends_with(".ticket") {
+                seen.get_or_init(|| (key.clone(), body.to_vec()));
+            }
         });
 
         let silent_clock = ManualClock::new();
@@ -55,17 +57,13 @@ impl World {
             .open()
             .await
             .expect("opens");
-        let session = store.session().ttl(TTL).open().await.expect("opens");
-        let creation = first_write.get().expect("has created the session").clone();
-        let mut guards = Vec::new();
-        for name in ["a", "b"] {
-            guards.push(session.lock(name).acquire().await.expect("acquires"));
-        }
+        let guard = under_ticket(store.rwlock("x").reader().ttl(TTL)).await;
+        let creation = first_write.get().expect("has created the ticket").clone();
         silent_clock.pass(lifetime).await;
         clock.advance(lifetime + MINUTE);
 
-        let world = Self { clock, objects, silent_clock, guards, creation };
-        assert_eq!(world.sessions().await, 1);
+        let world = Self { clock, objects, silent_clock, guard, creation };
+        assert_eq!(world.tickets().await, 1);
         world
     }
 
@@ -74,82 +72,72 @@ impl World {
     }
 
     /// A new process takes the lock over, releases it and exits. Returns how the hold before ended.
-    async fn take_over(&self, name: &str) -> EndReason {
+    async fn take_over(&self) -> EndReason {
         let store = self.process().await;
-        let guard = store.lock(name).try_acquire().await.expect("has expired");
+        let guard = store.rwlock("x").writer().try_acquire().await.expect("has expired");
         let ended = guard.previous().expect("was held").ended;
         guard.release().await.expect("releases");
         store.shutdown().await;
         ended
     }
 
-    async fn sessions(&self) -> usize {
-        sessions_in(&*self.objects.as_store(), &".leaselock/sessions".into()).await
+    async fn tickets(&self) -> usize {
+        tickets_in(&*self.objects.as_store(), &".leaselock/queue".into()).await
     }
 }
 
 #[tokio::test]
-async fn takeover_deletes_the_session_and_its_other_locks_still_show_the_crash() {
+async fn takeover_deletes_the_ticket_and_still_shows_the_crash() {
     let world = World::new(Duration::ZERO).await;
 
-    assert_eq!(world.take_over("a").await, EndReason::Expired);
+    assert_eq!(world.take_over().await, EndReason::Expired);
 
-    assert_eq!(world.sessions().await, 0);
-    assert_eq!(world.take_over("b").await, EndReason::Expired);
+    assert_eq!(world.tickets().await, 0);
 }
 
 #[tokio::test]
-async fn break_deletes_an_expired_session() {
+async fn break_deletes_an_expired_ticket() {
     let world = World::new(Duration::ZERO).await;
-    world.process().await.lock("a").break_lease(Break::force()).await.expect("breaks");
-    assert_eq!(world.sessions().await, 0);
-}
-
-#[tokio::test]
-async fn lease_store_deletes_the_session_that_it_ends() {
-    let world = World::new(Duration::ZERO).await;
-    let clock = world.clock.clone();
-    let leases = LeaseStore::with_clock(world.objects.as_store(), "", move || clock.now());
-    leases.acquire(&LeaseRequest::lock("a")).await.expect("has expired");
-    assert_eq!(world.sessions().await, 0);
+    world.process().await.rwlock("x").writer().break_lease(Break::force()).await.expect("breaks");
+    assert_eq!(world.tickets().await, 0);
 }
 
 #[tokio::test]
 async fn takeover_needs_no_right_to_delete() {
     let world = World::new(Duration::ZERO).await;
     world.objects.deny_deletes();
-    assert_eq!(world.take_over("a").await, EndReason::Expired);
-    assert_eq!(world.sessions().await, 1);
+    assert_eq!(world.take_over().await, EndReason::Expired);
+    assert_eq!(world.tickets().await, 1);
 }
 
 #[tokio::test]
-async fn paused_owner_of_a_deleted_session_learns_of_a_takeover() {
+async fn paused_owner_of_a_deleted_ticket_learns_of_a_takeover() {
     let world = World::new(TTL / 2).await;
-    world.take_over("a").await;
+    world.take_over().await;
 
     world.silent_clock.advance(MINUTE);
 
-    let reason = world.silent_clock.passing(world.guards[0].lost()).await;
+    let reason = world.silent_clock.passing(world.guard.lost()).await;
     assert_eq!(reason, LossReason::TakenOver { by: None });
 }
 
 #[tokio::test]
-async fn h66_copy_of_its_creation_does_not_continue_a_deleted_session() {
+async fn h66_copy_of_its_creation_does_not_continue_a_deleted_ticket() {
     for lifetime in [Duration::ZERO, TTL / 2] {
         let world = World::new(lifetime).await;
-        world.take_over("a").await;
+        world.take_over().await;
         let (key, body) = world.creation.clone();
         world.objects.put(&key, body.into()).await.expect("writes");
 
         world.silent_clock.advance(MINUTE);
 
-        assert!(!world.silent_clock.passing(is_held_after_pause(&world.guards[0])).await);
+        assert!(!world.silent_clock.passing(is_held_after_pause(&world.guard)).await);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it() {
+async fn h66_ended_ticket_stays_on_minio_where_a_late_renewal_would_create_it() {
     let test_store = TestStore::on(Backend::Minio);
     let left = take_over_from_paused_owner(&test_store, test_store.open().await).await;
     assert_eq!(left, usize::from(test_store.recreates().await));
@@ -157,15 +145,15 @@ async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it()
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn h66_ended_session_stays_if_the_update_that_tests_the_store_is_lost() {
+async fn h66_ended_ticket_stays_if_the_update_that_tests_the_store_is_lost() {
     let test_store = TestStore::on(Backend::Minio);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
-    // The first session that the contender writes is the one that it ends, and any other is its test.
+    // The contender first writes the ticket that it ends. Its test has a name like it, with another id.
     let ended = OnceLock::new();
     proxy.plan(move |request| {
-        let writes_session = request.is_put() && request.path.ends_with(".session");
-        let is_test = writes_session
-            && request.path.contains("/sessions/")
+        let writes_ticket = request.is_put() && request.path.ends_with(".ticket");
+        let is_test = writes_ticket
+            && request.path.contains("paused")
             && *ended.get_or_init(|| request.path.clone()) != request.path;
         if is_test { Fault::Status(500) } else { Fault::Pass }
     });
@@ -174,25 +162,24 @@ async fn h66_ended_session_stays_if_the_update_that_tests_the_store_is_lost() {
     assert_eq!(take_over_from_paused_owner(&test_store, other).await, 1);
 }
 
-/// Lets `other` take a lock from a session whose owner then tries to renew it late. Returns how many
-/// records of sessions the takeover has left.
+/// Lets `other` take a lock from a reader who then tries to renew its ticket late. Returns how many
+/// tickets the takeover has left.
 async fn take_over_from_paused_owner(test_store: &TestStore, other: Store) -> usize {
     // The owner's clock stands still, so it renews nothing and no request of its own times out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
-    let session = store.session().ttl(EXPIRING_TTL).open().await.expect("opens");
-    let guard = session.lock("x").acquire().await.expect("is free");
-    let mut watch = session.watch();
+    let guard = under_ticket(store.rwlock("x").reader().ttl(EXPIRING_TTL).owner("paused")).await;
+    let mut watch = guard.watch();
     paused.advance(EXPIRING_TTL * 9 / 20);
     watch.changed().await;
 
-    let next = other.lock("x").acquire_timeout(MINUTE).await.acquired();
-    next.expect("the session has expired").release().await.expect("releases");
+    let next = other.rwlock("x").writer().acquire_timeout(MINUTE).await.acquired();
+    next.expect("the ticket has expired").release().await.expect("releases");
     other.shutdown().await;
 
-    let folder = test_store.path(".leaselock/sessions");
-    let left = sessions_in(&*test_store.object_store(), &folder).await;
+    let folder = test_store.path(".leaselock/queue");
+    let left = tickets_in(&*test_store.object_store(), &folder).await;
     paused.advance(EXPIRING_TTL * 10);
     assert!(!is_held_after_pause(&guard).await, "another holder came");
     left
