@@ -1,27 +1,25 @@
 //! The checks of the fuzz targets. `tests/it/format/corpus.rs` includes this file, and runs the same
 //! checks on the corpus without a fuzzer.
 
-use std::collections::BTreeSet;
-
 use http::{HeaderMap, HeaderName, HeaderValue};
 use leaselock::ErrorKind;
 use leaselock::internals::date_of;
-use leaselock::internals::record::key::{key_of, record_name};
-use leaselock::internals::record::{Kind, Record};
+use leaselock::internals::key::{key_of, record_name};
 use object_store::path::Path;
+use proto::record::{Kind, Record};
 use url::Url;
 
 /// Decodes the input as a record. A record that is accepted must be plausible, and must survive
 /// rewrites.
 pub fn record_decode(input: &[u8]) {
-    for (kind, limit) in [(Kind::Lock, 1024 * 1024), (Kind::Session, 64 * 1024)] {
+    for (kind, limit) in [(Kind::Lock, 1024 * 1024), (Kind::Ticket, 64 * 1024)] {
         check_record(kind, limit, input);
     }
 }
 
 fn check_record(kind: Kind, limit: usize, input: &[u8]) {
     let Ok(record) = Record::decode_of(kind, input) else { return };
-    assert!(leaselock::internals::share_keys(record.kind, kind));
+    assert_eq!(record.kind == Kind::Ticket, kind == Kind::Ticket);
     assert_plausible(&record);
     // Numbers with an exponent get longer, so the new record may be over its limit.
     let Ok(written) = record.encode() else { return };
@@ -46,20 +44,12 @@ pub fn assert_plausible(record: &Record) {
         assert!(done.owner.label.len() <= 128 && done.owner.host.len() <= 255);
         assert!(done.owner.note.as_ref().is_none_or(|note| note.len() <= 1024));
     }
-    assert!(record.kind == Kind::Latch || record.arrived.is_empty());
-    if record.kind == Kind::Latch {
-        assert!(record.holders.is_empty() && (1..=1024).contains(&record.limit));
-        assert!(record.arrived.is_empty() || record.arrived.len() == record.limit as usize);
-        let members: BTreeSet<_> = record.arrived.iter().map(|one| &one.member).collect();
-        assert_eq!(members.len(), record.arrived.len());
-        assert!(members.iter().all(|member| (1..=128).contains(&member.len())));
-    }
     for entry in &record.holders {
         assert!(entry.token <= record.token);
         assert!((1000..=86_400_000).contains(&entry.ttl.as_millis()));
         assert!(entry.renewals < u64::MAX);
-        if let Some(name) = &entry.ticket {
-            assert!(name.len() <= 230 && entry.session.is_some());
+        if let Some(ticket) = &entry.ticket {
+            assert!(ticket.name().len() <= 230);
         }
         assert!(entry.owner.label.len() <= 128 && entry.owner.host.len() <= 255);
         assert!(entry.owner.note.as_ref().is_none_or(|note| note.len() <= 1024));
@@ -158,10 +148,10 @@ pub fn lock_name(input: &[u8]) {
             assert!(!part.as_ref().is_empty() && !part.as_ref().starts_with('.'), "{key}");
         }
         assert!(key.as_ref().ends_with(".lock"));
-        assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some(name));
+        assert_eq!(record_name(&prefix, &key).as_deref(), Some(name));
     }
     if let Ok(key) = Path::parse(name)
-        && let Some(name) = record_name(Kind::Lock, &prefix, &key)
+        && let Some(name) = record_name(&prefix, &key)
     {
         assert_eq!(key_of(Kind::Lock, &prefix, &name).expect("the name is valid"), key);
     }
