@@ -1,17 +1,16 @@
-//! The worlds of fenced objects and latches, and the mutants to find in them.
+//! The worlds of fenced objects, and the mutants to find in them.
 //!
 //! A world is a number of processes with a budget of faults, small enough to explore completely.
 //! Each mutant is paired with a world in which it must break an invariant. If it does not, the
 //! invariants are too weak or the world is too small.
 
 use crate::fence::{FenceMutant, FenceWorld};
-use crate::latch::{LatchMutant, LatchWorld};
 
 /// A world without violations.
 #[derive(Debug)]
-pub(crate) struct Entry<W> {
+pub(crate) struct Entry {
     pub(crate) name: &'static str,
-    pub(crate) world: W,
+    pub(crate) world: FenceWorld,
     /// Whether only `--deep` checks it.
     pub(crate) deep: bool,
 }
@@ -29,7 +28,7 @@ const AMONG_UPDATES: FenceWorld = FenceWorld { updaters: 1, puts: 1, ..TWO_HOLDE
 const ON_S3: FenceWorld = FenceWorld { digests: true, ..TWO_HOLDERS };
 
 /// All worlds of fenced objects, the standard ones first.
-pub(crate) fn fence_worlds() -> Vec<Entry<FenceWorld>> {
+pub(crate) fn fence_worlds() -> Vec<Entry> {
     let entry = |name, world, deep| Entry { name, world, deep };
     let three = FenceWorld { holders: 3, puts: 1, sends: 1, faults: 0, ..TWO_HOLDERS };
     let one_fault = |world: FenceWorld| FenceWorld { faults: 1, ..world };
@@ -54,49 +53,5 @@ pub(crate) fn fence_mutants() -> Vec<(&'static str, FenceWorld)> {
         ("fence: write ids ignored", with(M::WriteIdsIgnored, TWO_HOLDERS)),
         ("fence: no read-back", with(M::NoReadBack, TWO_HOLDERS)),
         ("fence: token removed", with(M::TokenRemoved, AMONG_UPDATES)),
-    ]
-}
-
-const LATCH: LatchWorld = LatchWorld {
-    members: 3,
-    rounds: 1,
-    faults: 1,
-    crashes: 0,
-    deaths: 0,
-    deletions: 0,
-    mutant: None,
-};
-const PAIR: LatchWorld = LatchWorld { members: 2, faults: 2, ..LATCH };
-const BARRIER: LatchWorld = LatchWorld { rounds: 2, faults: 1, ..PAIR };
-const DELETED: LatchWorld = LatchWorld { faults: 1, crashes: 1, deletions: 1, ..PAIR };
-
-/// All worlds of latches and barriers, the standard ones first.
-pub(crate) fn latch_worlds() -> Vec<Entry<LatchWorld>> {
-    let entry = |name, world, deep| Entry { name, world, deep };
-    vec![
-        entry("barrier: a pair, two rounds", BARRIER, false),
-        entry("latch: three", LATCH, false),
-        entry("latch: a pair, more faults", PAIR, false),
-        entry("latch: a crash", LatchWorld { crashes: 1, ..PAIR }, false),
-        entry("latch: a death", LatchWorld { deaths: 1, ..PAIR }, false),
-        entry("latch: a deletion", DELETED, false),
-        entry("barrier: a crash", LatchWorld { crashes: 1, ..BARRIER }, true),
-        entry("barrier: a deletion", LatchWorld { deletions: 1, ..BARRIER }, true),
-        entry("latch: three, two deaths", LatchWorld { deaths: 2, ..LATCH }, true),
-    ]
-}
-
-/// Every mutant of latches and barriers, in a world that can show it.
-pub(crate) fn latch_mutants() -> Vec<(&'static str, LatchWorld)> {
-    use LatchMutant as M;
-    let with = |mutant, world| LatchWorld { mutant: Some(mutant), ..world };
-    vec![
-        ("barrier: not closed", with(M::NotClosed, BARRIER)),
-        ("latch: member counted twice", with(M::CountedTwice, PAIR)),
-        ("latch: unconditional write", with(M::Unconditional, PAIR)),
-        ("latch: no read-back", with(M::NoReadBack, PAIR)),
-        ("latch: folder named after the latch", with(M::FolderByName, DELETED)),
-        ("latch: no recount", with(M::NoRecount, LatchWorld { faults: 0, deaths: 1, ..PAIR })),
-        ("latch: early clean-up", with(M::EarlyCleanUp, PAIR)),
     ]
 }

@@ -2,8 +2,8 @@
 //!
 //! The search is breadth-first, so the first broken invariant comes with a shortest path to it, the
 //! counterexample. The report also says which interesting events occurred. The worlds of fenced
-//! objects and latches are explored here. Those of locks have a search of their own, which gives
-//! the same report.
+//! objects are explored here. Those of locks have a search of their own, which gives the same
+//! report.
 
 use std::fmt::Debug;
 use std::hash::Hash;

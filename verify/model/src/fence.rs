@@ -1,5 +1,5 @@
 //! Fenced objects. Holders write one object with the shipped decisions of
-//! `leaselock::internals::protocol::fencing`, and each may pause at any time.
+//! [`proto::protocol::fencing`], and each may pause at any time.
 //!
 //! The model assumes the worst lock: a new holder may acquire it at any moment, and the old one
 //! learns nothing. It assumes only that tokens rise, and uses no clock. Any write may be applied
@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use leaselock::FencingToken;
-use leaselock::internals::protocol::fencing::{Claim, FencedWrite, claim, next, outcome};
-use leaselock::internals::record::{FenceMetadata, WriteId};
+use proto::protocol::fencing::{Claim, FencedWrite, claim, next, outcome};
+use proto::record::{FenceMetadata, WriteId};
+use proto::types::token::FencingToken;
 use stateright::{Model, Property};
 
 /// One bounded world.

@@ -1,9 +1,9 @@
 //! Explores every order of events in small worlds, with the code that ships.
 //!
-//! - [`locks`] runs the state machine of a record: locks, work that runs once, hand-offs, sessions, queues,
-//!   breaks, quorums and pruning.
-//! - [`fence`] and [`latch`] run the functions of `leaselock::internals::protocol` for fenced objects, latches and barriers.
-//!   They restate the requests around those.
+//! - [`locks`] runs the state machine of a record: locks, work that runs once, hand-offs, queues, breaks,
+//!   quorums and pruning.
+//! - [`fence`] runs the functions of [`proto::protocol::fencing`] for fenced objects. It restates the
+//!   requests around those.
 //!
 //! # Use
 //! `cargo run --profile verify -p leaselock-model` checks the standard worlds, and that each mutant is found.
@@ -12,13 +12,12 @@
 mod catalogue;
 mod check;
 mod fence;
-mod latch;
 mod locks;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use catalogue::{fence_mutants, fence_worlds, latch_mutants, latch_worlds};
+use catalogue::{fence_mutants, fence_worlds};
 use check::{Checked, check_world};
 
 fn main() -> ExitCode {
@@ -50,9 +49,6 @@ fn main() -> ExitCode {
     for entry in fence_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
         report(entry.name, check_world(&entry.world), None);
     }
-    for entry in latch_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
-        report(entry.name, check_world(&entry.world), None);
-    }
     if words.is_empty() {
         println!("events, each with the number of worlds in which it happened:");
         for (what, count) in events {
@@ -65,11 +61,9 @@ fn main() -> ExitCode {
     println!("mutants, each with its counterexample:");
     let locks = locks::mutants().into_iter().filter(|(name, _)| wanted(name));
     let fences = fence_mutants().into_iter().filter(|(name, _)| wanted(name));
-    let latches = latch_mutants().into_iter().filter(|(name, _)| wanted(name));
     let broken = locks
         .map(|(name, world)| (name, locks::check(world)))
-        .chain(fences.map(|(name, world)| (name, check_world(&world))))
-        .chain(latches.map(|(name, world)| (name, check_world(&world))));
+        .chain(fences.map(|(name, world)| (name, check_world(&world))));
     for (name, checked) in broken {
         match &checked.violation {
             Some(violation) => println!(

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::inspect::Owner;
-use leaselock::internals::id_from_random;
-use leaselock::internals::machine::{LeaseConfig, LeaseOp, Wait, lease_config};
-use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
-use leaselock::internals::record::{Identity, Kind, Mode};
-use leaselock::{ErrorKind, FencingToken, LockOptions, PollPolicy};
+use proto::lease::{LeaseConfig, LeaseOp, PollPolicy};
+use proto::machine::Wait;
+use proto::protocol::admission::queue::MAX_OWN_LEASES;
+use proto::record::{Kind, Mode};
+use proto::types::error::ErrorKind;
+use proto::types::time::{BootTime, ClockReading, WallTime};
+use proto::types::token::FencingToken;
 
 use crate::locks::terms::action::Action;
 use crate::locks::terms::mutant::Mutant;
@@ -74,8 +74,6 @@ pub(crate) struct Config {
     pub(super) is_timed: bool,
     /// Whether a holder renews its lease after the deadline too, as `leaselock run` does.
     pub(super) renews_late: bool,
-    /// Whether a restarted process has the identity of the crashed one.
-    pub(super) has_identity: bool,
     /// Whether a watchdog frees the lease of a crashed holder.
     pub(super) has_watchdog: bool,
     pub(super) mutant: Option<Mutant>,
@@ -100,8 +98,6 @@ pub(super) struct Program {
     pub(super) mode: Mode,
     pub(super) permits: u32,
     pub(super) local_handoff: bool,
-    /// Whether it holds the lock under a session that it has opened itself.
-    pub(super) has_session: bool,
     /// Whether it only renews its ticket for as long as a crashed process has an entry. It stands for
     /// a waiter whose clocks never prove an expiry.
     pub(super) overlooks_crashes: bool,
@@ -126,8 +122,6 @@ pub(super) struct Budget {
     pub(super) hedges: u8,
     /// Writes of the lock's record that a stranger forestalls. It has no machine, and ignores the queue.
     pub(super) races: u8,
-    /// Wake-ups from the same host that come during a read.
-    pub(super) wakeups: u8,
     /// Callers that give up.
     pub(super) cancels: u8,
     pub(super) ops: u8,
@@ -176,24 +170,15 @@ impl Config {
         START.plus(self.tick * u32::from(tick))
     }
 
-    /// The config of a lease with this `ttl`, in a process after this number of restarts.
-    pub(super) fn lease_config(&self, process: u8, life: u8, ttl: Duration) -> Arc<LeaseConfig> {
+    /// The config of a lease with this `ttl`.
+    pub(super) fn lease_config(&self, process: u8, ttl: Duration) -> Arc<LeaseConfig> {
         let never = PollPolicy::new().shortest(HOUR).longest(HOUR);
-        let mut options = LockOptions::new()
-            .ttl(ttl)
-            .store_clock(self.store_clock.is_some())
-            .local_handoff(self.program(process).local_handoff)
-            .polling(if self.is_timed { PollPolicy::new() } else { never });
-        options.identity = self.has_identity.then(|| process.to_string());
-        let config = lease_config(&options).expect("the options are valid");
-
-        let process = id_from_random(life.into());
-        let identity = options.identity.map(|name| Identity { name, process });
         Arc::new(LeaseConfig {
-            owner: Owner::default(),
-            identity,
+            store_clock: self.store_clock.is_some(),
+            local_handoff: self.program(process).local_handoff,
+            polling: if self.is_timed { PollPolicy::new() } else { never },
             may_queue: self.may_queue,
-            ..config
+            ..LeaseConfig::new(ttl, None).expect("the TTL is valid")
         })
     }
 }

@@ -1,13 +1,13 @@
 //! The rules by which a process trusts its guards.
 //!
 //! A guard is valid for most of a TTL from the time at which its last confirmed write was sent.
-//! Under a session, the last renewal of the session counts instead. A [`Judge`] applies these rules
-//! with the clock and the sessions of one process. The library keeps them in `lease/state`, which is
+//! Under a ticket, the last renewal of that ticket counts instead. A [`Judge`] applies these rules
+//! with the clock and the tickets of one process. The library keeps them in `lease/state`, which is
 //! outside the state machine, so the model has to restate them.
 
-use leaselock::LossReason;
-use leaselock::clock::ClockReading;
-use leaselock::internals::protocol::expiry::remaining;
+use proto::lease::LossReason;
+use proto::protocol::expiry::remaining;
+use proto::types::time::ClockReading;
 
 use crate::locks::config::Config;
 use crate::locks::state::State;
@@ -21,7 +21,7 @@ pub(super) struct Judge<'a> {
     pub(super) config: &'a Config,
     pub(super) now: ClockReading,
     pub(super) process: u8,
-    /// Only the guards of the sessions of `process` may be taken from it, because the cache of
+    /// Only the guards of the tickets of `process` may be taken from it, because the cache of
     /// transitions knows nothing else of the state.
     pub(super) state: &'a State,
 }
@@ -51,37 +51,37 @@ impl<'a> Judge<'a> {
 
     /// Whether its time is over for good. A lease with late renewals is only overdue.
     pub(super) fn has_expired(&self, guard: &Guard) -> bool {
-        let may_be_late = guard.renews_late && !guard.is_new_session;
-        let session = guard.session.and_then(|id| self.session(id));
-        session.is_some_and(|session| self.has_expired(session))
+        let may_be_late = guard.renews_late && !guard.is_new_ticket;
+        let ticket = guard.ticket.and_then(|id| self.ticket(id));
+        ticket.is_some_and(|ticket| self.has_expired(ticket))
             || !self.measured_from(guard).is_some_and(|sent| may_be_late || self.lasts(guard, sent))
     }
 
-    /// The guard of a session or a ticket, if this process has one.
-    pub(super) fn session(&self, id: AcquisitionId) -> Option<&'a Guard> {
+    /// The guard of a ticket, if this process has one.
+    pub(super) fn ticket(&self, id: AcquisitionId) -> Option<&'a Guard> {
         if id.process != self.process {
             return None;
         }
         self.state.guards(Address::owner_of(id)).first()
     }
 
-    /// Whether this process may trust a session or a ticket now.
-    pub(super) fn holds_session(&self, id: AcquisitionId) -> bool {
-        self.session(id).is_some_and(|session| self.trusts(session))
+    /// Whether this process may trust a ticket now.
+    pub(super) fn holds_ticket(&self, id: AcquisitionId) -> bool {
+        self.ticket(id).is_some_and(|ticket| self.trusts(ticket))
     }
 
-    /// The start of its validity. `None` if its session is gone.
+    /// The start of its validity. `None` if its ticket is gone.
     pub(super) fn measured_from(&self, guard: &Guard) -> Option<ClockReading> {
-        let Some(id) = guard.session else { return Some(guard.sent) };
-        let session = self.session(id)?;
+        let Some(id) = guard.ticket else { return Some(guard.sent) };
+        let ticket = self.ticket(id)?;
         match self.break_of(guard) {
             Some(frozen) if !self.config.has(Mutant::DeadlineMoved) => Some(frozen),
-            _ => Some(session.sent),
+            _ => Some(ticket.sent),
         }
     }
 
     fn break_of(&self, guard: &Guard) -> Option<ClockReading> {
-        let (entry, sent) = self.session(guard.session?)?.broken?;
+        let (entry, sent) = self.ticket(guard.ticket?)?.broken?;
         (entry == guard.entry).then_some(sent)
     }
 
@@ -95,11 +95,9 @@ impl<'a> Judge<'a> {
 impl Node {
     /// Whether the timer of its process has a reason to run it.
     pub(super) fn is_due(&self, judge: &Judge<'_>) -> bool {
-        let tickets = judge.state.tickets.iter().map(|(id, known)| (*id, known.ticket.id));
-        let own = AcquisitionId::session(judge.process);
-        let mut sessions = tickets.chain([(own, own.first_id())]);
+        let mut tickets = judge.state.tickets.iter().map(|(id, known)| (*id, known.ticket.id));
         self.wake.is_some_and(|wake| wake <= judge.now.boot)
             || self.guards.iter().any(|guard| judge.loss(guard) != guard.loss)
-            || sessions.any(|(key, id)| self.machine.uses_session(id) && !judge.holds_session(key))
+            || tickets.any(|(key, id)| self.machine.uses_ticket(id) && !judge.holds_ticket(key))
     }
 }

@@ -1,9 +1,8 @@
-//! Explores the state machine that ships, [`leaselock::internals::machine::RecordMachine`], in
-//! small worlds.
+//! Explores the state machine that ships, [`proto::machine::RecordMachine`], in small worlds.
 //!
-//! Each process has one machine for each record: the lock, its own session and tickets, those that it
-//! checks, or the members of a quorum. The model is all that surrounds them: callers, timers, guards,
-//! the network and the store.
+//! Each process has one machine for each record: the lock, its own tickets, those that it checks, or the
+//! members of a quorum. The model is all that surrounds them: callers, timers, guards, the network and
+//! the store.
 //!
 //! # Time
 //! Time passes in ticks, and each process's clock has its own rate. The length of a tick is chosen so that a

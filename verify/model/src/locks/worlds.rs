@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use leaselock::ErrorKind;
-use leaselock::internals::machine::{LeaseOp, Wait};
-use leaselock::internals::protocol::admission::queue::MAX_UNLISTED_TURNS;
-use leaselock::internals::record::{Kind, Mode};
+use proto::lease::LeaseOp;
+use proto::machine::Wait;
+use proto::protocol::admission::queue::MAX_UNLISTED_TURNS;
+use proto::record::{Kind, Mode};
+use proto::types::error::ErrorKind;
 
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Listings, Program, SLOW_RATE};
 use crate::locks::terms::action::Action::{
@@ -50,7 +51,6 @@ const SLOW: Program = Program {
     mode: Mode::Exclusive,
     permits: 1,
     local_handoff: true,
-    has_session: false,
     overlooks_crashes: false,
 };
 const FAST: Program = Program { rate: FAST_RATE, ..SLOW };
@@ -62,7 +62,6 @@ const IMPATIENT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), 
 const TWO_TASKS: Program = Program { tasks: 2, ..SLOW_TWICE };
 const READER: Program = Program { mode: Mode::Shared, ..FAST };
 const SLOW_READER: Program = Program { mode: Mode::Shared, ..SLOW };
-const IN_SESSION: Program = Program { has_session: true, ..SLOW };
 
 const FIRST_HOLDS: &[Action] = &[Acquire(0)];
 const SECOND_WAITS: &[Action] = &[Acquire(0), Acquire(1)];
@@ -70,6 +69,9 @@ const SECOND_WAITS: &[Action] = &[Acquire(0), Acquire(1)];
 /// third one waits too, or the first would not list the queue.
 const ADMITTED_UNHEARD: &[Action] =
     &[Acquire(0), Acquire(2), AcquireUnheard(1), Exit(0, 0, Release)];
+
+/// The first process holds the lock under its ticket, and the bystanders have gone.
+const OUTLASTS_CROWD: &[Action] = &[Acquire(0), Disperse];
 
 /// A budget with only these items.
 macro_rules! budget {
@@ -86,7 +88,6 @@ const NOTHING: Budget = Budget {
     duplicates: 0,
     hedges: 0,
     races: 0,
-    wakeups: 0,
     cancels: 0,
     ops: 0,
     crashes: 0,
@@ -121,13 +122,15 @@ const LOCK: Config = Config {
     updates_create: false,
     is_timed: false,
     renews_late: false,
-    has_identity: false,
     has_watchdog: false,
     mutant: None,
 };
 /// Tickets multiply the states, so the worlds with the most faults of leases do without.
 const POLLING: Config = Config { may_queue: false, ..LOCK };
 const FAIR: Config = Config { is_fair: true, disturbs_queue: true, tick: LASTS_ONE, ..LOCK };
+/// The reader joins four bystanders, and so stays under its ticket.
+const CROWD: Config =
+    Config { kind: Kind::RwLock, processes: &[SLOW_READER, FAST], has_bystanders: true, ..FAIR };
 /// The second process has been admitted, and does not know it yet. The third can take over at once.
 const ADMITTED: Config = Config {
     processes: &[FAST, SLOW, FAST_TRY],
@@ -145,7 +148,6 @@ pub(crate) fn worlds(deep: bool) -> Vec<(&'static str, &'static str, Config)> {
         locks(),
         once(),
         handoffs(),
-        sessions(),
         queues(),
         races(),
         standstills(),
@@ -213,12 +215,6 @@ fn locks() -> Vec<Row> {
             Budget { ticks: 1, ..usual },
         ),
         ("a crash", Seen::Crashed, POLLING, crash),
-        (
-            "a known crash",
-            Seen::TakenAfterCrash,
-            Config { has_identity: true, ..again },
-            budget!(ticks: 1, delays: 1, faults: 1, crashes: 1),
-        ),
         ("a break", Seen::Broken, quick, Budget { ticks: 1, breaks: 1, ..usual }),
         ("sleep: late renewals", Seen::Continued, Config { renews_late: true, ..POLLING }, usual),
         (
@@ -287,7 +283,7 @@ fn once() -> Vec<Row> {
     ]
 }
 
-/// Several acquisitions in one process, or on one host.
+/// Several acquisitions in one process.
 fn handoffs() -> Vec<Row> {
     let line = Config {
         processes: &[TWO_TASKS, FAST],
@@ -378,51 +374,6 @@ fn handoffs() -> Vec<Row> {
     ]
 }
 
-/// A holder under a session that it has opened itself.
-fn sessions() -> Vec<Row> {
-    let held =
-        Config { processes: &[IN_SESSION, FAST], tick: LASTS_ONE, opening: FIRST_HOLDS, ..LOCK };
-    let waiting = Config { processes: &[FAST, IN_SESSION], is_fair: true, ..held };
-    // Only a session that has been renewed in time can be renewed late.
-    const RENEWED: &[Action] =
-        &[Acquire(0), Tick, Wake(Address::owner_of(AcquisitionId::session(0)))];
-    let late = Config { renews_late: true, opening: RENEWED, ..held };
-    let paused = Config {
-        processes: &[IN_SESSION, FAST_TRY],
-        store_clock: Some(Duration::ZERO),
-        opening: &[],
-        ..late
-    };
-    vec![
-        ("sessions: slow renewals", Seen::EndRefused, held, budget!(ticks: 2, delays: 2)),
-        ("sessions: late renewals", Seen::Continued, late, budget!(ticks: 3, delays: 2)),
-        (
-            "sessions: older MinIO",
-            Seen::EndedSessionKept,
-            Config { updates_create: true, ..late },
-            budget!(ticks: 3, delays: 1),
-        ),
-        (
-            "sessions: a write sent twice",
-            Seen::SessionRemoved,
-            paused,
-            budget!(ticks: 3, duplicates: 1),
-        ),
-        (
-            "sessions: a fault",
-            Seen::TakenFromEndedSession,
-            held,
-            budget!(ticks: 2, delays: 1, faults: 1),
-        ),
-        (
-            "sessions: from the queue",
-            Seen::RenewedBeforeGrant,
-            waiting,
-            budget!(ticks: 2, delays: 1),
-        ),
-    ]
-}
-
 /// Waiters with tickets, in a record that is not crowded.
 fn queues() -> Vec<Row> {
     let held = Config { opening: FIRST_HOLDS, ..FAIR };
@@ -470,7 +421,7 @@ fn queues() -> Vec<Row> {
             held,
             budget!(ticks: 2, delays: 1, crashes: 1),
         ),
-        ("queue: slow renewals", Seen::TakenFromEndedSession, again, budget!(ticks: 2, delays: 1)),
+        ("queue: slow renewals", Seen::TakenFromEndedTicket, again, budget!(ticks: 2, delays: 1)),
         (
             "queue: late renewals",
             Seen::Continued,
@@ -479,7 +430,7 @@ fn queues() -> Vec<Row> {
         ),
         (
             "queue: fine tick",
-            Seen::LeftSession,
+            Seen::LeftTicket,
             Config { tick: FINE_TICK, ..ADMITTED },
             budget!(ticks: 3, delays: 1),
         ),
@@ -612,7 +563,7 @@ fn races() -> Vec<Row> {
         most_last_requests: Some(16),
         ..trying
     };
-    let woken = Config {
+    let limited = Config {
         processes: &[SLOW, IMPATIENT],
         opening: SECOND_WAITS,
         // A read from before the deadline does not end the wait, so it may take a second one.
@@ -652,10 +603,10 @@ fn races() -> Vec<Row> {
         ("races: a writer tries", Seen::BusyAfterRace, trying, budget!(delays: 1, races: 3)),
         ("races: a reader tries", Seen::BusyAfterRace, reading, budget!(races: 10)),
         (
-            "races: wake-ups",
-            Seen::WokenDuringRead,
-            woken,
-            budget!(ticks: 1, slow_reads: 4, wakeups: 4),
+            "races: slow reads at the deadline",
+            Seen::BusyAtDeadline,
+            limited,
+            budget!(ticks: 1, slow_reads: 4),
         ),
     ]
 }
@@ -737,27 +688,22 @@ fn standstills() -> Vec<Row> {
 
 /// Shared holders that stay under their tickets, because four bystanders hold the lock too.
 fn crowds() -> Vec<Row> {
-    let crowd = Config {
-        kind: Kind::RwLock,
-        processes: &[SLOW_READER, FAST],
-        has_bystanders: true,
-        ..FAIR
-    };
-    let held = Config { opening: FIRST_HOLDS, ..crowd };
+    let held = Config { opening: FIRST_HOLDS, ..CROWD };
+    let alone = Config { opening: OUTLASTS_CROWD, ..CROWD };
     let tasks = Config { processes: &[Program { mode: Mode::Shared, ..TWO_TASKS }, FAST], ..held };
-    let permits = Config { kind: Kind::Semaphore, processes: &[SLOW_READER, READER], ..crowd };
+    let permits = Config { kind: Kind::Semaphore, processes: &[SLOW_READER, READER], ..CROWD };
     // The first process admits the second, before that one knows that its ticket exists.
     let unheard = Config {
         processes: &[READER, SLOW_READER, FAST_TRY],
         opening: &[AcquireUnheard(1), Acquire(0), Exit(0, 0, Release), Disperse],
         store_clock: Some(Duration::ZERO),
-        ..crowd
+        ..CROWD
     };
     let paused = Config {
         processes: &[SLOW_READER, FAST_TRY],
         renews_late: true,
         store_clock: Some(Duration::ZERO),
-        ..crowd
+        ..CROWD
     };
     const RENEWED: &[Action] =
         &[Acquire(0), Tick, Wake(Address::owner_of(AcquisitionId::ticket(0, 1))), Tick];
@@ -768,11 +714,17 @@ fn crowds() -> Vec<Row> {
         (
             "crowd: a reader and a writer",
             Seen::ReleasedByDeletion,
-            crowd,
+            CROWD,
             budget!(ticks: 1, delays: 1),
         ),
-        ("crowd: a fault", Seen::LateWriteApplied, crowd, budget!(faults: 1, cancels: 1)),
-        ("crowd: slow renewals", Seen::TakenFromEndedSession, held, budget!(ticks: 2, delays: 1)),
+        ("crowd: a fault", Seen::LateWriteApplied, CROWD, budget!(faults: 1, cancels: 1)),
+        ("crowd: slow renewals", Seen::EndRefused, held, budget!(ticks: 2, delays: 2)),
+        (
+            "crowd: a fault and a takeover",
+            Seen::TakenFromEndedTicket,
+            alone,
+            budget!(ticks: 2, delays: 1, faults: 1),
+        ),
         (
             "crowd: a false listing",
             Seen::TicketSpared,
@@ -817,8 +769,7 @@ fn crowds() -> Vec<Row> {
 /// Breaks that wait for the holder to stop.
 fn marks() -> Vec<Row> {
     let own = Config { opening: FIRST_HOLDS, ..POLLING };
-    let in_session =
-        Config { processes: &[IN_SESSION, FAST], tick: LASTS_ONE, may_queue: true, ..own };
+    let under_ticket = Config { opening: OUTLASTS_CROWD, ..CROWD };
     let opening = Config { processes: &[FAST, SLOW, FAST], opening: ADMITTED_UNHEARD, ..FAIR };
     let admitted = Config { tick: FINE_TICK, disturbs_queue: false, ..ADMITTED };
     vec![
@@ -829,9 +780,9 @@ fn marks() -> Vec<Row> {
             budget!(ticks: 2, delays: ANY, faults: 1, marks: 1),
         ),
         (
-            "mark: under a session",
+            "mark: under a ticket",
             Seen::BrokenHolderWorks,
-            in_session,
+            under_ticket,
             budget!(ticks: 2, delays: 1, marks: 1),
         ),
         (
@@ -930,7 +881,8 @@ fn pruning() -> Vec<Row> {
     let returning = Config { processes: &[SLOW, FAST_TWICE], ..long };
     // The third process has never seen the tokens of the second.
     let tries = Config { processes: &[SLOW_TRY, FAST_TRY, FAST_TRY], ..short };
-    let session = Config { processes: &[IN_SESSION, FAST], opening: FIRST_HOLDS, ..short };
+    let under_ticket =
+        Config { tick: AGES_ALL, store_clock: STORE_MARGIN, opening: OUTLASTS_CROWD, ..CROWD };
     let queued = Config { may_queue: true, is_fair: true, opening: SECOND_WAITS, ..short };
     // Two readers whose creations have failed wait in the queue. The first then admits the second.
     let readers = Config {
@@ -995,15 +947,15 @@ fn pruning() -> Vec<Row> {
             budget!(ticks: 1, delays: 1, prunes: 1),
         ),
         (
-            "prune: a dead session",
+            "prune: a dead ticket",
             Seen::PrunedWithEntry,
-            session,
+            under_ticket,
             budget!(ticks: 1, delays: 2, prunes: 1),
         ),
         (
-            "prune: a live session",
+            "prune: a live ticket",
             Seen::KeptByPruner,
-            Config { ttl: long.ttl, ..session },
+            Config { ttl: long.ttl, ..under_ticket },
             budget!(ticks: 2, delays: 1, prunes: 1),
         ),
         ("prune: a queue", Seen::PrunedWithEntry, queued, budget!(ticks: 1, delays: 1, prunes: 1)),
@@ -1055,8 +1007,6 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("extended without an answer", M::ExtendedWithoutAnswer, "observation"),
     ("first write forgotten", M::FirstWriteForgotten, "fine tick, a fault"),
     ("id kept", M::IdKept, "a break"),
-    ("sessions: deleted on older MinIO", M::RemovedWhereUpdatesCreate, "sessions: older MinIO"),
-    ("sessions: a new one continued", M::NewSessionContinued, "sessions: a write sent twice"),
     ("hand-off: token not advanced", M::TokenNotAdvanced, "hand-off: tokens from acquisition"),
     ("hand-off: tokens not reserved", M::TokensNotReserved, "hand-off: tokens from a renewal"),
     ("hand-off: after the loss", M::HandedOnAfterLoss, "hand-off: tokens from acquisition"),
@@ -1069,13 +1019,9 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("once: result ignored", M::ResultIgnored, "once: a result"),
     ("once: trusted until recorded", M::TrustedUntilAcknowledged, "once: a result"),
     ("once: no retention margin", M::NoRetentionMargin, "once: nearly expired"),
-    ("sessions: session not ended", M::SessionNotEnded, "sessions: slow renewals"),
-    ("sessions: ended unconditionally", M::EndedUnconditionally, "sessions: slow renewals"),
-    ("sessions: renewal revives", M::RenewalRevives, "sessions: slow renewals"),
-    ("sessions: release not retried", M::ReleaseNotRetried, "sessions: a fault"),
     ("queue: entered unverified", M::EnteredUnverified, "queue: slow renewals"),
     ("queue: measured from the read", M::MeasuredFromRead, "queue: fine tick"),
-    ("queue: ticket not ended", M::SessionNotEnded, "queue: slow renewals"),
+    ("queue: ticket not ended", M::TicketNotEnded, "queue: slow renewals"),
     ("queue: ticket without lease", M::TicketWithoutLease, "queue: three, a crash"),
     ("queue: reader passes a writer", M::ReaderPasses, "queue: a writer among readers"),
     ("queue: release without token", M::ReleasedWithoutToken, "queue: three in turn"),
@@ -1087,10 +1033,14 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("queue: entry with its ticket's id", M::TicketsOwnId, "queue: a short history"),
     ("races: unlisted turns ignored", M::UnlistedTurnsIgnored, "races: no sign"),
     ("races: priority ignored", M::PriorityIgnored, "races: a newcomer"),
+    ("crowd: ticket not ended", M::TicketNotEnded, "crowd: slow renewals"),
+    ("crowd: ended unconditionally", M::EndedUnconditionally, "crowd: slow renewals"),
+    ("crowd: renewal revives", M::RenewalRevives, "crowd: slow renewals"),
+    ("crowd: cleanup not retried", M::CleanupNotRetried, "crowd: a fault"),
     ("crowd: listing taken for proof", M::ListingIsProof, "crowd: a false listing"),
     ("crowd: slow creation used", M::SlowCreationUsed, "crowd: broken while opening"),
     ("crowd: extension believed", M::ExtensionBelieved, "crowd: a slow extension"),
-    ("crowd: new ticket continued", M::NewSessionContinued, "crowd: a late creation"),
+    ("crowd: new ticket continued", M::NewTicketContinued, "crowd: a late creation"),
     ("crowd: shared ticket removed", M::RemovedWhereUpdatesCreate, "crowd: older MinIO"),
     ("crowd: broken holder's ticket deleted", M::LostTicketDeleted, "crowd: a mark"),
     ("quorum: no read phase", M::NoReadPhase, "quorum: two contend"),
@@ -1103,8 +1053,8 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("quorum: repair lowers a counter", M::RepairLowersCounter, "quorum: two rounds"),
     ("quorum: repair revives", M::RepairRevives, "quorum: repairs"),
     ("quorum: repair ends a sleep", M::RepairRevives, "quorum: sleep"),
-    ("mark: freed at once", M::FreedAtOnce, "mark: under a session"),
-    ("mark: before the session has it", M::MarkedFirst, "mark: under a session"),
+    ("mark: freed at once", M::FreedAtOnce, "mark: under a ticket"),
+    ("mark: before the ticket has it", M::MarkedFirst, "mark: under a ticket"),
     ("mark: a later renewal counts", M::LaterRenewalCounts, "mark: an admitted waiter"),
-    ("mark: the deadline moves on", M::DeadlineMoved, "mark: under a session"),
+    ("mark: the deadline moves on", M::DeadlineMoved, "mark: under a ticket"),
 ];

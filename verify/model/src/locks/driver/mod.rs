@@ -14,20 +14,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leaselock::clock::{BootTime, ClockReading};
-use leaselock::internals::machine::{
-    AcquireRequest, Action, Context, Environment, Event, Grant, LeaseConfig, LeaseOp, OpId, Query,
-    QueryResult, Randomness, Read, RecordMachine, ReleaseKind, Reply, Response, Role,
-    SessionLiveness, SessionState, Snapshot, StoreProfile, StoreTimeBounds, Update, Wait, Write,
-    WriteOutcome,
+use proto::lease::{LeaseConfig, LeaseOp, LossReason, ReleaseKind, ReleaseOutcome};
+use proto::machine::{
+    AcquireRequest, Action, Context, Environment, Event, Grant, OpId, Query, QueryResult,
+    RecordMachine, Reply, Response, Role, Snapshot, StoreProfile, TicketLiveness, TicketState,
+    Update, Wait, Write,
 };
-use leaselock::internals::protocol::admission::Access;
-use leaselock::internals::protocol::expiry::{
-    Expiry, SessionStatus, Sessions, holder_validity, session,
-};
-use leaselock::internals::protocol::once::{self, Completion, Standing};
-use leaselock::internals::record::{EndReason, Kind, Mode, Record, StoredResult};
-use leaselock::{Error, FencingToken, HolderId, LossReason, Payload, ReleaseOutcome, Result};
+use proto::protocol::admission::Access;
+use proto::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, holder_validity, ticket};
+use proto::protocol::once::{self, Completion, Standing};
+use proto::record::{EndReason, Kind, Mode, Payload, Record, StoredResult};
+use proto::storage::{Read, StoreTimeBounds, WriteOutcome};
+use proto::types::error::{Error, Result};
+use proto::types::holder::HolderId;
+use proto::types::rng::Randomness;
+use proto::types::time::{BootTime, ClockReading};
+use proto::types::token::FencingToken;
 
 use crate::locks::config::Config;
 use crate::locks::judge::Judge;
@@ -46,7 +48,7 @@ const MOST_ACTIONS: usize = 64;
 /// The same for its writes and new ids on one path.
 const MOST_DRAWN: u64 = 60;
 
-/// All that a transition depends on, beside the node, the input and the guards of the sessions.
+/// All that a transition depends on, beside the node, the input and the guards of the tickets.
 #[derive(Clone, Copy, Hash)]
 pub(super) struct Circumstances {
     pub(super) at: Address,
@@ -146,7 +148,7 @@ impl Driver<'_> {
                 return self.acquire(*id, **role, Arc::clone(&self.lease_config));
             }
             Input::OpenTicket(ttl) => {
-                let id = self.circumstances.at.key.session().expect("is a ticket");
+                let id = self.circumstances.at.key.ticket().expect("is a ticket");
                 return self.acquire(id, Role::Single, self.config_with(*ttl));
             }
             Input::ExtendTicket(ttl) => return self.extend_ticket(*ttl),
@@ -165,11 +167,11 @@ impl Driver<'_> {
                 return;
             }
             Input::Release(guard, ending) => return self.release(usize::from(*guard), *ending),
-            Input::Poll => return self.node.machine.poll_now(),
+            Input::Poll => return self.poll(),
             Input::Wake => return,
-            Input::CheckSession => return self.check_session(Purpose::Query),
-            Input::CheckForRemoval => return self.check_session(Purpose::Removal),
-            Input::CloseByWrite => return self.check_session(Purpose::Closing),
+            Input::CheckTicket => return self.check_ticket(Purpose::Query),
+            Input::CheckForRemoval => return self.check_ticket(Purpose::Removal),
+            Input::CloseByWrite => return self.check_ticket(Purpose::Closing),
             Input::Verdict(verdict) => return self.on_verdict(Result::clone(verdict)),
             Input::StopRenewals => {
                 self.node.is_stopping = true;
@@ -210,7 +212,17 @@ impl Driver<'_> {
     }
 
     fn config_with(&self, ttl: Duration) -> Arc<LeaseConfig> {
-        self.config.lease_config(self.circumstances.at.process, self.circumstances.life, ttl)
+        self.config.lease_config(self.circumstances.at.process, ttl)
+    }
+
+    /// Makes a waiter read the record. One that does not poll at the moment, for example while its
+    /// ticket opens, still sees what other tasks of its process read. An update stands for those.
+    fn poll(&mut self) {
+        self.node.machine.poll_now(self.judge.now.boot);
+        self.advance();
+        if !self.node.is_reading {
+            self.node.machine.update(Update { may_take_priority: false, ..Update::DEFAULT });
+        }
     }
 
     /// Begins a renewal of this node's ticket with a longer TTL.
@@ -241,8 +253,8 @@ impl Driver<'_> {
         self.outputs.push(Output::TicketExtended(is_acknowledged));
     }
 
-    /// Reads this node's session, and ends it if it has expired or its owner closes it.
-    fn check_session(&mut self, purpose: Purpose) {
+    /// Reads this node's ticket, and ends it if it has expired or its owner closes it.
+    fn check_ticket(&mut self, purpose: Purpose) {
         let number = self.node.machine.update(Update {
             needs_fresh_read: !self.config.has(Mutant::EndedUnconditionally),
             expect_present: true,
@@ -253,21 +265,21 @@ impl Driver<'_> {
         self.node.checks.push((number, purpose));
     }
 
-    /// Has the next session of the query checked, or answers the query if there is none.
+    /// Has the next ticket of the query checked, or answers the query if there is none.
     fn continue_query(&mut self) {
-        if let Some((session, _)) = self.node.query.iter().find(|(_, state)| state.is_none()) {
-            let id = session.id;
+        if let Some((ticket, _)) = self.node.query.iter().find(|(_, state)| state.is_none()) {
+            let id = ticket.id;
             if self.takes_listing_for_proof(id) {
-                return self.on_verdict(Ok(SessionState::Closed));
+                return self.on_verdict(Ok(TicketState::Closed));
             }
-            return self.outputs.push(Output::CheckSession(AcquisitionId::of(id)));
+            return self.outputs.push(Output::CheckTicket(AcquisitionId::of(id)));
         }
-        let answered = |(session, state): (_, Option<_>)| (session, state.expect("is checked"));
+        let answered = |(ticket, state): (_, Option<_>)| (ticket, state.expect("is checked"));
         let states = self.node.query.drain(..).map(answered).collect();
-        self.respond(Response::Query(Ok(QueryResult::Sessions(states))));
+        self.respond(Response::Query(Ok(QueryResult::TicketsChecked(states))));
     }
 
-    fn on_verdict(&mut self, verdict: Result<SessionState>) {
+    fn on_verdict(&mut self, verdict: Result<TicketState>) {
         match verdict {
             Ok(found) => {
                 let next = self.node.query.iter_mut().find(|(_, state)| state.is_none());
@@ -299,17 +311,10 @@ impl Driver<'_> {
     fn acquire(&mut self, id: AcquisitionId, role: Role, lease_config: Arc<LeaseConfig>) {
         let (config, program) = (self.config, self.config.program(id.process));
         let (mode, permits, limit) = (program.mode, program.permits, config.limit());
-        let access = Access {
-            mode,
-            permits,
-            limit,
-            session: program.has_session.then(|| AcquisitionId::session(id.process).first_id()),
-            queue: config.is_fair,
-            keeps_ticket: false,
-        };
+        let access = Access { mode, permits, limit, queue: config.is_fair };
         let (kind, access, wait) = match self.circumstances.at.key {
             Key::Lock(_) => (config.kind, access, program.wait),
-            Key::Session(_) => (Kind::Session, Access::EXCLUSIVE, Wait::Try),
+            Key::Ticket(_) => (Kind::Ticket, Access::EXCLUSIVE, Wait::Try),
         };
         let since = self.judge.now;
         let mut request = AcquireRequest {
@@ -410,9 +415,8 @@ impl Driver<'_> {
                 Operation::Read(if_none_match.as_ref().map(from_version))
             }
             Action::Write(write) => self.write(write),
-            Action::Query(Query::Sessions { sessions, .. }, _) => {
-                self.node.query =
-                    sessions.into_iter().map(|(session, _)| (session, None)).collect();
+            Action::Query(Query::CheckTickets { tickets, .. }, _) => {
+                self.node.query = tickets.into_iter().map(|ticket| (ticket, None)).collect();
                 return self.continue_query();
             }
             Action::Query(query, _) => return self.outputs.push(Output::Query(query)),
@@ -435,10 +439,12 @@ impl Driver<'_> {
         self.mutate_write(&mut write);
         let is_redone = matches!(self.input, Input::Conflict(_)) && self.node.finishing.is_some();
         self.note(is_redone && write.record.done.is_some(), Milestone::ResultRedone);
-        let mut before = write.before.iter().flat_map(|before| &before.holders);
+        let known = self.node.machine.snapshot().record();
+        let mut before = known.into_iter().flat_map(|before| &before.holders);
         let expires =
             |id| write.record.history_entry(id).is_some_and(|it| it.ended == EndReason::Expired);
-        self.note(before.any(|lease| expires(lease.id)), Milestone::TakeoverTried);
+        let takes_over = before.any(|lease| expires(lease.id));
+        self.note(takes_over, Milestone::TakeoverTried);
         let expected = write.expected.as_ref().map(from_version);
         Operation::Write(expected, Body::new(write.record, self.config))
     }
@@ -480,7 +486,7 @@ impl Driver<'_> {
         }
         let milestone = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
         guard.sent = sent;
-        guard.is_new_session = false;
+        guard.is_new_ticket = false;
         self.note(true, milestone);
         if self.circumstances.at.key.is_ticket() {
             self.note(milestone == Milestone::Renewed, Milestone::TicketRenewed);
@@ -490,7 +496,7 @@ impl Driver<'_> {
 
     fn lose(&mut self, number: OpId, reason: LossReason) {
         self.note(true, Milestone::Lost);
-        // A late renewal may find an old copy of its session, and is meant to disown that.
+        // A late renewal may find an old copy of its ticket, and is meant to disown that.
         let may_be_copy = self.config.renews_late && !self.circumstances.at.is_lock();
         self.check(reason != LossReason::Cloned || may_be_copy, Invariant::OwnWritesRecognised);
         let judge = self.judge;
@@ -501,7 +507,7 @@ impl Driver<'_> {
                 && let Some(sent) = judge.measured_from(guard)
             {
                 guard.sent = sent;
-                guard.session = None;
+                guard.ticket = None;
             }
             guard.loss.get_or_insert(reason);
         }
@@ -529,18 +535,18 @@ impl Driver<'_> {
         self.note(is_released, Milestone::Released);
     }
 
-    fn verdict(&self) -> SessionState {
+    fn verdict(&self) -> TicketState {
         let mut entries =
             self.node.machine.snapshot().record().into_iter().flat_map(|it| &it.holders);
         let ttl = entries.next().map_or(self.config.ttl, |entry| entry.ttl);
         let renewed_by = self.judge.now.boot.plus(ttl / 3);
         match status(self.node.machine.snapshot(), &self.judge) {
-            SessionStatus::Open(Expiry::AliveUntil(until)) => {
-                SessionState::Open(SessionLiveness { until, renewed_by })
+            TicketStatus::Open(Expiry::AliveUntil(until)) => {
+                TicketState::Open(TicketLiveness { until, renewed_by })
             }
-            // Only a mutant leaves a session open that has expired.
-            SessionStatus::Open(Expiry::Expired(_)) | SessionStatus::Ended => SessionState::Ended,
-            SessionStatus::Closed => SessionState::Closed,
+            // Only a mutant leaves a ticket open that has expired.
+            TicketStatus::Open(Expiry::Expired(_)) | TicketStatus::Ended => TicketState::Ended,
+            TicketStatus::Closed => TicketState::Closed,
         }
     }
 
@@ -561,6 +567,9 @@ impl Driver<'_> {
             }
             Ok(Reply::Busy(snapshot, _)) => {
                 self.note(matches!(self.input, Input::Conflict(_)), Milestone::BusyAfterRace);
+                let has_deadline = matches!(self.config.program(id.process).wait, Wait::Until(_));
+                let is_read = matches!(self.input, Input::Read(..));
+                self.note(has_deadline && is_read, Milestone::BusyAtDeadline);
                 let mut holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
                 self.check(
                     holders.all(|it| AcquisitionId::of(it.id) != id),
@@ -577,7 +586,7 @@ impl Driver<'_> {
     }
 
     fn grant(&mut self, number: OpId, lease: Grant) {
-        let Grant { request, entry, token, valid_from: sent, session, renewals, .. } = lease;
+        let Grant { request, entry, token, valid_from: sent, ticket, renewals, .. } = lease;
         let is_from_ticket = AcquisitionId::of(entry).is_ticket();
         let is_ticket = self.circumstances.at.key.is_ticket();
         let milestone = match self.input {
@@ -600,11 +609,10 @@ impl Driver<'_> {
             mode: request.access.mode,
             sent,
             ttl: request.config.ttl,
-            session: session.map(AcquisitionId::of),
+            ticket: ticket.map(AcquisitionId::of),
             // A ticket only allows them once a guard under it does.
             renews_late: self.config.renews_late && !is_ticket,
-            is_new_session: !self.circumstances.at.is_lock()
-                && !self.config.has(Mutant::NewSessionContinued),
+            is_new_ticket: is_ticket && !self.config.has(Mutant::NewTicketContinued),
             is_released: false,
             loss: None,
             broken: None,
@@ -635,9 +643,9 @@ impl Driver<'_> {
     }
 }
 
-fn status(snapshot: &Snapshot, judge: &Judge<'_>) -> SessionStatus {
+fn status(snapshot: &Snapshot, judge: &Judge<'_>) -> TicketStatus {
     let (found, margin) = (snapshot.record(), judge.config.store_clock);
-    session::status(found, &snapshot.evidence(judge.now, margin, &Sessions::new()))
+    ticket::status(found, &snapshot.evidence(judge.now, margin, &TicketStatuses::new()))
 }
 
 impl Environment for Process<'_> {
@@ -661,22 +669,22 @@ impl Environment for Process<'_> {
         self.judge.loss(self.guards.iter().find(|guard| guard.number == number)?)
     }
 
-    fn session_end(&self, session: HolderId) -> Option<BootTime> {
-        let (guard, config) = (self.judge.session(AcquisitionId::of(session))?, self.judge.config);
+    fn ticket_end(&self, ticket: HolderId) -> Option<BootTime> {
+        let (guard, config) = (self.judge.ticket(AcquisitionId::of(ticket))?, self.judge.config);
         if config.has(Mutant::EnteredUnverified) {
             return Some(self.judge.now.boot.plus(config.ttl));
         }
         self.judge.loss(guard).is_none().then(|| guard.sent.boot.plus(holder_validity(guard.ttl)))
     }
 
-    fn session_valid_from(&self, session: HolderId) -> Option<ClockReading> {
+    fn ticket_valid_from(&self, ticket: HolderId) -> Option<ClockReading> {
         if self.judge.config.has(Mutant::EnteredUnverified) {
             return Some(self.judge.now);
         }
-        Some(self.judge.session(AcquisitionId::of(session))?.sent)
+        Some(self.judge.ticket(AcquisitionId::of(ticket))?.sent)
     }
 
-    /// An update records a result, closes a ticket, or else ends an expired session.
+    /// An update records a result, closes our own ticket, ends an expired one, or only reads.
     fn apply_update(
         &mut self,
         number: OpId,
@@ -690,14 +698,17 @@ impl Environment for Process<'_> {
             let finish = |found| once::finish(found, finishing.entry, &completion, now.wall);
             return Ok(snapshot.record().and_then(finish));
         }
-        if self.checks.contains(&(number, Purpose::Closing)) {
+        let Some((_, purpose)) = self.checks.iter().find(|(check, _)| *check == number) else {
+            return Ok(None);
+        };
+        if *purpose == Purpose::Closing {
             let open = snapshot.record().filter(|found| !found.holders.is_empty());
-            return Ok(open.map(|open| Record::free(Kind::Session, 1, open.token)));
+            return Ok(open.map(|open| Record::free(Kind::Ticket, 1, open.token)));
         }
-        let ends = matches!(status(snapshot, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
-            && !self.judge.config.has(Mutant::SessionNotEnded);
+        let ends = matches!(status(snapshot, &self.judge), TicketStatus::Open(Expiry::Expired(_)))
+            && !self.judge.config.has(Mutant::TicketNotEnded);
         let found = snapshot.record().filter(|_| ends);
-        Ok(found.map(|found| session::end(found, now.wall)))
+        Ok(found.map(|found| ticket::end(found, now.wall)))
     }
 }
 

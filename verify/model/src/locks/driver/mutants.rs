@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use leaselock::clock::ClockReading;
-use leaselock::internals::id_at_token;
-use leaselock::internals::machine::{AcquireRequest, Event, Grant, Read, Reply, Role, Write};
-use leaselock::internals::protocol::admission::queue::ListedTicket;
-use leaselock::internals::protocol::expiry::{Sessions, takeover_delay};
-use leaselock::internals::record::{Kind, Mode, Nonce, Record};
-use leaselock::{FencingToken, HolderId};
+use proto::machine::{AcquireRequest, Event, Grant, Reply, Role, Write};
+use proto::protocol::admission::queue::ListedTicket;
+use proto::protocol::expiry::{TicketStatuses, takeover_delay};
+use proto::record::{Kind, Mode, Record};
+use proto::storage::Read;
+use proto::types::holder::{HolderId, Nonce};
+use proto::types::time::ClockReading;
+use proto::types::token::FencingToken;
 
 use crate::locks::driver::Driver;
 use crate::locks::state::node::{Input, Output};
@@ -51,8 +52,8 @@ impl Driver<'_> {
         ) else {
             return;
         };
-        let (process, sessions) = (self.circumstances.at.process, Sessions::new());
-        let evidence = self.node.machine.snapshot().evidence(self.judge.now, None, &sessions);
+        let (process, tickets) = (self.circumstances.at.process, TicketStatuses::new());
+        let evidence = self.node.machine.snapshot().evidence(self.judge.now, None, &tickets);
         let known = self.node.machine.snapshot().record();
         for lease in
             record.holders.iter_mut().filter(|it| AcquisitionId::of(it.id).process != process)
@@ -117,9 +118,8 @@ impl Driver<'_> {
         if mutant == M::TicketsOwnId {
             exchange_ids(record);
         }
-        let Some((before, lease)) = write.before.as_ref().zip(record.holders.first_mut()) else {
-            return;
-        };
+        let known = self.node.machine.snapshot().record();
+        let Some((before, lease)) = known.zip(record.holders.first_mut()) else { return };
         match (mutant, before.entry(lease.id)) {
             (M::TokensNotReserved, _) => record.token = lease.token,
             (M::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
@@ -159,13 +159,13 @@ impl Driver<'_> {
             }
             (M::LaterRenewalCounts, _) => {
                 let ticket = known.and_then(|known| known.entry(lease.entry)?.ticket_id());
-                let ticket = ticket.and_then(|id| self.judge.session(AcquisitionId::of(id)));
+                let ticket = ticket.and_then(|id| self.judge.ticket(AcquisitionId::of(id)));
                 lease.valid_from = ticket.map_or(lease.valid_from, |ticket| ticket.sent);
             }
             (M::TicketsOwnId, _) if self.circumstances.at.is_lock() => {
                 lease.entry = exchange_id(lease.entry, lease.token)
             }
-            (M::EnteredUnverified, _) => (lease.session, lease.valid_from) = (None, now),
+            (M::EnteredUnverified, _) => (lease.ticket, lease.valid_from) = (None, now),
             _ => {}
         }
     }
@@ -173,7 +173,7 @@ impl Driver<'_> {
     /// Lets a process drop its machine while that still has something to remove from the record.
     pub(super) fn mutate_node(&mut self) {
         let is_write = |it: &Output| matches!(it, Output::Send(Operation::Write(..)));
-        let drops = self.config.has(M::ReleaseNotRetried)
+        let drops = self.config.has(M::CleanupNotRetried)
             && matches!(self.input, Input::Unknown | Input::Failed);
         if drops && self.circumstances.at.is_lock() && self.node.tasks() == 0 {
             (self.node.machine, self.node.guards, self.node.wake) = Default::default();
@@ -189,11 +189,11 @@ impl Driver<'_> {
 /// Gives each entry that was made from a ticket the id of that ticket. Doing it again restores the
 /// ids that the machine expects.
 fn exchange_ids(record: &mut Record) {
-    if record.kind != Kind::Session {
+    if record.kind != Kind::Ticket {
         record.holders.iter_mut().for_each(|entry| entry.id = exchange_id(entry.id, entry.token));
     }
 }
 
 fn exchange_id(id: HolderId, token: FencingToken) -> HolderId {
-    if AcquisitionId::of(id).is_ticket() { id_at_token(id, token) } else { id }
+    if AcquisitionId::of(id).is_ticket() { id.at_token(token) } else { id }
 }

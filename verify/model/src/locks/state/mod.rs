@@ -6,16 +6,17 @@ pub(super) mod past;
 pub(super) mod store;
 pub(super) mod ticket;
 
-use leaselock::internals::protocol::admission::queue::MAX_OWN_LEASES;
-use leaselock::internals::record::Record;
-use leaselock::{FencingToken, HolderId};
+use proto::protocol::admission::queue::MAX_OWN_LEASES;
+use proto::record::Record;
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 
 use crate::locks::config::Budget;
 use crate::locks::shared::{Shared, fingerprint};
 use crate::locks::state::node::{Guard, Node};
-use crate::locks::state::past::{Note, Past};
+use crate::locks::state::past::Past;
 use crate::locks::state::store::{Object, Request};
-use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
+use crate::locks::state::ticket::{BYSTANDERS, KnownTicket, TicketStage};
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
 
 /// The last of them are the bystanders.
@@ -31,11 +32,11 @@ pub(crate) struct State {
     pub(crate) nodes: Vec<(Address, Shared<Node>)>,
     pub(crate) objects: Vec<(Key, Object)>,
     pub(crate) requests: Vec<Request>,
-    pub(crate) tickets: Vec<(AcquisitionId, TicketState)>,
+    pub(crate) tickets: Vec<(AcquisitionId, KnownTicket)>,
     pub(crate) deletions: Vec<Deletion>,
     /// The entry that a watchdog is going to free.
     pub(crate) witnessed: Option<HolderId>,
-    /// The entry whose break has had the first of two writes, with the session that it was under.
+    /// The entry whose break has had the first of two writes, with the ticket that it was under.
     pub(crate) breaking: Option<(HolderId, AcquisitionId)>,
     pub(crate) past: Past,
 }
@@ -97,14 +98,14 @@ impl State {
         self.node(at).map_or(&[], |node| &node.guards)
     }
 
-    /// A fingerprint of all that a `Judge` can learn about the sessions of a process.
-    pub(crate) fn sessions_of(&self, process: u8) -> u64 {
+    /// A fingerprint of all that a `Judge` can learn about the tickets of a process.
+    pub(crate) fn tickets_of(&self, process: u8) -> u64 {
         let own = self.nodes.iter().filter(|(at, _)| at.process == process && !at.is_lock());
         let mut sum = 0;
         for (at, node) in own {
             let Some(guard) = node.guards.first() else { continue };
             let broken = guard.broken.map(|(id, sent)| (id, sent.boot));
-            let flags = (guard.renews_late, guard.is_new_session, guard.loss.is_some());
+            let flags = (guard.renews_late, guard.is_new_ticket, guard.loss.is_some());
             sum = fingerprint((sum, at, guard.sent.boot, guard.ttl, broken, flags));
         }
         sum
@@ -129,9 +130,9 @@ impl State {
         self.object(key).map(|object| &*object.body.record)
     }
 
-    /// Whether the store has this session, and nobody has ended it.
-    pub(crate) fn is_open(&self, session: AcquisitionId) -> bool {
-        self.record(Key::Session(session)).is_some_and(|record| !record.holders.is_empty())
+    /// Whether the store has this ticket, and nobody has ended it.
+    pub(crate) fn is_open(&self, ticket: AcquisitionId) -> bool {
+        self.record(Key::Ticket(ticket)).is_some_and(|record| !record.holders.is_empty())
     }
 
     pub(crate) fn version(&self, key: Key) -> Option<u64> {
@@ -140,18 +141,18 @@ impl State {
 }
 
 impl State {
-    pub(crate) fn ticket(&self, id: AcquisitionId) -> Option<&TicketState> {
+    pub(crate) fn ticket(&self, id: AcquisitionId) -> Option<&KnownTicket> {
         self.tickets.iter().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
     }
 
-    pub(crate) fn ticket_mut(&mut self, id: AcquisitionId) -> Option<&mut TicketState> {
+    pub(crate) fn ticket_mut(&mut self, id: AcquisitionId) -> Option<&mut KnownTicket> {
         self.tickets.iter_mut().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
     }
 
     /// The tickets that are in the folder.
     pub(crate) fn stored_tickets(&self) -> impl Iterator<Item = AcquisitionId> {
         let ids = self.tickets.iter().map(|(id, _)| *id);
-        ids.filter(|id| self.object(Key::Session(*id)).is_some())
+        ids.filter(|id| self.object(Key::Ticket(*id)).is_some())
     }
 
     /// The processes whose priority tickets are in use.
@@ -162,16 +163,14 @@ impl State {
 
     /// How many bystanders still work.
     pub(crate) fn bystanders(&self) -> u32 {
-        if self.object(Key::Session(BYSTANDERS)).is_some() { MAX_OWN_LEASES as u32 } else { 0 }
+        if self.object(Key::Ticket(BYSTANDERS)).is_some() { MAX_OWN_LEASES as u32 } else { 0 }
     }
 
-    /// Notes that a session has been ended or deleted.
-    pub(crate) fn on_session_ended(&mut self, id: AcquisitionId) {
+    /// Notes that a ticket has been ended or deleted.
+    pub(crate) fn on_ticket_ended(&mut self, id: AcquisitionId) {
         if let Some(ticket) = self.ticket_mut(id) {
             ticket.has_ended = true;
             self.allow_polls();
-        } else if !id.is_ticket() {
-            self.past.add(Note::Ended(id));
         }
     }
 
@@ -179,7 +178,7 @@ impl State {
     pub(crate) fn forget_tickets(&mut self) {
         for index in (0..self.tickets.len()).rev() {
             let (id, known) = &self.tickets[index];
-            let key = Key::Session(*id);
+            let key = Key::Ticket(*id);
             let is_gone = known.stage == TicketStage::Closed
                 && self.object(key).is_none()
                 && self.requests.iter().all(|request| request.at.key != key)

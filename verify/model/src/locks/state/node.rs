@@ -7,10 +7,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leaselock::clock::{BootTime, ClockReading};
-use leaselock::internals::machine::{OpId, Query, RecordMachine, Response, Role, SessionState};
-use leaselock::internals::record::{Mode, SessionAddress, Ticket};
-use leaselock::{FencingToken, HolderId, LossReason, Result};
+use proto::lease::LossReason;
+use proto::machine::{OpId, Query, RecordMachine, Response, Role, TicketState};
+use proto::record::{Mode, Ticket};
+use proto::types::error::Result;
+use proto::types::holder::HolderId;
+use proto::types::time::{BootTime, ClockReading};
+use proto::types::token::FencingToken;
 
 use crate::locks::shared::Shared;
 use crate::locks::state::past::Note;
@@ -33,11 +36,11 @@ pub(crate) struct Node {
     /// Acquisitions that ended without a guard, until the machine has undone them. Each has the
     /// time of its end.
     pub(crate) abandoned: Vec<(AcquisitionId, BootTime)>,
-    /// For the lock: the sessions that its machine has asked about, with the answers so far.
-    pub(crate) query: Vec<(SessionAddress, Option<SessionState>)>,
+    /// For the lock: the tickets that its machine has asked about, with the answers so far.
+    pub(crate) query: Vec<(Ticket, Option<TicketState>)>,
     /// For the lock: the tickets in the last listing. Only a mutant keeps them.
     pub(crate) listed: Option<Vec<HolderId>>,
-    /// For a session: the checks that are under way.
+    /// For a ticket: the checks that are under way.
     pub(crate) checks: Vec<(OpId, Purpose)>,
     /// For a ticket: the extension that is under way, with the TTL that it asks for.
     pub(crate) extension: Option<(OpId, Duration)>,
@@ -54,16 +57,16 @@ pub(crate) struct Guard {
     pub(crate) sent: ClockReading,
     /// That of a ticket is short until the store has acknowledged its extension.
     pub(crate) ttl: Duration,
-    /// The session or ticket whose renewals count for it.
-    pub(crate) session: Option<AcquisitionId>,
+    /// The ticket whose renewals count for it.
+    pub(crate) ticket: Option<AcquisitionId>,
     /// Whether a renewal after its deadline continues it.
     pub(crate) renews_late: bool,
-    /// Whether it is a session or a ticket that has never been renewed, and so cannot be renewed late.
-    pub(crate) is_new_session: bool,
+    /// Whether it is a ticket that has never been renewed, and so cannot be renewed late.
+    pub(crate) is_new_ticket: bool,
     pub(crate) is_released: bool,
     /// The loss that the machine has reported.
     pub(crate) loss: Option<LossReason>,
-    /// For a session: the broken entry under it, and the last renewal that counts for that entry.
+    /// For a ticket: the broken entry under it, and the last renewal that counts for that entry.
     pub(crate) broken: Option<(HolderId, ClockReading)>,
 }
 
@@ -75,14 +78,14 @@ pub(crate) struct Finishing {
     pub(crate) token: FencingToken,
 }
 
-/// Why a process checks a session.
+/// Why a process checks a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The machine of the lock has asked.
     Query,
-    /// It is a ticket that is to be deleted if it is dead.
+    /// It is to be deleted if it is dead.
     Removal,
-    /// It is a ticket that its owner could not delete, and ends by a write instead.
+    /// Its owner could not delete it, and ends it by a write instead.
     Closing,
 }
 
@@ -98,17 +101,17 @@ pub(crate) enum Input {
     Release(u8, Ending),
     Poll,
     Wake,
-    /// The process wants to know whether this session of another one is alive.
-    CheckSession,
-    /// The same, before it deletes a ticket.
+    /// The process wants to know whether this ticket of another one is alive.
+    CheckTicket,
+    /// The same, before it deletes the ticket.
     CheckForRemoval,
     /// The owner of a ticket could not delete it.
     CloseByWrite,
-    /// What the check of the next session in [`Node::query`] has shown.
-    Verdict(Shared<Result<SessionState>>),
+    /// What the check of the next ticket in [`Node::query`] has shown.
+    Verdict(Shared<Result<TicketState>>),
     /// The owner of a ticket closes it.
     StopRenewals,
-    /// A guard under this session allows late renewals, and so the session does too.
+    /// A guard under this ticket allows late renewals, and so the ticket does too.
     AllowLateRenewals,
     /// The object, the tick at which the store read it, and whether the machine has this version.
     Read(Option<Object>, u8, bool),
@@ -124,9 +127,9 @@ pub(crate) enum Input {
 pub(crate) enum Output {
     Send(Operation),
     Query(Query),
-    CheckSession(AcquisitionId),
-    /// What the check of a session has shown.
-    Verdict(Purpose, Shared<Result<SessionState>>),
+    CheckTicket(AcquisitionId),
+    /// What the check of a ticket has shown.
+    Verdict(Purpose, Shared<Result<TicketState>>),
     OpenTicket(Shared<Ticket>),
     CloseTicket {
         id: HolderId,
@@ -138,7 +141,7 @@ pub(crate) enum Output {
     /// The answer to [`Input::StopRenewals`].
     RenewalsStopped,
     Granted(Box<Guard>),
-    /// The creation of a session has failed.
+    /// The creation of a ticket has failed.
     NotOpened,
     /// The tokens of a member are not larger than this one. It may be free.
     PreVoted(FencingToken, bool),

@@ -2,7 +2,8 @@
 //!
 //! A [`Past`] also keeps the first invariant that was broken, where the search finds it.
 
-use leaselock::{FencingToken, HolderId};
+use proto::types::holder::HolderId;
+use proto::types::token::FencingToken;
 
 use crate::locks::terms::address::AcquisitionId;
 use crate::locks::terms::invariant::Invariant;
@@ -15,8 +16,6 @@ pub(crate) enum Note {
     Overridden(HolderId),
     /// The machine has finished with an acquisition that ended without a guard.
     Undone(AcquisitionId),
-    /// The session of a caller has been ended. A late write may have brought it back since.
-    Ended(AcquisitionId),
     /// This process may have stopped waiting for a listing, because time has passed meanwhile.
     ListingMissed(u8),
     /// The run with this token has had its result in the record, or has reported that it never

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use leaselock::clock::WallTime;
-use leaselock::internals::machine::{Response, Version};
-use leaselock::internals::record::{Nonce, Record};
+use proto::machine::Response;
+use proto::record::Record;
+use proto::storage::Version;
+use proto::types::holder::Nonce;
+use proto::types::time::WallTime;
 
 use crate::locks::config::Config;
 use crate::locks::shared::Shared;
@@ -16,9 +18,9 @@ pub(crate) struct Body {
     pub(crate) record: Arc<Record>,
     /// A digest, as the ETags of S3 are.
     pub(crate) version: u64,
-    /// The acquisitions of its holders, and the sessions that these are under.
+    /// The acquisitions of its holders, and the tickets that these are under.
     pub(crate) acquisitions: Vec<AcquisitionId>,
-    pub(crate) sessions: Vec<Option<AcquisitionId>>,
+    pub(crate) tickets: Vec<Option<AcquisitionId>>,
 }
 
 #[derive(Clone, Hash)]
@@ -45,7 +47,7 @@ pub(crate) enum Operation {
     List(Option<WallTime>),
     /// The owner of a ticket deletes it.
     DeleteOwn,
-    /// A process deletes a session or a ticket that it has found dead.
+    /// A process deletes a ticket that it has found dead.
     DeleteDead,
 }
 
@@ -72,9 +74,10 @@ impl Body {
             Arc::make_mut(&mut digested).nonce = Nonce::from_random(0);
         }
         let acquisitions = record.holders.iter().map(|it| AcquisitionId::of(it.id)).collect();
-        let sessions = record.holders.iter().map(|it| it.session.map(AcquisitionId::of)).collect();
+        let tickets =
+            record.holders.iter().map(|it| it.ticket_id().map(AcquisitionId::of)).collect();
         let version = Shared::new(digested).fingerprint();
-        Shared::new(Self { record, version, acquisitions, sessions })
+        Shared::new(Self { record, version, acquisitions, tickets })
     }
 }
 

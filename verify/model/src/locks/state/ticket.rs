@@ -1,6 +1,6 @@
 //! What a state knows of a ticket.
 
-use leaselock::internals::record::Ticket;
+use proto::record::Ticket;
 
 use crate::locks::shared::Shared;
 use crate::locks::terms::address::AcquisitionId;
@@ -11,7 +11,7 @@ pub(crate) const BYSTANDERS: AcquisitionId = AcquisitionId::ticket(3, 0);
 
 /// What the world knows of one ticket, until nothing is left of it.
 #[derive(Clone, Hash)]
-pub(crate) struct TicketState {
+pub(crate) struct KnownTicket {
     pub(crate) ticket: Shared<Ticket>,
     pub(crate) stage: TicketStage,
     /// The tickets with an earlier place that were open before this one existed. A listing that
@@ -26,7 +26,7 @@ pub(crate) struct TicketState {
     pub(crate) has_ended: bool,
 }
 
-impl TicketState {
+impl KnownTicket {
     pub(crate) fn new(ticket: Shared<Ticket>, stage: TicketStage) -> Self {
         Self {
             ticket,

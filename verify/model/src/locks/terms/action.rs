@@ -22,8 +22,6 @@ pub(crate) enum Action {
     Exit(u8, u8, Ending),
     /// A waiter reads the record, because that or the queue has changed.
     Poll(u8),
-    /// Another process of its host wakes a waiter whose read is in flight.
-    Interrupt(u8),
     /// A timer runs a machine. Until then, its process is paused.
     Wake(Address),
     /// A process restarts without its memory.

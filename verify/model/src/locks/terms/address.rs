@@ -2,14 +2,13 @@
 
 use std::fmt;
 
-use leaselock::HolderId;
-use leaselock::internals::id_from_random;
+use proto::types::holder::HolderId;
 
-/// A record: the lock at one store, or a session. A ticket is a session too.
+/// A record: the lock at one store, or a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Key {
     Lock(u8),
-    Session(AcquisitionId),
+    Ticket(AcquisitionId),
 }
 
 /// The machine of one record in one process.
@@ -19,8 +18,8 @@ pub(crate) struct Address {
     pub(crate) key: Key,
 }
 
-/// An acquisition, a session or a ticket. All of its ids begin with these numbers, and so do those
-/// of the entries that are made from a ticket.
+/// An acquisition or a ticket. All of its ids begin with these numbers, and so do those of the
+/// entries that are made from a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct AcquisitionId {
     pub(crate) process: u8,
@@ -30,15 +29,15 @@ pub(crate) struct AcquisitionId {
 }
 
 impl Key {
-    pub(crate) fn session(self) -> Option<AcquisitionId> {
+    pub(crate) fn ticket(self) -> Option<AcquisitionId> {
         match self {
             Self::Lock(_) => None,
-            Self::Session(id) => Some(id),
+            Self::Ticket(id) => Some(id),
         }
     }
 
     pub(crate) fn is_ticket(self) -> bool {
-        self.session().is_some_and(AcquisitionId::is_ticket)
+        matches!(self, Self::Ticket(_))
     }
 }
 
@@ -51,9 +50,9 @@ impl Address {
         Self { process, key: Key::Lock(member) }
     }
 
-    /// The machine that opens and renews a session.
-    pub(crate) const fn owner_of(session: AcquisitionId) -> Self {
-        Self { process: session.process, key: Key::Session(session) }
+    /// The machine that opens and renews a ticket.
+    pub(crate) const fn owner_of(ticket: AcquisitionId) -> Self {
+        Self { process: ticket.process, key: Key::Ticket(ticket) }
     }
 
     pub(crate) fn is_lock(self) -> bool {
@@ -71,7 +70,6 @@ impl fmt::Debug for AcquisitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { process, serial, part } = self;
         match *serial {
-            Self::SESSION => write!(f, "session of {process}"),
             Self::TICKET => write!(f, "ticket {process}.{part}"),
             _ => write!(f, "acquisition {process}.{serial}.{part}"),
         }
@@ -79,14 +77,8 @@ impl fmt::Debug for AcquisitionId {
 }
 
 impl AcquisitionId {
-    /// The serial numbers that stand for the session of a process, and for its tickets.
-    const SESSION: u8 = u8::MAX;
-    const TICKET: u8 = u8::MAX - 1;
-
-    /// The only session that a process opens itself.
-    pub(crate) const fn session(process: u8) -> Self {
-        Self { process, serial: Self::SESSION, part: 0 }
-    }
+    /// The serial number that stands for the tickets of a process.
+    const TICKET: u8 = u8::MAX;
 
     pub(crate) const fn ticket(process: u8, number: u8) -> Self {
         Self { process, serial: Self::TICKET, part: number }
@@ -104,7 +96,7 @@ impl AcquisitionId {
     }
 
     pub(crate) fn first_id(self) -> HolderId {
-        id_from_random(self.bits())
+        HolderId::from_random(self.bits())
     }
 
     /// The bits with which its ids begin. All others are zero.

@@ -3,7 +3,7 @@
 //! An invariant proves nothing about a case that never arises. So the search records which
 //! milestones it has reached on any path, and each world names one that it must reach.
 
-use leaselock::internals::protocol::expiry::ExpiryRule;
+use proto::protocol::expiry::ExpiryRule;
 
 described! {
     /// A property that sometimes holds.
@@ -47,12 +47,10 @@ described! {
         HandedOver: "handed over by a release",
         AdmittedByWaiter: "admitted by another waiter",
         HandedToDeadWaiter: "handed over to a dead waiter",
-        SessionEnded: "expired session ended",
-        SessionRemoved: "dead session removed",
-        EndedSessionKept: "ended session kept where updates create",
-        EndRefused: "end of a renewed session refused",
-        LateRenewalRefused: "renewal of an ended session refused",
-        TakenFromEndedSession: "taken over from an ended session",
+        TicketEnded: "expired ticket ended",
+        EndRefused: "end of a renewed ticket refused",
+        LateRenewalRefused: "renewal of an ended ticket refused",
+        TakenFromEndedTicket: "taken over from an ended ticket",
         WaiterGaveUp: "waiter left the queue",
         AdmittedTooLate: "admitted after its ticket was lost",
         ReadTogether: "two readers at once",
@@ -62,13 +60,12 @@ described! {
         HandedOnWhileRenewing: "handed on during a renewal",
         AcquiredAfterHandoff: "acquired after hand-offs of another",
         TakenByStoreClock: "taken over by the store's clock",
-        TakenAfterCrash: "taken over by identity",
         FoundReplaced: "ambiguous write was replaced",
         DuplicateRefused: "duplicate of a write refused",
         ReadInvalidated: "read invalidated by a write",
         SeveralIntents: "several intents in one write",
         WaiterHintSet: "waiter hint set",
-        LeftSession: "granted entry left its ticket",
+        LeftTicket: "granted entry left its ticket",
         RenewedBeforeGrant: "a waiter renews before its grant",
         TicketOpened: "ticket opened",
         TicketFailed: "creation of a ticket failed",
@@ -98,7 +95,7 @@ described! {
         HeldBackByPriority: "contender with room lists a priority ticket",
         DeadPriorityRemoved: "dead priority ticket removed",
         BusyAfterRace: "told busy after a lost race",
-        WokenDuringRead: "woken during a read",
+        BusyAtDeadline: "told busy by a read after the deadline",
         RemovedForAnother: "expired entry removed by a later waiter",
         AcquiredUnlisted: "acquired with a ticket, but without a listing",
         QueueFromMoved: "start of the listings moved",
@@ -122,7 +119,6 @@ impl Milestone {
         match rule {
             ExpiryRule::Observation => Self::TakenOver,
             ExpiryRule::StoreClock => Self::TakenByStoreClock,
-            ExpiryRule::SameIdentity => Self::TakenAfterCrash,
         }
     }
 }

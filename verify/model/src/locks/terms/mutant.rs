@@ -72,15 +72,15 @@ pub(crate) enum Mutant {
     HandedOnAfterLoss,
     /// A lease is measured from its hand-off.
     LeaseRestartedByHandoff,
-    /// A contender takes over from an expired session without ending it.
-    SessionNotEnded,
-    /// A contender ends a session that may have been renewed since it was last read.
+    /// A contender takes over from an expired ticket without ending it.
+    TicketNotEnded,
+    /// A contender ends a ticket that may have been renewed since it was last read.
     EndedUnconditionally,
-    /// A renewal re-creates an ended session.
+    /// A renewal re-creates an ended ticket.
     RenewalRevives,
-    /// A new holder does not check its session, and its lease is measured from its entry.
+    /// A new holder does not check its ticket, and its lease is measured from its entry.
     EnteredUnverified,
-    /// A ticket has no lease, and stays valid after the end of its session.
+    /// A ticket has no lease, and stays valid after it has been ended.
     TicketWithoutLease,
     /// A reader ignores waiting writers.
     ReaderPasses,
@@ -90,8 +90,8 @@ pub(crate) enum Mutant {
     OnePermitEach,
     /// A waiter that gives up leaves its ticket in the queue.
     TicketLeft,
-    /// A process does not retry a release without an answer, although its session continues.
-    ReleaseNotRetried,
+    /// A process stops trying to remove its entry after a write has failed or got no answer.
+    CleanupNotRetried,
     /// An admitted waiter measures its lease from the read that showed the entry.
     MeasuredFromRead,
     /// An admitted waiter counts a renewal of its ticket that came after it read its entry.
@@ -100,11 +100,11 @@ pub(crate) enum Mutant {
     SlowCreationUsed,
     /// The owner of a ticket goes by its long TTL as soon as it has asked for that.
     ExtensionBelieved,
-    /// A late renewal continues a session or a ticket that has never been renewed.
-    NewSessionContinued,
+    /// A late renewal continues a ticket that has never been renewed.
+    NewTicketContinued,
     /// A ticket that a listing shows as expired is deleted without being read and ended.
     DeletedUnread,
-    /// An ended session or shared ticket is deleted although a late renewal would create it again.
+    /// An ended shared ticket is deleted although a late renewal would create it again.
     RemovedWhereUpdatesCreate,
     /// A holder deletes its ticket when its lease is broken, although it may still be working.
     LostTicketDeleted,
@@ -118,9 +118,9 @@ pub(crate) enum Mutant {
     PriorityIgnored,
     /// The break removes the entry.
     FreedAtOnce,
-    /// The operator marks the entry before it tells the session.
+    /// The operator marks the entry before it tells the ticket.
     MarkedFirst,
-    /// Renewals of the session move the deadline of a broken entry.
+    /// Renewals of the ticket move the deadline of a broken entry.
     DeadlineMoved,
     /// A contender proposes a token after it has read only one member.
     NoReadPhase,

@@ -5,12 +5,12 @@
 //! request that can only succeed is completed as part of the action that sent it, so that it adds
 //! no states.
 
-use leaselock::internals::id_at_token;
-use leaselock::internals::machine::Role;
-use leaselock::internals::protocol::expiry::session::{add_breaks, placeholder};
-use leaselock::internals::protocol::lock::{break_lease, remove};
-use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
-use leaselock::{FencingToken, HolderId};
+use proto::machine::Role;
+use proto::protocol::expiry::ticket::{add_breaks, placeholder};
+use proto::protocol::lock::{break_lease, remove};
+use proto::record::{EndReason, Kind, PendingBreak, Record};
+use proto::types::holder::{HolderId, Nonce};
+use proto::types::token::FencingToken;
 
 use crate::locks::shared::Shared;
 use crate::locks::state::State;
@@ -41,20 +41,6 @@ impl World {
             self.add_counter_ahead(&mut state);
         }
         self.add_dead_tickets(&mut state);
-        for process in self.processes() {
-            if self.config.program(process).has_session {
-                let id = AcquisitionId::session(process);
-                let open = Input::Acquire(id, Shared::new(Role::Single));
-                self.feed(&mut state, Address::owner_of(id), open);
-                // A copy of the creation can only matter after the session has been deleted.
-                let is_copied = state.budget.duplicates > 0;
-                self.serve(
-                    &mut state,
-                    0,
-                    if is_copied { Fate::ApplyTwice } else { Fate::Complete },
-                );
-            }
-        }
         for action in self.config.opening {
             match *action {
                 refused @ Action::AcquireRefused(_) => {
@@ -173,8 +159,6 @@ impl World {
                 allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
             }
         }
-        let is_polling = node.is_reading && !node.acquisitions.is_empty();
-        allow(budget.wakeups > 0 && is_polling, Action::Interrupt(process));
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
     }
 
@@ -271,11 +255,6 @@ impl World {
                 state.process_mut(process).has_news = false;
                 (process, Input::Poll)
             }
-            Action::Interrupt(process) => {
-                self.milestones.note(true, Milestone::WokenDuringRead);
-                state.budget.wakeups -= 1;
-                (process, Input::Poll)
-            }
             Action::Wake(at) => return self.feed(state, at, Input::Wake),
             Action::Crash(process) => {
                 state.budget.crashes -= 1;
@@ -327,7 +306,7 @@ impl World {
         let (mut record, now) = (Record::clone(&before.record), self.config.store_time(state.tick));
         if record.holders.is_empty() {
             record.token = FencingToken::new(record.token.get() + 1).expect("is small");
-            let id = id_at_token(BYSTANDERS.first_id(), record.token);
+            let id = BYSTANDERS.first_id().at_token(record.token);
             let mut entry = placeholder(id, self.config.ttl, now).holders.remove(0);
             entry.token = record.token;
             record.holders.push(entry);
@@ -353,13 +332,13 @@ impl World {
         if let Some(ticket) = ticket
             && state
                 .object(LOCK)
-                .is_some_and(|it| !it.body.sessions.contains(&Some(AcquisitionId::of(ticket))))
+                .is_some_and(|it| !it.body.tickets.contains(&Some(AcquisitionId::of(ticket))))
         {
             self.remove_vouched(state, AcquisitionId::of(ticket));
         }
     }
 
-    /// Tells the holder's session, if it has one. Then marks the entry.
+    /// Tells the holder's ticket, if it has one. Then marks the entry.
     fn mark(&mut self, state: &mut State) {
         let (id, told) = match state.breaking.take() {
             Some((id, told)) => (id, Some(told)),
@@ -369,32 +348,32 @@ impl World {
             }
         };
         let entry = state.record(LOCK).and_then(|record| record.entry(id));
-        let session = entry.and_then(|entry| entry.session).map(AcquisitionId::of);
+        let ticket = entry.and_then(|entry| entry.ticket_id()).map(AcquisitionId::of);
         let at_once = self.config.has(Mutant::FreedAtOnce);
         let is_reversed = self.config.has(Mutant::MarkedFirst);
 
-        match (session, told) {
-            (Some(session), None) if is_reversed => {
-                state.breaking = Some((id, session));
+        match (ticket, told) {
+            (Some(ticket), None) if is_reversed => {
+                state.breaking = Some((id, ticket));
                 self.write_break(state, id, at_once);
             }
-            (_, Some(session)) if is_reversed => self.tell_session(state, id, session),
-            // An entry whose session is over has nobody who could notice the break.
-            (Some(session), _) if told != Some(session) && !state.is_open(session) => {
+            (_, Some(ticket)) if is_reversed => self.tell_ticket(state, id, ticket),
+            // An entry whose ticket is over has nobody who could notice the break.
+            (Some(ticket), _) if told != Some(ticket) && !state.is_open(ticket) => {
                 self.write_break(state, id, true);
             }
-            // The entry may also have moved to another session since the first write.
-            (Some(session), _) if told != Some(session) => {
-                state.breaking = Some((id, session));
-                self.tell_session(state, id, session);
+            // The entry may also have moved to another ticket since the first write.
+            (Some(ticket), _) if told != Some(ticket) => {
+                state.breaking = Some((id, ticket));
+                self.tell_ticket(state, id, ticket);
             }
             _ => self.write_break(state, id, at_once),
         }
     }
 
-    fn tell_session(&mut self, state: &mut State, id: HolderId, session: AcquisitionId) {
-        let (key, marks) = (Key::Session(session), [PendingBreak { id, by: None, reason: None }]);
-        let stage = state.ticket(session).map(|ticket| ticket.stage);
+    fn tell_ticket(&mut self, state: &mut State, id: HolderId, ticket: AcquisitionId) {
+        let (key, marks) = (Key::Ticket(ticket), [PendingBreak { id, by: None, reason: None }]);
+        let stage = state.ticket(ticket).map(|ticket| ticket.stage);
         let is_opening = matches!(stage, Some(TicketStage::Opening(_)));
         self.milestones.note(is_opening, Milestone::BrokenWhileOpening);
         if let Some(told) = state.record(key).and_then(|found| add_breaks(found, &marks)) {

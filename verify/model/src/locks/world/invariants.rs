@@ -4,7 +4,7 @@
 //! exclusive holder is alone. The checks of a write compare the record before and after it, for
 //! example that tokens rise.
 
-use leaselock::internals::record::{EndReason, Kind, Mode, Record, Ticket};
+use proto::record::{EndReason, Kind, Mode, Record, Ticket};
 
 use crate::locks::config::{FAST_RATE, Listings};
 use crate::locks::state::State;
@@ -40,7 +40,7 @@ impl World {
         state.past.check(requests < MOST_REQUESTS, Invariant::MachineRests);
     }
 
-    /// Whether a record has an entry that its process believes to have undone. One under a session
+    /// Whether a record has an entry that its process believes to have undone. One under a ticket
     /// that is no longer held does not count, because it ends with that.
     fn has_abandoned_entry(&self, state: &State) -> bool {
         // A record voids a late creation only until it is pruned. The entry may then appear, and expires.
@@ -48,10 +48,10 @@ impl World {
             return false;
         }
         let bodies = state.objects.iter().map(|(_, object)| &object.body);
-        let mut entries = bodies.flat_map(|body| body.acquisitions.iter().zip(&body.sessions));
-        entries.any(|(acquisition, session)| {
+        let mut entries = bodies.flat_map(|body| body.acquisitions.iter().zip(&body.tickets));
+        entries.any(|(acquisition, ticket)| {
             state.past.is_undone(*acquisition)
-                && session.is_none_or(|id| self.judge(state, id.process).holds_session(id))
+                && ticket.is_none_or(|id| self.judge(state, id.process).holds_ticket(id))
         })
     }
 
@@ -67,7 +67,7 @@ impl World {
             let record = state.record(at.key);
             if record.is_none_or(|record| record.entry(guard.entry).is_none()) {
                 broken = Some(match record {
-                    _ if !at.is_lock() => Invariant::EndedSessionNotTrusted,
+                    _ if !at.is_lock() => Invariant::EndedTicketNotTrusted,
                     Some(record) if record.done.is_some() => Invariant::FinishedWorkRests,
                     _ if self.config.renews_late => Invariant::NoneContinuesAfterAnother,
                     _ => Invariant::EntryIsInRecord,
@@ -116,13 +116,11 @@ impl World {
         after: &Body,
     ) {
         let (old, new) = (before.map(|it| &*it.body.record), &*after.record);
-        // A slow creation may open a ticket again, and its owner then does not use it.
-        if key.is_ticket() {
-            return;
-        }
-        if let Key::Session(_) = key {
-            let reopens = old.is_some_and(|old| old.holders.len() < new.holders.len());
-            return state.past.check(!reopens, Invariant::SessionStaysEnded);
+        if let Key::Ticket(id) = key {
+            // A slow creation may open a ticket again, and its owner then does not use it.
+            let is_used = state.ticket(id).is_some_and(|it| it.stage == TicketStage::Open);
+            let reopens = is_used && old.is_some_and(|old| old.holders.len() < new.holders.len());
+            return state.past.check(!reopens, Invariant::TicketStaysEnded);
         }
         // A late creation may bring old tokens and ids back after a record was pruned. No guard may
         // be made for them, which `check_grant` sees to, and every later entry is checked here.
@@ -187,7 +185,7 @@ impl World {
                 other.stage == TicketStage::Open
                     && !other.was_admitted
                     && !may_go_on(id, &other.ticket)
-                    && self.judge(state, id.process).holds_session(*id)
+                    && self.judge(state, id.process).holds_ticket(*id)
                     && !new.has_room(other.ticket.mode, other.ticket.permits)
             })
         };
@@ -226,14 +224,13 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
             .past
             .check(shows_break || old.break_of(lease.id).is_none(), Invariant::MarkedEndsAsBroken);
     }
-    for (entry, session) in old.holders.iter().zip(&before.sessions) {
+    for (entry, ticket) in old.holders.iter().zip(&before.tickets) {
         // A broken entry also ends by time.
-        let Some(session) = *session else { continue };
+        let Some(ticket) = *ticket else { continue };
         let is_removed = new.entry(entry.id).is_none() && !entry.is_final;
-        if is_removed && writer.is_some_and(|writer| writer != session.process) {
-            let has_ended = !state.is_open(session)
-                || state.past.has(Note::Ended(session))
-                || state.ticket(session).is_some_and(|it| it.has_ended);
+        if is_removed && writer.is_some_and(|writer| writer != ticket.process) {
+            let has_ended =
+                !state.is_open(ticket) || state.ticket(ticket).is_some_and(|it| it.has_ended);
             state.past.check(has_ended, Invariant::OnlyDeadRemoved);
         }
     }

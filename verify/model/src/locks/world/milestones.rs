@@ -1,13 +1,13 @@
 //! Finds the milestones that show in a record before and after a write. The driver and the store
 //! report the others.
 
-use leaselock::internals::protocol::admission::queue::is_below_start;
-use leaselock::internals::record::{EndReason, Kind, Mode};
+use proto::protocol::admission::queue::is_below_start;
+use proto::record::{EndReason, Kind, Mode};
 
 use crate::locks::config::Listings;
 use crate::locks::state::State;
 use crate::locks::state::store::Body;
-use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
+use crate::locks::state::ticket::{BYSTANDERS, KnownTicket, TicketStage};
 use crate::locks::terms::address::{AcquisitionId, Key};
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::world::World;
@@ -16,9 +16,9 @@ impl World {
     /// Notes the events of a write that has been applied.
     pub(super) fn note_write(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
-        if new.kind == Kind::Session {
+        if new.kind == Kind::Ticket {
             let has_expired = new.history.iter().any(|hold| hold.ended == EndReason::Expired);
-            return self.milestones.note(has_expired, Milestone::SessionEnded);
+            return self.milestones.note(has_expired, Milestone::TicketEnded);
         }
         self.milestones.note(old.done.is_none() && new.done.is_some(), Milestone::Recorded);
         self.milestones.note(old.done.is_some() && new.done.is_none(), Milestone::ResultPast);
@@ -33,7 +33,7 @@ impl World {
             old.queue_from.is_some() && old.queue_from < new.queue_from,
             Milestone::QueueFromMoved,
         );
-        let is_left_behind = |(_, known): &(_, TicketState)| {
+        let is_left_behind = |(_, known): &(_, KnownTicket)| {
             known.stage == TicketStage::Open
                 && !known.was_admitted
                 && is_below_start(&known.ticket, new)
@@ -66,13 +66,13 @@ impl World {
     }
 
     fn note_old_holders(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
-        for (lease, session) in before.record.holders.iter().zip(&before.sessions) {
+        for (lease, ticket) in before.record.holders.iter().zip(&before.tickets) {
             if let Some(kept) = after.record.entry(lease.id) {
-                self.milestones.note(kept.session != lease.session, Milestone::LeftSession);
+                self.milestones.note(kept.ticket != lease.ticket, Milestone::LeftTicket);
                 continue;
             }
-            let is_by_deletion = session.is_some_and(|id| {
-                id.process != writer && id != BYSTANDERS && state.object(Key::Session(id)).is_none()
+            let is_by_deletion = ticket.is_some_and(|id| {
+                id.process != writer && id != BYSTANDERS && state.object(Key::Ticket(id)).is_none()
             });
             let ended = after.record.history_entry(lease.id).map(|past| &past.ended);
             let keeps_waiting =
@@ -80,7 +80,7 @@ impl World {
             let has_expired = ended == Some(&EndReason::Expired);
             self.milestones.note(has_expired && keeps_waiting, Milestone::RemovedForAnother);
             let milestone = match ended {
-                Some(EndReason::Expired) if session.is_some() => Milestone::TakenFromEndedSession,
+                Some(EndReason::Expired) if ticket.is_some() => Milestone::TakenFromEndedTicket,
                 _ if is_by_deletion && lease.mode == Mode::Shared => Milestone::ReleasedByDeletion,
                 _ if is_by_deletion => Milestone::TakenFromDeletedTicket,
                 Some(EndReason::Abandoned) => Milestone::AcquisitionUndone,
@@ -97,10 +97,9 @@ impl World {
             if old.entry(new.holders[index].id).is_some() {
                 continue;
             }
-            let session = after.sessions[index];
-            let sharers = after.sessions.iter().filter(|other| **other == session).count();
-            let is_under_ticket = session.is_some_and(AcquisitionId::is_ticket);
-            self.milestones.note(is_under_ticket && sharers > 1, Milestone::TicketShared);
+            let ticket = after.tickets[index];
+            let sharers = after.tickets.iter().filter(|other| **other == ticket).count();
+            self.milestones.note(ticket.is_some() && sharers > 1, Milestone::TicketShared);
 
             if acquisition.process == writer {
                 let is_unlisted = self.config.listings != Listings::Work && acquisition.is_ticket();
@@ -123,7 +122,7 @@ impl World {
 
     /// Notes what had become of the ticket `id` when another process admitted it.
     fn note_admission(&mut self, state: &State, id: AcquisitionId) {
-        let is_gone = state.object(Key::Session(id)).is_none();
+        let is_gone = state.object(Key::Ticket(id)).is_none();
         self.milestones.note(is_gone, Milestone::GoneTicketAdmitted);
         self.milestones.note(state.process(id.process).life > 0, Milestone::HandedToDeadWaiter);
 
@@ -132,7 +131,7 @@ impl World {
         let is_opening = matches!(known.stage, TicketStage::Opening(_));
         self.milestones.note(is_opening, Milestone::AdmittedWhileOpening);
         let is_lost =
-            known.stage == TicketStage::Open && !self.judge(state, id.process).holds_session(id);
+            known.stage == TicketStage::Open && !self.judge(state, id.process).holds_ticket(id);
         self.milestones.note(is_lost, Milestone::AdmittedTooLate);
     }
 }

@@ -19,8 +19,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use leaselock::internals::machine::{LeaseConfig, Query, QueryResult, Response};
-use leaselock::{FencingToken, Result};
+use proto::lease::LeaseConfig;
+use proto::machine::{Query, QueryResult, Response};
+use proto::types::error::Result;
+use proto::types::token::FencingToken;
 
 use crate::locks::config::Config;
 use crate::locks::driver::{Circumstances, Driver};
@@ -31,7 +33,7 @@ use crate::locks::state::past::Note;
 use crate::locks::state::store::Stage;
 use crate::locks::state::ticket::TicketStage;
 use crate::locks::state::{State, set};
-use crate::locks::terms::address::{AcquisitionId, Address, Key};
+use crate::locks::terms::address::{Address, Key};
 use crate::locks::terms::milestone::{Milestone, Milestones};
 use crate::locks::terms::mutant::Mutant;
 
@@ -41,7 +43,7 @@ pub(super) struct World {
     pub(super) milestones: Milestones,
     pub(super) nodes: HashMap<u64, Shared<Node>, FixedState>,
     transitions: HashMap<u64, Transition, FixedState>,
-    lease_config: HashMap<(u8, u8), Arc<LeaseConfig>, FixedState>,
+    lease_config: HashMap<u8, Arc<LeaseConfig>, FixedState>,
 }
 
 impl World {
@@ -63,16 +65,15 @@ impl World {
     pub(super) fn transition(&mut self, state: &State, at: Address, input: &Input) -> Transition {
         let life = state.process(at.process).life;
         let circumstances = Circumstances { at, life, tick: state.tick };
-        // Only the machine of a lock looks at the sessions of its process.
-        let sessions = if at.is_lock() { state.sessions_of(at.process) } else { 0 };
-        let key = fingerprint((state.node(at), circumstances, sessions, input));
+        // Only the machine of a lock looks at the tickets of its process.
+        let tickets = if at.is_lock() { state.tickets_of(at.process) } else { 0 };
+        let key = fingerprint((state.node(at), circumstances, tickets, input));
         if let Some(known) = self.transitions.get(&key) {
             return known.clone();
         }
-        let lease_config = self.lease_config.entry((at.process, life));
+        let lease_config = self.lease_config.entry(at.process);
         let lease_config = Arc::clone(
-            lease_config
-                .or_insert_with(|| self.config.lease_config(at.process, life, self.config.ttl)),
+            lease_config.or_insert_with(|| self.config.lease_config(at.process, self.config.ttl)),
         );
         let node = state.node(at).map(|node| Node::clone(node)).unwrap_or_default();
         let (config, judge, outputs) = (&self.config, self.judge(state, at.process), Vec::new());
@@ -88,13 +89,13 @@ impl World {
         let (node, outputs) = self.transition(state, at, &input);
         set(&mut state.nodes, at, node);
         let lock = Address::lock(at.process);
-        let session = || at.key.session().expect("only a session has this output");
+        let ticket = || at.key.ticket().expect("only a ticket has this output");
         for output in outputs.iter() {
             match output {
                 Output::Send(operation) => self.send(state, at, operation.clone()),
                 Output::Query(query) => self.ask(state, at, query),
-                Output::CheckSession(id) => {
-                    self.feed(state, Address { key: Key::Session(*id), ..at }, Input::CheckSession)
+                Output::CheckTicket(id) => {
+                    self.feed(state, Address { key: Key::Ticket(*id), ..at }, Input::CheckTicket)
                 }
                 Output::Verdict(Purpose::Query, verdict) => {
                     self.on_checked_for_query(state, at, verdict);
@@ -106,23 +107,21 @@ impl World {
                 }
                 Output::Verdict(Purpose::Closing, verdict) => {
                     self.milestones.note(verdict.is_ok(), Milestone::TicketClosedByWrite);
-                    self.on_ticket_closed(state, session(), verdict.is_ok())
+                    self.on_ticket_closed(state, ticket(), verdict.is_ok())
                 }
-                Output::TicketExtended(is_ok) => self.on_ticket_extended(state, session(), *is_ok),
+                Output::TicketExtended(is_ok) => self.on_ticket_extended(state, ticket(), *is_ok),
                 Output::OpenTicket(ticket) => self.open_ticket(state, ticket),
                 Output::CloseTicket { id, deletes } => self.close_ticket(state, *id, *deletes),
                 Output::RemoveTicket(id) => {
-                    self.remove_ticket(state, Address { key: Key::Session(*id), ..at })
+                    self.remove_ticket(state, Address { key: Key::Ticket(*id), ..at })
                 }
-                Output::RenewalsStopped => self.on_renewals_stopped(state, session()),
-                Output::NotOpened => self.on_session_opened(state, session(), false),
-                Output::Granted(_) if !at.is_lock() => {
-                    self.on_session_opened(state, session(), true)
-                }
+                Output::RenewalsStopped => self.on_renewals_stopped(state, ticket()),
+                Output::NotOpened => self.on_ticket_opened(state, ticket(), false),
+                Output::Granted(_) if !at.is_lock() => self.on_ticket_opened(state, ticket(), true),
                 Output::Granted(guard) if self.is_quorum() => self.count_vote(state, at, guard),
                 Output::Granted(guard) => {
                     self.check_grant(state, at, guard);
-                    if let (Some(id), true) = (guard.session, guard.renews_late) {
+                    if let (Some(id), true) = (guard.ticket, guard.renews_late) {
                         self.feed(state, Address::owner_of(id), Input::AllowLateRenewals);
                     }
                 }
@@ -158,7 +157,7 @@ impl World {
             Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
             Query::CheckStore => unreachable!("the store is checked"),
             Query::ExtendTicket(ticket) => self.extend_ticket(state, ticket),
-            Query::Sessions { .. } => unreachable!("the driver asks about each session"),
+            Query::CheckTickets { .. } => unreachable!("the driver asks about each ticket"),
         }
     }
 
@@ -187,7 +186,7 @@ impl World {
         (this.life, this.round) = (this.life + 1, None);
     }
 
-    /// Forgets the machines of processes that have finished, and closes their sessions unless those matter.
+    /// Forgets the machines of processes that have finished.
     pub(super) fn tidy(&self, state: &mut State) {
         state.forget_tickets();
         for process in self.processes() {
@@ -197,8 +196,7 @@ impl World {
                 this.last_requests = 0;
             }
             let program = self.config.program(process);
-            let session = Address::owner_of(AcquisitionId::session(process));
-            let is_own = |at: Address| at.process == process && at != session;
+            let is_own = |at: Address| at.process == process;
             let this = state.process(process);
             if this.acquisitions < program.acquisitions
                 || this.round.is_some()
@@ -208,15 +206,6 @@ impl World {
                 continue;
             }
             state.nodes.retain(|(at, _)| !is_own(*at));
-            let mut named =
-                state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.acquisitions);
-            if named.all(|acquisition| acquisition.process != process)
-                && state.requests.iter().all(|it| it.at.process != process)
-                && state.node(session).is_some()
-            {
-                state.nodes.retain(|(at, _)| *at != session);
-                state.objects.retain(|(key, _)| *key != session.key);
-            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Applies the mutants that change what the store does with a write, or what its sender hears.
 //! Those of tickets and of quorums are applied in their modules.
 
-use leaselock::Result;
-use leaselock::internals::machine::{SessionLiveness, SessionState};
-use leaselock::internals::record::Record;
+use proto::machine::{TicketLiveness, TicketState};
+use proto::record::Record;
+use proto::types::error::Result;
 
 use crate::locks::shared::Shared;
 use crate::locks::state::State;
@@ -51,14 +51,11 @@ impl World {
         &self,
         state: &State,
         at: Address,
-        verdict: &Shared<Result<SessionState>>,
-    ) -> Shared<Result<SessionState>> {
-        if self.config.has(M::TicketWithoutLease) && matches!(**verdict, Ok(SessionState::Ended)) {
+        verdict: &Shared<Result<TicketState>>,
+    ) -> Shared<Result<TicketState>> {
+        if self.config.has(M::TicketWithoutLease) && matches!(**verdict, Ok(TicketState::Ended)) {
             let until = self.config.clock(at.process, state.tick).boot.plus(self.config.ttl);
-            return Shared::new(Ok(SessionState::Open(SessionLiveness {
-                until,
-                renewed_by: until,
-            })));
+            return Shared::new(Ok(TicketState::Open(TicketLiveness { until, renewed_by: until })));
         }
         verdict.clone()
     }

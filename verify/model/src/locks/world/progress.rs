@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use leaselock::internals::protocol::expiry::takeover_delay;
-use leaselock::internals::record::Ticket;
+use proto::protocol::expiry::takeover_delay;
+use proto::record::Ticket;
 
 use crate::locks::config::{Listings, SLOW_RATE};
 use crate::locks::state::State;
@@ -50,10 +50,10 @@ impl World {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
         let lease = |ttl| ticks(takeover_delay(ttl));
-        // A session may have been renewed after its first read, and is then watched once more.
-        let session = |id| {
-            let found = state.record(Key::Session(AcquisitionId::of(id)));
-            let entry = found.and_then(|session| session.holders.first());
+        // A ticket may have been renewed after its first read, and is then watched once more.
+        let under_ticket = |id| {
+            let found = state.record(Key::Ticket(AcquisitionId::of(id)));
+            let entry = found.and_then(|ticket| ticket.holders.first());
             2 * lease(entry.map_or(self.config.ttl, |entry| entry.ttl.min(self.config.ttl)))
         };
         // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
@@ -62,13 +62,13 @@ impl World {
         // A waiter gives up on its first listing, and on the one before its write.
         let listings = 2 * u8::from(self.config.listings != Listings::Work);
         let holders = state.record(Key::Lock(0)).into_iter().flat_map(|record| &record.holders);
-        let holders = holders.map(|it| it.session.map_or_else(|| lease(it.ttl), session));
+        let holders = holders.map(|it| it.ticket_id().map_or_else(|| lease(it.ttl), under_ticket));
         // A waiter only looks at the tickets before it once the queue has stood still for a while.
         let tickets = state.stored_tickets().map(|id| {
             let ttl = self.config.ttl.min(Ticket::MAX_WAITING_TTL);
             let has_owner = id.process != BYSTANDERS.process;
             let is_alive =
-                id == BYSTANDERS || (has_owner && self.judge(state, id.process).holds_session(id));
+                id == BYSTANDERS || (has_owner && self.judge(state, id.process).holds_ticket(id));
             ticks(ttl / 3) + if is_alive { 0 } else { lease(ttl) }
         });
         // Waiters cannot time a ticket that has appeared after their listings, until they list again.

@@ -10,13 +10,13 @@
 
 use std::time::Duration;
 
-use leaselock::clock::ClockReading;
-use leaselock::internals::protocol::expiry::{
-    Evidence, Expiry, Observations, SessionStatus, Sessions, StoreTime, session,
+use proto::protocol::expiry::{
+    Evidence, Expiry, Observations, StoreTime, TicketStatus, TicketStatuses, ticket,
 };
-use leaselock::internals::protocol::late_creation::lifted_counter;
-use leaselock::internals::protocol::prune::{Rules, Verdict, decide};
-use leaselock::internals::record::Record;
+use proto::protocol::late_creation::lifted_counter;
+use proto::protocol::prune::{Rules, Verdict, decide};
+use proto::record::Record;
+use proto::types::time::ClockReading;
 
 use crate::locks::config::BOOTED;
 use crate::locks::state::past::Note;
@@ -30,8 +30,7 @@ use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
 /// Pruners delete as much as the options can allow.
-const RULES: Rules =
-    Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true, latches: true };
+const RULES: Rules = Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true };
 
 impl World {
     /// Begins with a free record whose counter is several ticks ahead of the store's clock, as a
@@ -64,15 +63,15 @@ impl World {
         }
 
         let time = self.times_of(state, &object);
-        let mut sessions = Sessions::new();
+        let mut tickets = TicketStatuses::new();
         loop {
-            match decide(&record, Some(time), &sessions, &RULES) {
+            match decide(&record, Some(time), &tickets, &RULES) {
                 Verdict::Delete => break,
                 Verdict::Keep(_) => return self.milestones.note(true, Milestone::KeptByPruner),
-                Verdict::NeedsSessions(needed) => {
-                    for address in needed {
-                        let status = self.end_if_expired(state, AcquisitionId::of(address.id));
-                        sessions.insert(address.id, status);
+                Verdict::NeedsTickets(needed) => {
+                    for ticket in needed {
+                        let status = self.end_if_expired(state, AcquisitionId::of(ticket.id));
+                        tickets.insert(ticket.id, status);
                     }
                 }
             }
@@ -85,25 +84,24 @@ impl World {
         }
     }
 
-    /// The status of the session `id`, after the pruner has ended it if it has expired.
-    fn end_if_expired(&mut self, state: &mut State, id: AcquisitionId) -> SessionStatus {
-        let key = Key::Session(id);
-        let Some(object) = state.object(key).cloned() else { return session::how_ended(None) };
+    /// The status of the ticket `id`, after the pruner has ended it if it has expired.
+    fn end_if_expired(&mut self, state: &mut State, id: AcquisitionId) -> TicketStatus {
+        let key = Key::Ticket(id);
+        let Some(object) = state.object(key).cloned() else { return ticket::how_ended(None) };
         let time = self.times_of(state, &object);
         let evidence = Evidence {
             now: ClockReading { boot: time.at, wall: time.wall },
             observations: &Observations::default(),
             store: Some(time),
-            identity: None,
-            sessions: &Sessions::new(),
+            tickets: &TicketStatuses::new(),
         };
 
-        let status = session::status(Some(&object.body.record), &evidence);
-        if !matches!(status, SessionStatus::Open(Expiry::Expired(_))) {
+        let status = ticket::status(Some(&object.body.record), &evidence);
+        if !matches!(status, TicketStatus::Open(Expiry::Expired(_))) {
             return status;
         }
-        self.write_as_operator(state, key, session::end(&object.body.record, time.wall));
-        SessionStatus::Ended
+        self.write_as_operator(state, key, ticket::end(&object.body.record, time.wall));
+        TicketStatus::Ended
     }
 
     /// What a pruner learns about time from a read of `object`. Its wall clock is the store's.

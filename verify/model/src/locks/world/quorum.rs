@@ -4,8 +4,8 @@
 //! lock while a majority of its guards is valid, and may join other members. A member that is down
 //! is one that gets no request, or fails it.
 
-use leaselock::FencingToken;
-use leaselock::internals::machine::Role;
+use proto::machine::Role;
+use proto::types::token::FencingToken;
 
 use crate::locks::shared::Shared;
 use crate::locks::state::State;

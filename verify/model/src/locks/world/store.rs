@@ -7,9 +7,9 @@
 //! After an ambiguous write, the library reads the record back to learn the outcome. That happens
 //! in `storage`, outside the state machine, so the model restates it here.
 
-use leaselock::Error;
-use leaselock::clock::WallTime;
-use leaselock::internals::machine::{Response, Wait};
+use proto::machine::{Response, Wait};
+use proto::types::error::Error;
+use proto::types::time::WallTime;
 
 use crate::locks::config::{ANY, Listings};
 use crate::locks::shared::Shared;
@@ -71,8 +71,6 @@ impl World {
             (Operation::List(_), _) if !self.config.disturbs_queue => {}
             _ if is_ticket && !self.config.disturbs_queue => {}
             (_, Stage::Applied) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
-            // The session of a caller is opened like any lock, and before anybody knows of it.
-            (Operation::Write(None, _), _) if !request.at.is_lock() && !is_ticket => {}
             (Operation::Write(expected, _), _) => {
                 let is_accepted = *expected == state.version(request.at.key);
                 allow(is_new && budget.delays > 0, &[Fate::Delay]);
@@ -201,7 +199,7 @@ impl World {
             (_, Stage::Applied) => (None, applied),
             (_, Stage::Orphaned) => {
                 let is_applied = self.put(state, at, expected, body);
-                if let Some(known) = at.key.session().and_then(|id| state.ticket_mut(id)) {
+                if let Some(known) = at.key.ticket().and_then(|id| state.ticket_mut(id)) {
                     known.is_late |= is_applied && expected.is_none();
                 }
                 self.milestones.note(is_applied, Milestone::LateWriteApplied);
@@ -213,7 +211,7 @@ impl World {
                 self.milestones.note(true, Milestone::FoundRefused);
                 if !at.is_lock() {
                     let is_open = state.record(at.key).map(|it| !it.holders.is_empty());
-                    let is_own = at.key.session().is_some_and(|id| id.process == at.process);
+                    let is_own = at.key.ticket().is_some_and(|id| id.process == at.process);
                     self.milestones
                         .note(is_own && is_open == Some(false), Milestone::LateRenewalRefused);
                     self.milestones.note(!is_own && is_open == Some(true), Milestone::EndRefused);
@@ -265,8 +263,8 @@ impl World {
             self.note_write(state, writer, &before.body, &body);
         }
         self.check_write(state, key, writer, before.as_ref(), &body);
-        if let (Some(id), true) = (key.session(), body.record.holders.is_empty()) {
-            state.on_session_ended(id);
+        if let (Some(id), true) = (key.ticket(), body.record.holders.is_empty()) {
+            state.on_ticket_ended(id);
         }
         let written = self.config.store_clock.map_or(0, |_| state.tick);
         set(&mut state.objects, key, Object { body, written });
@@ -281,7 +279,7 @@ impl World {
             else {
                 continue;
             };
-            // A session is deleted in the end, and so is a record that is pruned. The store may then
+            // A ticket is deleted in the end, and so is a record that is pruned. The store may then
             // accept a write after all.
             let may_be_deleted = !at.is_lock() || self.config.has_pruners();
             let may_create = expected.is_none() || self.config.updates_create;
@@ -315,15 +313,14 @@ impl World {
     }
 
     fn serve_deletion(&mut self, state: &mut State, request: &Request, fate: Fate) {
-        let id = request.at.key.session().expect("only sessions are deleted");
+        let id = request.at.key.ticket().expect("only tickets are deleted");
         let is_own = matches!(request.operation, Operation::DeleteOwn);
         if fate == Fate::RefuseDeletion {
             return self.feed(state, request.at, Input::CloseByWrite);
         }
         let is_applied = fate != Fate::Fail;
         if is_applied {
-            self.milestones.note(!is_own && id.is_ticket(), Milestone::TicketRemoved);
-            self.milestones.note(!id.is_ticket(), Milestone::SessionRemoved);
+            self.milestones.note(!is_own, Milestone::TicketRemoved);
             let has_priority = state.ticket(id).is_some_and(|it| it.ticket.has_priority());
             self.milestones.note(!is_own && has_priority, Milestone::DeadPriorityRemoved);
             self.delete_ticket(state, id);

@@ -1,6 +1,6 @@
 //! The queue of the lock: its tickets, its listings, and the crowd with which a world may begin.
 //!
-//! A ticket is a session, so the real machine creates, renews and ends it. What lies around that is
+//! A ticket is a lease, so the real machine creates, renews and ends it. What lies around that is
 //! in the library's `driver/tickets.rs`, outside the state machine, and is restated here:
 //!
 //! - A ticket whose creation has taken half of its TTL is never used.
@@ -11,26 +11,22 @@
 //! - Any other process deletes it only after a read has shown that it has ended.
 //! - Even then a shared ticket stays, if the store takes the update of a missing object for a
 //!   creation.
-//!
-//! The last two rules also apply to the session of a caller, which is deleted by whoever ends it.
 
 use std::time::Duration;
 
-use leaselock::inspect::Owner;
-use leaselock::internals::id_at_token;
-use leaselock::internals::machine::{QueryResult, Response, SessionState};
-use leaselock::internals::protocol::admission::queue::{
-    ListedTicket, Listing, MAX_OWN_LEASES, admit_waiters,
-};
-use leaselock::internals::protocol::expiry::{session, takeover_delay};
-use leaselock::internals::record::{Mode, Record, Ticket};
-use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
+use proto::machine::{QueryResult, Response, TicketState};
+use proto::protocol::admission::queue::{ListedTicket, Listing, MAX_OWN_LEASES, admit_waiters};
+use proto::protocol::expiry::{takeover_delay, ticket};
+use proto::record::{Mode, Record, Ticket};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::{HolderId, Owner};
+use proto::types::token::FencingToken;
 
 use crate::locks::shared::Shared;
 use crate::locks::state::node::Input;
 use crate::locks::state::past::Note;
 use crate::locks::state::store::Operation;
-use crate::locks::state::ticket::{BYSTANDERS, TicketStage, TicketState};
+use crate::locks::state::ticket::{BYSTANDERS, KnownTicket, TicketStage};
 use crate::locks::state::{State, set};
 use crate::locks::terms::action::Fate;
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
@@ -45,14 +41,14 @@ const BYSTANDERS_TTL: Duration = Duration::from_secs(3600);
 impl World {
     pub(super) fn open_ticket(&mut self, state: &mut State, ticket: &Shared<Ticket>) {
         let id = AcquisitionId::of(ticket.id);
-        let is_ahead = |other: &TicketState| {
+        let is_ahead = |other: &KnownTicket| {
             other.stage == TicketStage::Open
                 && (other.ticket.has_priority() || other.ticket.place() < ticket.place())
         };
         let ahead = state.tickets.iter().filter(|(_, other)| is_ahead(other));
-        let new = TicketState {
+        let new = KnownTicket {
             behind: ahead.map(|(other, _)| *other).collect(),
-            ..TicketState::new(ticket.clone(), TicketStage::Opening(state.tick))
+            ..KnownTicket::new(ticket.clone(), TicketStage::Opening(state.tick))
         };
         set(&mut state.tickets, id, new);
         self.feed(state, Address::owner_of(id), Input::OpenTicket(ticket.waiting_ttl()));
@@ -70,11 +66,10 @@ impl World {
         self.respond(state, Address::lock(id.process), response);
     }
 
-    /// The machine of the session `id` has answered its creation.
-    pub(super) fn on_session_opened(&mut self, state: &mut State, id: AcquisitionId, is_ok: bool) {
+    /// The machine of the ticket `id` has answered its creation.
+    pub(super) fn on_ticket_opened(&mut self, state: &mut State, id: AcquisitionId, is_ok: bool) {
         let now = self.config.clock(id.process, state.tick);
-        // Nobody waits for the session of a caller, which is opened before the first action.
-        let Some(own) = state.ticket_mut(id) else { return };
+        let own = state.ticket_mut(id).expect("is opening");
         let TicketStage::Opening(began) = own.stage else { unreachable!("is opened once") };
 
         let took = now.since(self.config.clock(id.process, began));
@@ -146,33 +141,33 @@ impl World {
         &mut self,
         state: &mut State,
         at: Address,
-        verdict: &Result<SessionState>,
+        verdict: &Result<TicketState>,
     ) {
-        self.milestones.note(matches!(verdict, Ok(SessionState::Open(_))), Milestone::TicketSpared);
-        let has_ended = matches!(verdict, Ok(SessionState::Ended | SessionState::Closed));
+        self.milestones.note(matches!(verdict, Ok(TicketState::Open(_))), Milestone::TicketSpared);
+        let has_ended = matches!(verdict, Ok(TicketState::Ended | TicketState::Closed));
         if has_ended {
             self.delete_ended(state, at);
         }
     }
 
-    /// Deletes the session of a caller, if a contender's check has left it ended. A ticket stays
-    /// until the machine of the lock asks for its removal, unless its owner has closed it.
+    /// Deletes a ticket if a contender's check has shown that its owner has closed it. One that has
+    /// expired stays until the machine of the lock asks for its removal.
     pub(super) fn on_checked_for_query(
         &mut self,
         state: &mut State,
         at: Address,
-        verdict: &Result<SessionState>,
+        verdict: &Result<TicketState>,
     ) {
         let has_ended = state.record(at.key).is_some_and(|record| record.holders.is_empty());
-        if has_ended && (!at.key.is_ticket() || matches!(verdict, Ok(SessionState::Closed))) {
+        if has_ended && matches!(verdict, Ok(TicketState::Closed)) {
             self.delete_ended(state, at);
         }
     }
 
     /// An operator removes the ticket of a holder that is said to be dead, and has no entry any more.
     pub(super) fn remove_vouched(&mut self, state: &mut State, id: AcquisitionId) {
-        let Some(session) = state.record(Key::Session(id)) else { return };
-        for entry in session.holders.iter().map(|entry| entry.id).collect::<Vec<_>>() {
+        let Some(found) = state.record(Key::Ticket(id)) else { return };
+        for entry in found.holders.iter().map(|entry| entry.id).collect::<Vec<_>>() {
             state.past.add(Note::Overridden(entry));
         }
         self.milestones.note(true, Milestone::TicketBroken);
@@ -183,14 +178,12 @@ impl World {
         if state.object(at.key).is_none() {
             return;
         }
-        let ticket = at.key.session().and_then(|id| state.ticket(id));
-        let may_be_renewed_late = ticket.is_none_or(|dead| dead.ticket.mode == Mode::Shared);
+        let ticket = at.key.ticket().and_then(|id| state.ticket(id));
+        let may_be_renewed_late = ticket.is_some_and(|dead| dead.ticket.mode == Mode::Shared);
         let must_stay = may_be_renewed_late
             && self.config.updates_create
             && !self.config.has(Mutant::RemovedWhereUpdatesCreate);
-        let kept =
-            if ticket.is_some() { Milestone::EndedTicketKept } else { Milestone::EndedSessionKept };
-        self.milestones.note(must_stay, kept);
+        self.milestones.note(must_stay, Milestone::EndedTicketKept);
         if !must_stay {
             self.send(state, at, Operation::DeleteDead);
         }
@@ -203,7 +196,7 @@ impl World {
     pub(super) fn list(&self, state: &State, fate: Fate) -> Vec<ListedTicket> {
         let mut listing = Vec::new();
         for (id, known) in &state.tickets {
-            let Some(object) = state.object(Key::Session(*id)) else { continue };
+            let Some(object) = state.object(Key::Ticket(*id)) else { continue };
             // The library tells by its size that the owner of a ticket has closed it.
             if object.body.record.holders.is_empty() && object.body.record.history.is_empty() {
                 continue;
@@ -226,12 +219,12 @@ impl World {
         listing
     }
 
-    /// The deletion of a ticket, or of another session, reaches the store.
+    /// The deletion of a ticket reaches the store.
     pub(super) fn delete_ticket(&mut self, state: &mut State, id: AcquisitionId) {
-        let key = Key::Session(id);
+        let key = Key::Ticket(id);
         if state.object(key).is_some() {
             state.objects.retain(|(other, _)| *other != key);
-            state.on_session_ended(id);
+            state.on_ticket_ended(id);
         }
     }
 
@@ -247,16 +240,16 @@ impl World {
         for number in 2..=MAX_OWN_LEASES as u64 {
             record.token = FencingToken::new(number).expect("is small");
             let mut entry = record.holders[0].clone();
-            entry.id = id_at_token(id, record.token);
+            entry.id = id.at_token(record.token);
             entry.token = record.token;
             record.holders.push(entry);
         }
 
-        let session = session::placeholder(id, BYSTANDERS_TTL, now);
-        self.write_as_operator(state, Key::Session(BYSTANDERS), session);
+        let lease = ticket::placeholder(id, BYSTANDERS_TTL, now);
+        self.write_as_operator(state, Key::Ticket(BYSTANDERS), lease);
         self.write_as_operator(state, Key::Lock(0), record);
-        let known = TicketState::new(Shared::new(ticket), TicketStage::Closed);
-        set(&mut state.tickets, BYSTANDERS, TicketState { was_admitted: true, ..known });
+        let known = KnownTicket::new(Shared::new(ticket), TicketStage::Closed);
+        set(&mut state.tickets, BYSTANDERS, KnownTicket { was_admitted: true, ..known });
     }
 
     /// Puts the tickets of dead waiters before those of all processes.
@@ -267,9 +260,9 @@ impl World {
             let id = AcquisitionId::ticket(BYSTANDERS.process, number);
             let ticket =
                 Ticket::new(since, id.first_id(), ttl, Mode::Exclusive, 1, &Owner::default());
-            let session = session::placeholder(ticket.id, ttl, now);
-            self.write_as_operator(state, Key::Session(id), session);
-            set(&mut state.tickets, id, TicketState::new(Shared::new(ticket), TicketStage::Closed));
+            let lease = ticket::placeholder(ticket.id, ttl, now);
+            self.write_as_operator(state, Key::Ticket(id), lease);
+            set(&mut state.tickets, id, KnownTicket::new(Shared::new(ticket), TicketStage::Closed));
         }
     }
 }
