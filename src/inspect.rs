@@ -25,12 +25,16 @@ pub struct ListedName {
     /// The time of the last write, by the store's clock, if the store's listings report it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub last_modified: Option<SystemTime>,
+    /// The ETag of the last write, if the store's listings report it. It differs after each write, so
+    /// two listings show which records have changed, even within the second of a `last_modified`.
+    #[serde(skip)]
+    pub etag: Option<String>,
 }
 
 impl ListedName {
     pub(crate) fn from_listed(record: ListedRecord) -> Self {
         let last_modified = record.last_modified().map(SystemTime::from);
-        Self { name: record.name, last_modified }
+        Self { name: record.name, last_modified, etag: record.object.e_tag }
     }
 }
 

@@ -110,6 +110,9 @@ compile_error!(
     "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
 );
 
+// The recipes name the library as its users do.
+extern crate self as leaselock;
+
 mod admin;
 mod blocking;
 mod driver;
@@ -121,6 +124,8 @@ pub mod internals;
 mod lease;
 mod platform;
 mod primitives;
+mod recipe_methods;
+mod recipes;
 mod runtime;
 #[cfg(feature = "schedule")]
 pub mod schedule;
@@ -132,7 +137,7 @@ pub mod testing;
 
 pub use admin::break_lease::{Break, BreakOutcome};
 pub use admin::listing::Listing;
-pub use admin::{check, history, prune};
+pub use admin::prune;
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
 pub use lease::guard::LockGuard;
@@ -148,12 +153,13 @@ pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::rwlock::RwLock;
 pub use primitives::semaphore::Semaphore;
-pub use primitives::{each, election, once, quorum};
+pub use primitives::{once, quorum};
 pub use proto::lease::{LossReason, PollPolicy, ReleaseOutcome};
 pub use proto::record::Payload;
 pub use proto::types::error::{Error, ErrorKind, Result};
 pub use proto::types::holder::HolderId;
 pub use proto::types::token::FencingToken;
+pub use recipes::{check, each, election, history};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::check::diagnosis;

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -20,15 +20,12 @@ use proto::types::holder::HolderId;
 use proto::types::rng::SeededRandomness;
 use tokio::sync::oneshot;
 
-use crate::admin::check::Check;
 use crate::admin::listing::Listing;
 use crate::admin::prune::{self, PruneOptions, PruneReport};
 use crate::admin::waiters;
 use crate::driver::client::{Client, ShutdownReport};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
-use crate::primitives::each::Each;
-use crate::primitives::election::Election;
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::{Once, UnrecordedSuccesses};
@@ -42,6 +39,7 @@ use crate::storage::RecordStore;
 use crate::storage::check::diagnosis::Diagnosis;
 #[cfg(feature = "__http")]
 use crate::storage::credentials::{Callback, CallbackError, Credentials, Occasion};
+use crate::storage::key;
 use crate::storage::open::{self, OpenOptions};
 
 /// Opens the store at `url`.
@@ -183,12 +181,6 @@ impl Store {
         Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
     }
 
-    /// Work on a list of items that any number of workers share. Each item runs [once](Self::once),
-    /// under a key below `prefix`. The first use checks the prefix.
-    pub fn each(&self, prefix: impl Into<String>) -> Each {
-        Each::new(Arc::clone(&self.client), Arc::clone(&self.unrecorded), prefix.into())
-    }
-
     /// Work that runs once in each period of `schedule`. Your scheduler makes the calls, on as many
     /// hosts as you like. A success counts until the next firing time, runs never overlap, and
     /// [`LockGuard::period`](crate::LockGuard::period) tells a run what it is for.
@@ -228,12 +220,6 @@ impl Store {
     #[cfg(feature = "schedule")]
     pub fn once_per(&self, key: impl Into<String>, schedule: crate::schedule::Schedule) -> Once {
         self.once(key).per(schedule)
-    }
-
-    /// The election called `name`. It is the lock with that name, and the lock's holder leads. The
-    /// first use checks the name.
-    pub fn election(&self, name: impl Into<String>) -> Election {
-        Election::new(self.client.target(Kind::Lock, name))
     }
 
     /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty
@@ -284,6 +270,113 @@ impl Store {
         self.client.store.has_answered()
     }
 
+    /// Checks that `name` is valid in this store, by the rules at [`lock`](Self::lock). It sends no
+    /// request. Use it to refuse a bad name before hours of work, and not at its first use.
+    ///
+    /// The rules are the same for each `kind`, which only says what the message calls the name. A run
+    /// also refuses a key that [seems to be made from a missing value](crate::once::check_key).
+    ///
+    /// # Errors
+    /// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
+    pub fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
+        key::key_of(kind, self.prefix(), name)?;
+        Ok(())
+    }
+
+    /// The record of `name` as this handle or its clones have last read or written it in order to hold
+    /// it. It sends no request, so it may be of any age, and shows neither waiters nor expiry.
+    ///
+    /// Right after an acquisition, it has the payload that the last holder has left. Right after a
+    /// run, it has the result if the store has acknowledged that. It is `None` if there was no readable
+    /// record, and may become so once the name is no longer in use here.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let guard = store.lock("etl/nightly").acquire().await?;
+    /// let checkpoint = store.last_seen(guard.name()).and_then(|info| info.payload);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn last_seen(&self, name: &str) -> Option<LockInfo> {
+        // All kinds of one name share a record.
+        let record = self.client.record(Kind::Lock, name).ok()?.last_seen()?;
+        Some(LockInfo::from_record(name, &record, None, None))
+    }
+
+    /// Whether the calling code is a part of the work of one of the holders in `info`, and so would
+    /// wait for itself if it waited for that holder. It sends no request.
+    ///
+    /// That is so within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task that
+    /// they have spawned, and in a program that `leaselock run` has started. Ask it before you poll a
+    /// lock that was [busy](Error::lock_info). The library's own waits fail with
+    /// [`Deadlock`](ErrorKind::Deadlock) within such work.
+    pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
+        let Some(kind) = info.kind else { return false };
+        // After a hand-off, the record shows another token than the caller has.
+        self.client.target(kind, &info.name).nesting().is_some()
+            || info.holders.iter().any(|it| self.client.is_held_by_caller(&info.name, it.token))
+    }
+
+    /// The time from which to calculate ages in `info`, which you have just read. It sends no request.
+    ///
+    /// It is the store's time, which compares with [`LockInfo::last_modified`] and
+    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket has
+    /// told it with the read, and it may lag by a few seconds. A directory tells it by a temporary file.
+    /// If the store does not tell it, it is the time of this host.
+    ///
+    /// # Errors
+    /// [`Internal`](ErrorKind::Internal): the [runtime](StoreBuilder::runtime) of the store has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn time_of_read(&self, info: &LockInfo) -> Result<SystemTime> {
+        let time = match info.read_at {
+            Some(time) => time,
+            None => self.client.time_for_readers().await?,
+        };
+        Ok(time.into())
+    }
+
+    /// The clocks of this host by which the handle measures its leases: the system's, unless they were
+    /// [replaced](StoreBuilder::clock). Code that takes its time from here follows the clock of a test,
+    /// such as that of a [fake store](crate::testing).
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.client.store.clock
+    }
+
+    /// Waits for at least `time` by the monotonic [clock](Self::clock), which also counts while the
+    /// host is suspended. It works on any executor, and suits the pause between two polls.
+    ///
+    /// # Errors
+    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn sleep(&self, time: Duration) -> Result<()> {
+        self.client.sleep_until(self.clock().now().boot.plus(time)).await
+    }
+
+    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
+    /// time, or try names in the same order, collide again and again.
+    ///
+    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
+    /// it, and a simulation does.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
+    /// store.sleep(Duration::from_secs(2).mul_f64(store.random())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn random(&self) -> f64 {
+        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
+        let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
+        (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
+    }
+
     /// Checks whether this store can hold locks. It takes some seconds and up to 800 writes to
     /// scratch objects, which it removes, along with those that checks left an hour ago or more.
     ///
@@ -332,31 +425,6 @@ impl Store {
     /// `prefix`, which may be any text. Only a dot before a slash is refused, as it is in a name.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
-    }
-
-    /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
-    /// never started, which no error of a job would tell you.
-    ///
-    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
-    /// success is a run that has finished and was not forgotten, and never a plain hold. For a lock,
-    /// it is a release that reported no trouble, so call
-    /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// let day = Duration::from_secs(26 * 60 * 60);
-    /// assert!(!store.check("nightly").succeeded_within(day).await?.is_ok);
-    ///
-    /// store.lock("nightly").with(async |_| println!("working")).await?;
-    /// assert!(store.check("nightly").succeeded_within(day).await?.is_ok);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn check(&self, name: impl Into<String>) -> Check {
-        Check::new(Arc::clone(&self.client), name.into())
     }
 
     /// The locks whose names start with `prefix` and whose [queues](LockInfo::waiters) have waiters,

@@ -2,13 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::Stream;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 
-use crate::admin::history::{self, History};
 use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
@@ -82,24 +81,6 @@ impl Listing {
         self.client.list(self.selection)
     }
 
-    /// Reads each record, and merges their histories: what ran and what failed within the time that
-    /// was given to [`since`](Self::since). The result is kept in memory.
-    ///
-    /// A record remembers 16 holds, among them its last failure and its last success.
-    /// [`History::incomplete`] names the records for which that is not enough. A record that was
-    /// [pruned](crate::Store::prune) has lost its history, and is not named.
-    ///
-    /// # Errors
-    /// The first error of [`records`](Self::records).
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn history(self) -> Result<History> {
-        let now = self.client.store.clock.now().wall;
-        let since = self.selection.since.map(|age| now.minus(age).max(WallTime::from_micros(0)));
-        history::collect(self.records(), since.map(Into::into)).await
-    }
-
     /// Starts the listing, and reads no record. It runs a little ahead of its reader. Only a
     /// record tells whether its name is that of a lock, a key or another primitive.
     ///
@@ -110,5 +91,12 @@ impl Listing {
     /// complete.
     pub fn names(self) -> impl Stream<Item = Result<ListedName>> + Send + Unpin + use<> {
         self.client.names(self.selection)
+    }
+
+    /// The time at which the age that was given to [`since`](Self::since) begins.
+    pub(crate) fn start_time(&self) -> Option<SystemTime> {
+        let now = self.client.store.clock.now().wall;
+        let age = self.selection.since?;
+        Some(now.minus(age).max(WallTime::from_micros(0)).into())
     }
 }

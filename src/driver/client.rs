@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
 use proto::machine::{AcquireRequest, Role, Update, Wait};
 use proto::protocol::admission::Access;
-use proto::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Payload, Record};
+use proto::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Record};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
@@ -456,25 +456,8 @@ impl LockTarget {
             check_permits(self.access.permits, self.access.limit)?;
         }
 
-        let config = self.client.services.lease_config(options)?;
-        Ok(if self.primitive == Primitive::Election { for_candidate(&config) } else { config })
+        self.client.services.lease_config(options)
     }
-}
-
-/// What a candidate of an election does differently from any other contender for its lock.
-fn for_candidate(config: &LeaseConfig) -> Arc<LeaseConfig> {
-    let null = || Payload::from_json_str("null").expect("null is a small JSON value");
-    Arc::new(LeaseConfig {
-        // An acquisition without a payload keeps the one in the record. Observers would then see
-        // the former leader's address under the new leader's name, so we always write one.
-        payload: Some(config.payload.clone().unwrap_or_else(null)),
-        // A hand-off writes nothing, so observers would miss the new term.
-        local_handoff: false,
-        // A standby may wait for months, and the order of candidates does not matter. So it only
-        // polls, and saves the renewals of a ticket.
-        may_queue: false,
-        ..config.clone()
-    })
 }
 
 /// Refuses a semaphore's `limit` that the format of records does not allow, and a number of

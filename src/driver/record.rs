@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use object_store::path::Path;
-use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseOp, LossReason, ReleaseOutcome};
+use proto::lease::{LeaseOp, LossReason, ReleaseOutcome};
 use proto::machine::{
     AcquireRequest, Action, Context, Event, Grant, NEVER, OpId, RecordMachine, Reply, Response,
     Snapshot, Update, Wait,
@@ -405,16 +405,6 @@ impl RecordHandle {
         let read = self.store().read(self.key(), version, expect_present, timeout).await?;
         *snapshot = std::mem::take(snapshot).after_read(read);
         Ok(())
-    }
-
-    /// Reads the record for a caller that does not retry. This bypasses the machine, which gives up
-    /// on a slow response early because it can ask again.
-    pub(crate) async fn read_once(&self) -> Result<Snapshot> {
-        // We have never seen the record, so its absence is no surprise.
-        let expect_present = false;
-        let read =
-            self.store().read(self.key(), None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
-        Ok(Snapshot::default().after_read(read))
     }
 
     /// Reads the record from the store, for an operator.

@@ -48,6 +48,7 @@ use crate::inspect::{HolderInfo, this_process};
 /// | `ttl`, `owner`, `note`, `store_clock`, `local_handoff`, `max_hold` | everything |
 /// | `dead_if`, `polling` | all but quorums |
 /// | `fair` | all but quorums, elections and `once` |
+/// | `queue(false)` | all but readers, writers and permits, and not together with `fair` |
 /// | `renew_every` | all but readers and permits |
 /// | `payload` | plain locks, writers, elections and quorums |
 /// | `auto_renew(false)` | plain locks |
@@ -70,6 +71,8 @@ pub struct LockOptions {
     pub payload: Option<Payload>,
     /// Whether a waiter joins the queue as soon as another process is in its way.
     pub fair: bool,
+    /// Whether a waiter may join the queue at all. Otherwise it only polls.
+    pub queue: bool,
     /// Whether the store's clock may prove that another holder's lease has expired.
     pub store_clock: bool,
     /// Whether the lease may pass to a waiter of this process without a request.
@@ -91,6 +94,7 @@ impl Default for LockOptions {
             note: None,
             payload: None,
             fair: false,
+            queue: true,
             store_clock: true,
             local_handoff: true,
             polling: PollPolicy::new(),
@@ -163,6 +167,7 @@ impl LockOptions {
             store_clock: self.store_clock,
             polling: self.polling.check()?,
             local_handoff: self.allows_local_handoff(),
+            may_queue: self.queue,
             fair: self.fair,
             ..timed
         })

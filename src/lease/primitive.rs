@@ -21,7 +21,6 @@ pub(crate) enum Primitive {
     /// One of the locks of `lock_all`.
     MultiLock,
     Quorum,
-    Election,
     Once,
 }
 
@@ -58,6 +57,7 @@ impl Primitive {
             auto_renew,
             payload,
             fair,
+            queue,
             polling,
             dead_if,
         } = options;
@@ -69,16 +69,21 @@ impl Primitive {
                 "options for waiting, such as fairness or a check for dead holders",
                 "it waits for all of its stores together, in rounds of its own",
             ),
-            Election | Once if *fair => ("fairness", "its waiters have no queue"),
+            Once if *fair => ("fairness", "its waiters have no queue"),
+            Reader | Writer | Permits if !queue => {
+                ("waiters that stay out of the queue", "others could overtake them for ever")
+            }
+            _ if *fair && !queue => {
+                ("fairness without the queue", "only the queue knows who has come first")
+            }
             // In a crowd, such an entry has no renewals of its own, but lives by its ticket.
             Reader | Permits if renew_every.is_some() => (
                 "an interval of renewals",
                 "holders that share a lock are always renewed after a third of the TTL",
             ),
-            _ if payload.is_some() && !matches!(self, Lock | Writer | Election | Quorum) => (
-                "a payload",
-                "only a plain lock, a writer, an election and a quorum set one when they acquire",
-            ),
+            _ if payload.is_some() && !matches!(self, Lock | Writer | Quorum) => {
+                ("a payload", "only a plain lock, a writer and a quorum set one when they acquire")
+            }
             _ if !auto_renew && self != Lock => {
                 ("manual renewal", "only a plain lock can be renewed by hand or detached")
             }
@@ -94,7 +99,6 @@ impl Primitive {
             Self::Permits => "a semaphore",
             Self::MultiLock => "a set of locks",
             Self::Quorum => "a quorum",
-            Self::Election => "an election",
             Self::Once => "work that runs once",
         }
     }

@@ -112,9 +112,8 @@ macro_rules! further_setters {
             /// get it when the lease expires, up to a TTL later, as after a crash.
             max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
 
-
             /// A payload to set with the acquisition. Without one, the payload in the record stays.
-            payload(payload: $crate::Payload) = Some(payload),
+            payload(payload: proto::record::Payload) = Some(payload),
                 as in r#"Payload::from_json_str("[10, 20]")?"#;
 
             /// Whether a release hands the lock to the next waiter in this process without a
@@ -129,9 +128,16 @@ macro_rules! further_setters {
             /// [`auto_renew`](Self::auto_renew), or has a payload or a maximum hold.
             local_handoff(on: bool) = on, as in "false";
 
+            /// Whether a waiter may join the lock's queue. On by default.
+            ///
+            /// Turn it off for a standby that may wait for months, and whose turn does not matter.
+            /// It then only polls, which saves the three writes in each TTL that keep a place in the
+            /// queue. Those who do join come first, so it may never get a lock that is in demand.
+            queue(on: bool) = on, as in "false";
+
             /// How often a waiter polls. `PollPolicy::fast()` suits a lock that is held for
             /// milliseconds, and `PollPolicy::new().longest(…)` one that is held for hours.
-            polling(polling: $crate::PollPolicy) = polling,
+            polling(polling: proto::lease::PollPolicy) = polling,
                 as in "PollPolicy::fast()";
         }
 

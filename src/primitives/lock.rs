@@ -1,11 +1,12 @@
 //! [`Lock`]: a plain lock, one side of a read-write lock, or permits of a semaphore.
 //!
 //! This file is the public face of a lock. It collects options, and passes each acquisition to the
-//! driver. The longer operations are in [`detached`], [`break_lease`] and [`expire`].
+//! driver. The longer operations are in [`detached`], [`observe`], [`break_lease`] and [`expire`].
 
 use std::fmt;
 use std::time::Duration;
 
+use futures::Stream;
 use proto::machine::Wait;
 use proto::record::Explanation;
 #[cfg(doc)]
@@ -16,11 +17,12 @@ use proto::types::holder::HolderId;
 use crate::admin::break_lease::{self, Break, BreakOutcome};
 use crate::admin::expire;
 use crate::driver::LockTarget;
+use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::{further_setters, option_methods};
-use crate::primitives::detached;
-use crate::primitives::methods::record_methods;
+use crate::primitives::methods::flush_method;
+use crate::primitives::{detached, observe};
 
 /// A lock on a store, by name. Cheap to clone. Nothing is sent before the first acquisition.
 ///
@@ -42,6 +44,7 @@ use crate::primitives::methods::record_methods;
 pub struct Lock {
     target: LockTarget,
     options: LockOptions,
+    rule: Option<fn(LockOptions) -> Result<LockOptions>>,
 }
 
 impl fmt::Debug for Lock {
@@ -55,11 +58,30 @@ impl fmt::Debug for Lock {
 
 impl Lock {
     pub(crate) fn new(target: LockTarget) -> Self {
-        Self { target, options: LockOptions::default() }
+        Self { target, options: LockOptions::default(), rule: None }
     }
 
     option_methods!(r#"let lock = store.lock("etl/nightly")"#);
     further_setters!(r#"let lock = store.lock("etl/nightly")"#);
+
+    /// Passes the options through `rule` before each acquisition or [`resume`](Self::resume), also those
+    /// that are set after this call. It replaces an earlier rule.
+    ///
+    /// Use it if you hand a lock to other code, and rely on an option whatever that code sets. The rule
+    /// returns the options to use, or an error, with which the call then fails before any request.
+    ///
+    /// ```
+    /// # use leaselock::LockOptions;
+    /// # fn example(store: leaselock::Store) {
+    /// let lock = store.lock("deploy/production").constrain(|options| Ok(options.fair()));
+    /// let still_fair = lock.options(LockOptions::new().owner("worker-7"));
+    /// # }
+    /// ```
+    #[must_use = "it returns the changed value"]
+    pub fn constrain(mut self, rule: fn(LockOptions) -> Result<LockOptions>) -> Self {
+        self.rule = Some(rule);
+        self
+    }
 
     /// Acquires the lock. Waits while somebody else holds it, and polls with conditional reads: see
     /// [`PollPolicy`](crate::PollPolicy).
@@ -93,7 +115,7 @@ impl Lock {
     /// background and the lock released. A future that was polled once, and is then neither polled
     /// nor dropped, may receive the lock from another task of this process, and keeps it.
     pub async fn acquire(&self) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::Forever).await
+        self.contend(Wait::Forever).await
     }
 
     /// As [`acquire`](Self::acquire), without waiting.
@@ -122,7 +144,7 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::Try).await
+        self.contend(Wait::Try).await
     }
 
     /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait;
@@ -149,9 +171,8 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
-        self.target
-            .guard(&self.options, Wait::from_timeout(limit.into(), self.clock().now().boot))
-            .await
+        let now = self.target.client.store.clock.now().boot;
+        self.contend(Wait::from_timeout(limit.into(), now)).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at
@@ -220,7 +241,9 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
     pub async fn resume(&self, holder: HolderId) -> Result<LockGuard> {
-        detached::resume(&self.target, &self.options, holder).await
+        let constrained = self.constrained_options()?;
+        let options = constrained.as_deref().unwrap_or(&self.options);
+        detached::resume(&self.target, options, holder).await
     }
 
     /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
@@ -389,5 +412,88 @@ impl Lock {
         expire::expire(&self.target, holders).await
     }
 
-    record_methods!(r#"let lock = store.lock("etl/nightly");"#, "lock.acquire()", "lock");
+    /// The name.
+    ///
+    /// ```
+    /// # fn example(store: leaselock::Store) {
+    /// let lock = store.lock("etl/nightly");
+    /// println!("waiting for {}", lock.name());
+    /// # }
+    /// ```
+    pub fn name(&self) -> &str {
+        &self.target.name
+    }
+
+    /// Reads the record once: holders, past holders and payload. If the record gives a sign of
+    /// waiters, this also lists the queue.
+    ///
+    /// ```
+    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
+    /// let lock = store.lock("etl/nightly");
+    /// for holder in lock.inspect().await?.holders {
+    ///     println!("{} has token {}", holder.owner.label, holder.token);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The name is invalid, or the store does not answer. A corrupt record is not an error, but
+    /// the state [`Unreadable`](crate::inspect::LockState::Unreadable).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<LockInfo> {
+        self.target.client.inspect(self.target.kind, self.name()).await
+    }
+
+    /// Streams the record as it is now, and then whenever its holders or their payload have changed.
+    /// A renewal is no change.
+    ///
+    /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
+    /// can miss a shorter hold. It does not poll while two items wait for the reader. Dropping the
+    /// stream ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within
+    /// that runtime.
+    ///
+    /// **A crashed holder** stays visible until it has a successor, or until the state is
+    /// [`Expired`](crate::inspect::LockState::Expired) by the store's clock. On your own
+    /// [`ObjectStore`](crate::Store::from_object_store), only a successor replaces it. Unlike
+    /// [`inspect`](Self::inspect), this never lists the queue. So it shows no waiters, and a holder
+    /// that is [under a ticket](crate::inspect::HolderInfo::ticket) stays until a write removes it.
+    ///
+    /// ```
+    /// use futures::TryStreamExt;
+    ///
+    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
+    /// let mut changes = store.lock("etl/nightly").observe();
+    /// while let Some(info) = changes.try_next().await? {
+    ///     println!("the lock is {}", info.state);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Errors are items of the stream, each reported once: the holders are unknown then. That includes
+    /// an [unreadable record](ErrorKind::UnreadableRecord). A store that does not answer is reported
+    /// after 30 s. The stream continues, and ends only after an invalid name or a shutdown of the store.
+    pub fn observe(&self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
+        // A larger buffer would deliver outdated holders.
+        self.target.client.stream(1, |sender| observe::send_changes(self.target.clone(), sender))
+    }
+
+    flush_method!(r#"let lock = store.lock("etl/nightly");"#, "lock.acquire()", "lock");
+
+    async fn contend(&self, wait: Wait) -> Result<LockGuard> {
+        let constrained = self.constrained_options()?;
+        let options = constrained.as_deref().unwrap_or(&self.options);
+        self.target.guard(options, wait).await
+    }
+
+    /// What the rule makes of the options, if there is one. Boxed, so that this rare and large value
+    /// does not enlarge the future of every acquisition.
+    fn constrained_options(&self) -> Result<Option<Box<LockOptions>>> {
+        let Some(rule) = self.rule else { return Ok(None) };
+        Ok(Some(Box::new(rule(self.options.clone())?)))
+    }
 }

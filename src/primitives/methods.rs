@@ -1,6 +1,6 @@
-//! Methods that the primitives with one record share, each written and documented once.
+//! A method that locks and keys share, written and documented once.
 //!
-//! The macros expect a field `target: LockTarget`. For the examples they take a statement that makes
+//! The macro expects a field `target: LockTarget`. For the example it takes a statement that makes
 //! the primitive, a call that waits for it, and the name of its variable.
 
 /// Defines `flush` for a primitive with one record.
@@ -38,51 +38,4 @@ macro_rules! flush_method {
     };
 }
 
-/// Defines `name`, `inspect` and `flush` for a primitive with one record, and the `clock` that
-/// `waiting_methods!` needs.
-macro_rules! record_methods {
-    ($make:literal, $wait:literal, $this:literal) => {
-        /// The name.
-        ///
-        /// ```
-        /// # fn example(store: leaselock::Store) {
-        #[doc = $make]
-        #[doc = concat!(r#"println!("waiting for {}", "#, $this, ".name());")]
-        /// # }
-        /// ```
-        pub fn name(&self) -> &str {
-            &self.target.name
-        }
-
-        /// Reads the record once: holders, past holders and payload. If the record gives a sign of
-        /// waiters, this also lists the queue.
-        ///
-        /// ```
-        /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
-        #[doc = $make]
-        #[doc = concat!("for holder in ", $this, ".inspect().await?.holders {")]
-        ///     println!("{} has token {}", holder.owner.label, holder.token);
-        /// }
-        /// # Ok(())
-        /// # }
-        /// ```
-        ///
-        /// # Errors
-        /// The name is invalid, or the store does not answer. A corrupt record is not an error, but
-        /// the state [`Unreadable`](crate::inspect::LockState::Unreadable).
-        ///
-        /// # Cancel safety
-        /// Cancel safe.
-        pub async fn inspect(&self) -> $crate::Result<$crate::inspect::LockInfo> {
-            self.target.client.inspect(self.target.kind, self.name()).await
-        }
-
-        $crate::primitives::methods::flush_method!($make, $wait, $this);
-
-        fn clock(&self) -> &std::sync::Arc<dyn $crate::runtime::clock::Clock> {
-            &self.target.client.store.clock
-        }
-    };
-}
-
-pub(super) use {flush_method, record_methods};
+pub(super) use flush_method;

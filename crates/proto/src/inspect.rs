@@ -80,9 +80,9 @@ pub struct LockInfo {
     pub last_modified: Option<SystemTime>,
     /// Why the record is unreadable.
     pub problem: Option<String>,
-    /// If the history is full: the end of the oldest hold after which none is missing.
+    /// If the [history](Self::history) is full: the time from which no hold is missing in it, by the
+    /// store's clock if that is known. `None` if it has every hold since the record was created.
     #[serde(skip)]
-    #[doc(hidden)]
     pub complete_since: Option<SystemTime>,
     /// The store's time of the read, if that came at no cost.
     #[serde(skip)]
@@ -240,13 +240,17 @@ pub struct Completed {
 }
 
 impl LockInfo {
+    /// The holder that is [running the work](HolderInfo::is_run) of this key, if there is one. After a
+    /// crash it stays until somebody takes over, so look at the [state](Self::state) too.
+    pub fn run(&self) -> Option<&HolderInfo> {
+        self.holders.iter().find(|holder| holder.is_run)
+    }
+
     /// The last hold that [went wrong](EndReason::may_be_half_done), also if others have succeeded
     /// since. Of a key, only [runs](PastHolder::is_run) count.
     pub fn last_failure(&self) -> Option<&PastHolder> {
         let kind = self.kind?;
-        self.history
-            .iter()
-            .rfind(|hold| counts_for(kind, hold.is_run) && hold.ended.may_be_half_done())
+        self.history.iter().rfind(|hold| hold.counts_for(kind) && hold.ended.may_be_half_done())
     }
 
     /// The last hold that [succeeded](EndReason::is_success_of), also if others have failed since,
@@ -382,7 +386,6 @@ impl LockInfo {
     /// It goes by [the store's clock](PastHolder::to_by_store), because a host whose clock is behind
     /// would hide its failures.
     pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
-        let since = WallTime::from(since);
         // The history is in order, so all holds after the first recent one count, whatever their dates.
         let first = self.history.iter().take_while(|hold| hold.ended_at() < since).count();
         &self.history[first..]
@@ -549,6 +552,12 @@ impl From<record::OnceResult> for Completed {
 }
 
 impl HolderInfo {
+    /// Whether this hold says how the job of a record of this `kind` is doing: see
+    /// [`PastHolder::counts_for`].
+    pub fn counts_for(&self, kind: Kind) -> bool {
+        counts_for(kind, self.is_run)
+    }
+
     /// Describes `entry`, which is one of the holders of `record`.
     #[doc(hidden)]
     pub fn from_entry(record: &Record, entry: &HolderEntry, remaining: Option<Duration>) -> Self {

@@ -907,25 +907,67 @@ impl Once {
     }
 
     /// Returns the earlier result, or else runs `work` and records how it has ended.
-    pub(crate) async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
+    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         start: Start,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> Result<Outcome<T, E>> {
-        let run = match start {
-            Start::Run(run) => run,
-            Start::Done(done) => return self.decode_result(&done).map(Outcome::AlreadyDone),
-        };
+        match start {
+            Start::Run(run) => run.with(work).await,
+            Start::Done(done) => self.decode_result(&done).map(Outcome::AlreadyDone),
+        }
+    }
 
+    fn decode_result<T: DeserializeOwned>(&self, done: &Completed) -> Result<T> {
+        done.require_result(self.key())?.deserialize().map_err(|error| {
+            let message = "the work was done before, but its result has another type";
+            Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
+        })
+    }
+}
+
+impl Run {
+    /// Runs `work`, and records how it has ended, as [`Once::run`] does once it has the key. Use it if
+    /// you have to decide something between the start and the work.
+    ///
+    /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). A loss of the lease drops the work at
+    /// once, but work that has returned `Ok` is recorded even after a loss.
+    ///
+    /// # Errors
+    /// As [`Once::run`] once the work has begun.
+    ///
+    /// # Cancel safety
+    /// As [`Once::run`].
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::{Outcome, Start};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn import() -> std::io::Result<u32> { Ok(7) }
+    /// if let Start::Run(run) = store.once("imports/7").start().await? {
+    ///     println!("attempt {}", run.attempt());
+    ///     let outcome = run.with(async |_guard| import().await).await?;
+    ///     assert!(matches!(outcome, Outcome::Ran(7)));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn with<T: Serialize + DeserializeOwned + PartialEq, E>(
+        self,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
         // `LockGuard::run` discards the output of work that has outlived its lease. We keep it in
         // `returned`, because its success can often still be recorded.
         let mut returned = None;
-        let working = async { returned = Some(work(run.guard()).await) };
-        let holding = Holding::of_work_of_once(&run.guard().state);
-        let lease_outcome = run.guard().run(holding.scope(pin!(working))).await;
+        let working = async { returned = Some(work(self.guard()).await) };
+        let holding = Holding::of_work_of_once(&self.guard().state);
+        let lease_outcome = self.guard().run(holding.scope(pin!(working))).await;
 
         match (returned, lease_outcome) {
-            (Some(Ok(value)), _) => match run.finish(&value).await {
+            (Some(Ok(value)), _) => match self.finish(&value).await {
                 Ok(()) => Ok(Outcome::Ran(value)),
                 Err(error) if error.kind() == ErrorKind::ResultMissing => {
                     Ok(Outcome::Unstored { value, error })
@@ -933,9 +975,10 @@ impl Once {
                 Err(error) => Err(error),
             },
             (Some(Err(failure)), Ok(())) => {
+                let key = self.guard().name().to_owned();
                 // The caller needs the work's own error more than that of the release.
-                if let Err(error) = run.release_as_failed(std::any::type_name::<E>()).await {
-                    tracing::warn!(key = self.key(), %error, "the lease of a failed run has to expire");
+                if let Err(error) = self.release_as_failed(std::any::type_name::<E>()).await {
+                    tracing::warn!(key, %error, "the lease of a failed run has to expire");
                 }
                 Ok(Outcome::Failed(failure))
             }
@@ -945,12 +988,5 @@ impl Once {
                 unreachable!("`LockGuard::run` succeeds only after its work has returned")
             }
         }
-    }
-
-    fn decode_result<T: DeserializeOwned>(&self, done: &Completed) -> Result<T> {
-        done.require_result(self.key())?.deserialize().map_err(|error| {
-            let message = "the work was done before, but its result has another type";
-            Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
-        })
     }
 }

@@ -55,7 +55,7 @@ pub struct LeaseConfig {
     pub polling: PollPolicy,
     /// Whether the lease may pass from one local acquisition to the next without a release.
     pub local_handoff: bool,
-    /// Whether a waiter may take a ticket. Otherwise it only polls.
+    /// As the option `queue`: whether a waiter may take a ticket. Otherwise it only polls.
     pub may_queue: bool,
     /// As the option `fair`.
     pub fair: bool,

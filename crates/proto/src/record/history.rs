@@ -248,13 +248,13 @@ impl Explanation {
 
 /// Whether a hold says how the job of a record of this `kind` is doing. The plain hold of a key does
 /// not: it is no attempt at the work, however it ends.
-pub fn counts_for(kind: Kind, is_run: bool) -> bool {
+pub(crate) fn counts_for(kind: Kind, is_run: bool) -> bool {
     is_run || kind != Kind::Once
 }
 
 /// Whether an operator has erased the success with this token. `holds` has the token and the end of
 /// each hold in the history.
-pub fn is_forgotten<'a>(
+pub(super) fn is_forgotten<'a>(
     success: FencingToken,
     mut holds: impl Iterator<Item = (FencingToken, &'a EndReason)>,
 ) -> bool {
@@ -310,10 +310,16 @@ pub struct PastHolder {
 }
 
 impl PastHolder {
-    /// When the hold ended, by the store's clock if that is known.
-    #[doc(hidden)]
-    pub fn ended_at(&self) -> WallTime {
-        self.to_by_store.unwrap_or(self.to).into()
+    /// When the hold ended: [by the store's clock](Self::to_by_store) if that is known, and otherwise
+    /// [by that of a host](Self::to).
+    pub fn ended_at(&self) -> SystemTime {
+        self.to_by_store.unwrap_or(self.to)
+    }
+
+    /// Whether this hold says how the job of a record of this `kind` is doing. Every hold does, except
+    /// the plain hold of a key: that is no attempt at the work, however it ends.
+    pub fn counts_for(&self, kind: Kind) -> bool {
+        counts_for(kind, self.is_run)
     }
 
     #[doc(hidden)]

@@ -36,3 +36,15 @@ pub fn is_full(error: &Error) -> bool {
         });
     is_full_disk || error.detail::<StoreFull>().is_some()
 }
+
+// This is here because `Error` belongs to a lower layer, which knows nothing of stores.
+impl Error {
+    /// Whether the failure may pass by itself, so that it makes sense to try again after a pause.
+    ///
+    /// That is so for [`Unavailable`](ErrorKind::Unavailable), unless the disk, the bucket or the quota
+    /// is full, which lasts until somebody acts. A [busy](ErrorKind::Busy) lock is no failure of the
+    /// store, and does not count.
+    pub fn is_transient(&self) -> bool {
+        is_transient(self)
+    }
+}

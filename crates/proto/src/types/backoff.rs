@@ -35,7 +35,7 @@ pub struct BackoffRange {
     cap: Duration,
 }
 
-/// Between the polls of a quorum, and of an election that is being observed.
+/// Between the polls of a quorum, and of a lock that is being observed.
 pub const POLLING: BackoffRange =
     BackoffRange { first: Duration::from_millis(100), cap: Duration::from_secs(3) };
 

@@ -4,16 +4,15 @@
 //! the check content for a year.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use proto::record::{is_forgotten, ms, rfc3339_or_null};
-use proto::types::error::{Error, ErrorKind, Result};
-use proto::types::time::WallTime;
+use leaselock::clock::WallTime;
+use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use leaselock::{Error, ErrorKind, Result, Store};
 use serde::Serialize;
 
-use crate::driver::client::Client;
-use crate::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use crate::recipes::json::{ms, rfc3339_or_null};
+use crate::recipes::readable::inspect_readable;
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
@@ -23,7 +22,7 @@ const USUAL_SKEW: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 #[must_use = "`succeeded_within` asks the question"]
 pub struct Check {
-    client: Arc<Client>,
+    store: Store,
     name: String,
 }
 
@@ -68,8 +67,8 @@ pub struct Verdict {
 }
 
 impl Check {
-    pub(crate) fn new(client: Arc<Client>, name: String) -> Self {
-        Self { client, name }
+    pub(crate) fn new(store: Store, name: String) -> Self {
+        Self { store, name }
     }
 
     /// Finds out whether the job has succeeded within the last `within`. It reads one record, and
@@ -88,17 +87,9 @@ impl Check {
             let message = "no job can have succeeded within a time of zero";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        let info = self.client.inspect(Kind::Lock, &self.name).await?;
-        if let Some(problem) = &info.problem {
-            let message = format!("the record of {:?} is unreadable: {problem}", self.name);
-            return Err(Error::new(ErrorKind::UnreadableRecord, message));
-        }
-
-        let now = match info.read_at {
-            Some(now) => now,
-            None => self.client.time_for_readers().await?,
-        };
-        Ok(judge(&info, within, now))
+        let info = inspect_readable(&self.store.lock(&self.name)).await?;
+        let now = self.store.time_of_read(&info).await?;
+        Ok(judge(&info, within, now.into()))
     }
 }
 
@@ -106,14 +97,14 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
     // If we have had to use our own clock, it may be behind.
     let now = info.last_modified.map_or(now, |written| now.max(written.into()));
 
-    let ends = || info.history.iter().map(|hold| (hold.token, &hold.ended));
     let success = info.history.iter().rfind(|hold| {
         let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
-        is_success && !is_forgotten(hold.token, ends())
+        is_success && !is_forgotten(info, hold)
     });
 
     // A store without dates leaves us with the host's, which some platform may be unable to show.
-    let at = success.map(|hold| hold.ended_at().min(now).max(WallTime::from_micros(0)));
+    let at =
+        success.map(|hold| WallTime::from(hold.ended_at()).min(now).max(WallTime::from_micros(0)));
     let age = at.map(|at| now.since(at));
     Verdict {
         name: info.name.clone(),
@@ -130,9 +121,14 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
     }
 }
 
+/// Whether an operator has erased this `success`.
+fn is_forgotten(info: &LockInfo, success: &PastHolder) -> bool {
+    info.history.iter().any(|it| it.token == success.token && it.ended == EndReason::Forgotten)
+}
+
 /// Says by how much the clock of the host that has ended `hold` was wrong, unless it was about right.
 fn describe_wrong_clock(hold: &PastHolder) -> Option<String> {
-    let (by_host, by_store) = (WallTime::from(hold.to), hold.ended_at());
+    let (by_host, by_store) = (WallTime::from(hold.to), WallTime::from(hold.ended_at()));
     let (error, direction) = if by_host > by_store {
         (by_host.since(by_store), "ahead of")
     } else {

@@ -2,12 +2,8 @@
 
 use std::collections::HashSet;
 
-use object_store::path::Path;
-use proto::record::Kind;
-use proto::types::error::{Error, ErrorKind, Result};
-
-use crate::storage::escape::escape;
-use crate::storage::key;
+use leaselock::inspect::Kind;
+use leaselock::{Error, ErrorKind, Result, Store, escape};
 
 /// The different items in the caller's order. Everything else refers to an item by its index here.
 #[derive(Debug)]
@@ -26,12 +22,12 @@ pub(super) struct Item {
 impl Items {
     /// Checks all keys now, so that a bad item does not end the batch after hours of work.
     pub(super) fn new(
-        store_prefix: &Path,
+        store: &Store,
         prefix: &str,
         texts: impl Iterator<Item = String>,
     ) -> Result<Self> {
         // This refuses a bad prefix even on a day on which the list is empty.
-        key::key_of(Kind::Once, store_prefix, prefix)?;
+        store.validate_name(Kind::Once, prefix)?;
         let folder = format!("{prefix}/");
 
         let mut keys = HashSet::new();
@@ -43,7 +39,7 @@ impl Items {
                     .with_hint("leave empty lines and missing values out of the list"));
             }
             let key = format!("{folder}{}", escape(&text)?);
-            key::key_of(Kind::Once, store_prefix, &key)?;
+            store.validate_name(Kind::Once, &key)?;
             if keys.insert(key.clone()) {
                 list.push(Item { text, key });
             }

@@ -16,20 +16,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt, TryStreamExt, stream};
-use proto::lease::DEFAULT_TTL;
-use proto::machine::Wait;
-use proto::record::fingerprint::sha256_hex;
-use proto::record::{Kind, Payload};
-use proto::types::error::Result;
-use proto::types::token::FencingToken;
+use leaselock::clock::WallTime;
+use leaselock::inspect::{LockInfo, LockState};
+use leaselock::{ErrorKind, FencingToken, Lock, LockOptions, Payload, Result, Store};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
-use crate::driver::client::Client;
-use crate::driver::{AcquireOutcome, LockTarget};
-use crate::inspect::{LockInfo, LockState};
-use crate::lease::options::LockOptions;
-use crate::primitives::each::items::Items;
-use crate::runtime::clock::WallTime;
+use crate::recipes::each::items::Items;
 
 /// How many records a surveyor reads at a time. The other workers are idle meanwhile.
 const CONCURRENT_READS: usize = 32;
@@ -39,15 +32,15 @@ const MAX_BITS: usize = (Payload::MAX_BYTES - 256) / 4 * 3 * 8;
 
 #[derive(Debug)]
 pub(super) struct Survey {
-    target: LockTarget,
-    options: LockOptions,
+    store: Store,
+    lock: Lock,
     items: Arc<Items>,
     /// For each item, its place in the sorted list. Workers may have their lists in different orders.
     ranks: Vec<usize>,
     /// The digest of the sorted keys.
     digest: String,
-    /// Surveys up to this token are too old, or have been used.
-    outdated: FencingToken,
+    /// Surveys up to this token are too old, or have been used. `None` if there has been none.
+    outdated: Option<FencingToken>,
 }
 
 /// The payload of the lock.
@@ -72,12 +65,17 @@ pub(super) struct DoneItems {
 impl Survey {
     /// Notes which surveys are from before this call.
     pub(super) async fn begin(
-        client: &Arc<Client>,
+        store: &Store,
         options: &LockOptions,
         items: Arc<Items>,
     ) -> Result<Self> {
-        let target = client.target(Kind::Lock, format!("{}=survey", items.folder));
-        let outdated = client.inspect(Kind::Lock, &target.name).await?.token;
+        // The other options are about the work of an item, such as its maximum hold.
+        let mut of_survey =
+            LockOptions::new().store_clock(options.store_clock).local_handoff(false);
+        of_survey.ttl = options.ttl;
+        of_survey.owner = options.owner.clone();
+        let lock = store.lock(format!("{}=survey", items.folder)).options(of_survey);
+        let outdated = lock.inspect().await?.token;
 
         let mut sorted: Vec<_> = (0..items.list.len()).collect();
         sorted.sort_unstable_by_key(|&index| &items.list[index].key);
@@ -89,37 +87,29 @@ impl Survey {
             keys.push('\n');
         }
 
-        // The other options are about the work of an item, such as its maximum hold.
-        let options = LockOptions {
-            ttl: options.ttl,
-            owner: options.owner.clone(),
-            store_clock: options.store_clock,
-            local_handoff: false,
-            ..LockOptions::default()
-        };
         let digest = sha256_hex(keys.as_bytes());
-        let outdated = outdated.unwrap_or(FencingToken::ZERO);
-        Ok(Self { target, options, items, ranks, digest, outdated })
+        Ok(Self { store: store.clone(), lock, items, ranks, digest, outdated })
     }
 
     /// Takes the findings of a new survey, or else makes one. Returns `None` if another worker is
     /// making one. `waited` is for how long that has been so.
     pub(super) async fn poll(&mut self, waited: Duration) -> Result<Option<DoneItems>> {
-        let info = self.target.client.inspect(Kind::Lock, &self.target.name).await?;
+        let info = self.lock.inspect().await?;
         if let Some(done) = self.adopt(info.payload.as_ref()) {
             return Ok(Some(done));
         }
         // If the store does not tell its time, only attempts to acquire show that a holder is dead.
-        if info.state == LockState::Held && waited < self.options.ttl.unwrap_or(DEFAULT_TTL) {
+        if info.state == LockState::Held && info.holders.iter().any(|holder| waited < holder.ttl) {
             return Ok(None);
         }
-        let AcquireOutcome::Acquired(guard) = self.target.acquire(&self.options, Wait::Try).await?
-        else {
-            return Ok(None);
+        let guard = match self.lock.try_acquire().await {
+            Ok(guard) => guard,
+            Err(error) if error.kind() == ErrorKind::Busy => return Ok(None),
+            Err(error) => return Err(error),
         };
 
         // A survey may have ended between our read and our acquisition.
-        let record = self.target.record()?.last_seen();
+        let record = self.store.last_seen(self.lock.name());
         if let Some(done) = self.adopt(record.as_ref().and_then(|it| it.payload.as_ref())) {
             // If the release fails, the lease expires, and the findings can be read meanwhile.
             let _ = guard.release().await;
@@ -127,7 +117,7 @@ impl Survey {
         }
 
         let done = self.read_all().await?;
-        self.outdated = guard.token();
+        self.outdated = Some(guard.token());
         let findings = Findings {
             token: guard.token().get(),
             items: self.digest.clone(),
@@ -150,26 +140,26 @@ impl Survey {
     fn adopt(&mut self, payload: Option<&Payload>) -> Option<DoneItems> {
         let findings: Findings = payload?.deserialize().ok()?;
         let token = FencingToken::new(findings.token)?;
-        if token <= self.outdated || findings.items != self.digest {
+        if Some(token) <= self.outdated || findings.items != self.digest {
             return None;
         }
         let bits = STANDARD.decode(findings.done).ok()?;
-        self.outdated = token;
+        self.outdated = Some(token);
         Some(DoneItems { bits, ..DoneItems::all(self.ranks.len()) })
     }
 
     async fn read_all(&self) -> Result<DoneItems> {
-        let (client, items) = (Arc::clone(&self.target.client), Arc::clone(&self.items));
+        let (store, items) = (self.store.clone(), Arc::clone(&self.items));
         let read = move |index: usize| {
-            let (client, key) = (Arc::clone(&client), items.list[index].key.clone());
-            async move { client.inspect(Kind::Once, &key).await.map(|info| (index, info)) }
+            let once = store.once(&items.list[index].key);
+            async move { once.inspect().await.map(|info| (index, info)) }
         };
         let mut records =
             stream::iter(0..self.ranks.len()).map(read).buffer_unordered(CONCURRENT_READS).boxed();
 
         let mut done = DoneItems::all(self.ranks.len());
         while let Some((index, info)) = records.try_next().await? {
-            if !is_certainly_done(&info, self.target.client.store.clock.now().wall) {
+            if !is_certainly_done(&info, self.store.clock().now().wall) {
                 done.remove(self.ranks[index]);
             }
         }
@@ -182,10 +172,14 @@ impl Survey {
 fn is_certainly_done(info: &LockInfo, now: WallTime) -> bool {
     let retention = info.done.as_ref().and_then(|done| done.retention);
     let may_have_expired = match (info.last_success(), retention) {
-        (Some(success), Some(retention)) => now.since(success.ended_at()) >= retention,
+        (Some(success), Some(retention)) => now.since(success.ended_at().into()) >= retention,
         _ => false,
     };
     info.state == LockState::Done && !may_have_expired
+}
+
+fn sha256_hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl DoneItems {

@@ -4,11 +4,11 @@
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
-use proto::record::rfc3339_or_null;
-use proto::types::error::Result;
+use leaselock::Result;
+use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
 use serde::Serialize;
 
-use crate::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use crate::recipes::json::rfc3339_or_null;
 
 /// The histories of many locks and keys, merged into one.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -67,7 +67,7 @@ pub struct Gap {
 }
 
 /// Merges what the `records` say about the time from `since` on.
-pub(super) async fn collect(
+pub(crate) async fn collect(
     mut records: impl Stream<Item = Result<LockInfo>> + Unpin,
     since: Option<SystemTime>,
 ) -> Result<History> {

@@ -6,22 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use proto::machine::Wait;
-use proto::record::Kind;
-use proto::storage::is_transient;
-use proto::types::error::{Error, ErrorKind, Result};
-use proto::types::token::FencingToken;
+use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::inspect::{EndReason, LockInfo};
+use leaselock::once::{Once, Run, Start};
+use leaselock::{Error, ErrorKind, FencingToken, LockOptions, Result, Store};
 
-use crate::driver::client::Client;
-use crate::inspect::{EndReason, LockInfo};
-use crate::lease::options::LockOptions;
-use crate::primitives::each::agenda::{Agenda, Finding, ListedWrite, Step};
-use crate::primitives::each::items::Items;
-use crate::primitives::each::report::{Failure, Progress, Report};
-use crate::primitives::each::survey::Survey;
-use crate::primitives::once::{Once, Run, Start, UnrecordedSuccesses};
-use crate::primitives::outage::{AfterFailure, StoreOutage};
-use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
+use crate::recipes::each::items::Items;
+use crate::recipes::each::report::{Failure, Progress, Report};
+use crate::recipes::each::survey::Survey;
 
 /// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
 /// waited. That is slower than a waiter of a lock, because all workers of a batch wait at once.
@@ -30,11 +23,13 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// About how long a survey takes for each item, on a fast store. Polling sooner would be in vain.
 const SURVEY_TIME_PER_ITEM: Duration = Duration::from_micros(250);
 
+/// For how long a worker tries again while the store fails, as a waiter of a lock does.
+const MAX_OUTAGE: Duration = Duration::from_secs(30);
+
 /// What an [`Each`](super::Each) was configured with, beside the options of the leases.
 #[derive(Clone)]
 pub(super) struct Settings {
-    pub(super) client: Arc<Client>,
-    unrecorded: Arc<UnrecordedSuccesses>,
+    pub(super) store: Store,
     pub(super) max_attempts: Option<u32>,
     pub(super) retry_after: Option<Duration>,
     pub(super) retention: Option<Duration>,
@@ -64,7 +59,6 @@ pub struct Batch {
 
     waiting_since: Option<BootTime>,
     paused_until: Option<BootTime>,
-    outage: StoreOutage,
 }
 
 /// An item that this worker is to run.
@@ -90,10 +84,9 @@ impl fmt::Debug for Batch {
 }
 
 impl Settings {
-    pub(super) fn new(client: Arc<Client>, unrecorded: Arc<UnrecordedSuccesses>) -> Self {
+    pub(super) fn new(store: Store) -> Self {
         Self {
-            client,
-            unrecorded,
+            store,
             max_attempts: None,
             retry_after: None,
             retention: None,
@@ -103,12 +96,9 @@ impl Settings {
     }
 
     /// The work of the item with this key, without a limit on attempts.
-    pub(super) fn once(&self, key: &str, options: &LockOptions) -> Once {
-        let target = self.client.target(Kind::Once, key);
+    fn once(&self, key: &str, options: &LockOptions) -> Once {
         // A file may well be called `None`. The prefix has been checked.
-        let mut once = Once::new(target, Arc::clone(&self.unrecorded))
-            .options(options.clone())
-            .trust_key(true);
+        let mut once = self.store.once(key).options(options.clone()).trust_key(true);
         if let Some(time) = self.retry_after {
             once = once.retry_after(time);
         }
@@ -127,7 +117,7 @@ impl Batch {
         Self {
             agenda: Agenda::new(items.list.len()),
             survey: None,
-            started_at: settings.client.store.clock.now().wall,
+            started_at: settings.store.clock().now().wall,
             running: None,
             own_tokens: HashMap::new(),
             done: 0,
@@ -136,7 +126,6 @@ impl Batch {
             observed: None,
             waiting_since: None,
             paused_until: None,
-            outage: StoreOutage::default(),
             items: Arc::new(items),
             settings,
             options,
@@ -159,12 +148,12 @@ impl Batch {
     /// again. So use [`on_progress`](super::Each::on_progress), and not a timeout, to show progress.
     pub async fn next(&mut self) -> Result<Option<Claim>> {
         self.settle_running_item();
-        self.outage.reset();
+        let mut failing_since = None;
 
         loop {
             self.tell_observer();
             if let Some(until) = self.paused_until {
-                self.settings.client.sleep_until(until).await?;
+                self.settings.store.sleep(until.since(self.now().boot)).await?;
                 self.paused_until = None;
             }
 
@@ -176,10 +165,11 @@ impl Batch {
             };
             match outcome {
                 Ok(Some(claim)) => return Ok(Some(claim)),
-                Ok(None) => self.outage.reset(),
+                Ok(None) => failing_since = None,
                 Err(error) => {
                     let now = self.now().boot;
-                    if self.outage.on_failure(&error, now, Wait::Forever) == AfterFailure::GiveUp {
+                    let outage = now.since(*failing_since.get_or_insert(now));
+                    if !error.is_transient() || outage >= MAX_OUTAGE {
                         return Err(error);
                     }
                     self.pause(SHORTEST_PAUSE);
@@ -222,9 +212,8 @@ impl Batch {
     /// Whether the store has acknowledged the success of the caller's last item.
     fn has_running_succeeded(&self) -> bool {
         let Some(index) = self.running else { return false };
-        let handle = self.settings.client.record(Kind::Once, &self.items.list[index].key);
-        let record = handle.ok().and_then(|handle| handle.last_seen());
-        let token = record.and_then(|record| record.done.as_ref().map(|done| done.token));
+        let record = self.settings.store.last_seen(&self.items.list[index].key);
+        let token = record.and_then(|record| record.done).map(|done| done.token);
         token.is_some() && token == self.own_tokens.get(&index).copied()
     }
 
@@ -256,7 +245,7 @@ impl Batch {
                 Finding::Done
             }
             Err(error) => match (error.kind(), error.lock_info()) {
-                (ErrorKind::Busy, Some(info)) if self.would_wait_for_itself(info) => {
+                (ErrorKind::Busy, Some(info)) if self.settings.store.is_held_by_caller(info) => {
                     let message = format!(
                         "{:?} is held by the work that this batch runs under, so it would wait for \
                          itself",
@@ -280,19 +269,11 @@ impl Batch {
         };
 
         let was_waiting = self.agenda.is_waiting();
-        self.agenda.on_tried(finding, &*self.settings.client.store.rng);
+        self.agenda.on_tried(finding, || self.settings.store.random());
         if finding == Finding::Busy && was_waiting {
             self.pause(SHORTEST_PAUSE);
         }
         Ok(claim)
-    }
-
-    /// Whether a busy item only becomes free after this worker has ended.
-    fn would_wait_for_itself(&self, info: &LockInfo) -> bool {
-        let client = &self.settings.client;
-        // After a hand-off, the record shows another token than the caller has.
-        client.target(Kind::Once, &info.name).nesting().is_some()
-            || info.holders.iter().any(|holder| client.is_held_by_caller(&info.name, holder.token))
     }
 
     /// Starts the item without waiting, unless it is given up.
@@ -322,7 +303,7 @@ impl Batch {
     /// Whether a worker without a limit tries an item whose last attempt has gone wrong.
     fn deserves_attempt(&self, index: usize, info: &LockInfo) -> bool {
         // Another attempt is under way. A higher limit lets us wait for it, or find its lease expired.
-        if info.holders.iter().any(|holder| holder.is_run) {
+        if info.run().is_some() {
             return true;
         }
         // This compares the clocks of two hosts. If they differ, the item gets one attempt more or
@@ -343,7 +324,7 @@ impl Batch {
                 self.agenda.on_listed(listed, names);
             }
             // If the store is down, the next item shows that. We list again later.
-            Err(error) if is_transient(&error) => self.agenda.on_listing_failed(),
+            Err(error) if error.is_transient() => self.agenda.on_listing_failed(),
             Err(error) if error.kind() == ErrorKind::ShutDown => return Err(error),
             Err(error) => {
                 let message = "the keys of a batch cannot be listed, so this worker reads each one";
@@ -355,25 +336,20 @@ impl Batch {
     }
 
     async fn listed_writes(&mut self) -> Result<HashMap<String, ListedWrite>> {
-        let client = Arc::clone(&self.settings.client);
+        let store = &self.settings.store;
         // Only a listing skips items, and only skipped items need a survey. The first listing is
         // the first step, so this is early enough to share the survey of the other workers.
         if self.survey.is_none() {
             let items = Arc::clone(&self.items);
-            self.survey = Some(Survey::begin(&client, &self.options, items).await?);
+            self.survey = Some(Survey::begin(store, &self.options, items).await?);
         }
 
-        let (store, folder) = (Arc::clone(&client.store), self.items.folder.clone());
-        let listing = async move {
-            let mut records = store.list_records(&folder);
-            let mut writes = HashMap::new();
-            while let Some(record) = records.try_next().await? {
-                let written_at = record.last_modified();
-                writes.insert(record.name, (record.object.e_tag, written_at));
-            }
-            Ok(writes)
-        };
-        client.call_cancellable(listing).await
+        let mut names = store.listing(&self.items.folder).names();
+        let mut writes = HashMap::new();
+        while let Some(listed) = names.try_next().await? {
+            writes.insert(listed.name, (listed.etag, listed.last_modified));
+        }
+        Ok(writes)
     }
 
     async fn poll_survey(&mut self) -> Result<()> {
@@ -390,7 +366,7 @@ impl Batch {
                 let total = u32::try_from(self.items.list.len()).unwrap_or(u32::MAX);
                 self.pause(SHORTEST_PAUSE.max(SURVEY_TIME_PER_ITEM * total));
             }
-            Err(error) if is_transient(&error) || error.kind() == ErrorKind::ShutDown => {
+            Err(error) if error.is_transient() || error.kind() == ErrorKind::ShutDown => {
                 return Err(error);
             }
             Err(error) => {
@@ -422,7 +398,7 @@ impl Batch {
     }
 
     fn now(&self) -> ClockReading {
-        self.settings.client.store.clock.now()
+        self.settings.store.clock().now()
     }
 }
 

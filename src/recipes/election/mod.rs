@@ -18,32 +18,28 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
-use proto::lease::ReleaseOutcome;
-use proto::machine::Wait;
-use proto::record::Payload;
-use proto::types::error::{ErrorKind, Result};
-use proto::types::token::FencingToken;
+use futures::{Stream, TryStreamExt};
+use leaselock::inspect::LockInfo;
+use leaselock::{
+    Error, ErrorKind, FencingToken, Lock, LockGuard, LockOptions, Payload, ReleaseOutcome, Result,
+    Store,
+};
 use tokio::sync::watch;
 
-use crate::driver::{LockTarget, waiting_methods};
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LockOptions;
-use crate::lease::primitive::Primitive;
-use crate::lease::setters::{option_methods, setters};
-use crate::primitives::lock::Lock;
-use crate::primitives::methods::record_methods;
-
 mod health;
-mod observe;
+mod leader;
 
-pub use crate::primitives::election::health::CandidateHealth;
-use crate::primitives::election::health::{ActiveTerm, ActiveTerms};
-pub use crate::primitives::election::observe::Leader;
+pub use crate::recipes::election::health::CandidateHealth;
+use crate::recipes::election::health::{ActiveTerm, ActiveTerms};
+pub use crate::recipes::election::leader::Leader;
+use crate::recipes::readable::inspect_readable;
 
 /// How long a stopped standby waits for the store to undo its campaign. That takes a few requests, and
 /// an outage must not hold up a shutdown.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest pause before a campaign starts again in an outage.
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone.
 /// Nothing is sent before the first campaign.
@@ -75,57 +71,119 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A service that should stop gracefully uses [`lead_until`](Self::lead_until) instead.
 #[derive(Clone)]
 pub struct Election {
-    target: LockTarget,
-    options: LockOptions,
+    store: Store,
+    lock: Lock,
     terms: Arc<ActiveTerms>,
 }
 
 impl fmt::Debug for Election {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Election")
-            .field("name", &self.target.name)
-            .field("store", &self.target.client.url)
+            .field("name", &self.name())
+            .field("store", &self.store.url())
             .finish_non_exhaustive()
     }
 }
 
 impl Election {
-    pub(crate) fn new(target: LockTarget) -> Self {
-        let target = LockTarget { primitive: Primitive::Election, ..target };
-        Self { target, options: LockOptions::default(), terms: Arc::default() }
+    pub(crate) fn new(store: Store, name: String) -> Self {
+        let lock = store.lock(name).constrain(options_of_candidate);
+        Self { store, lock, terms: Arc::default() }
     }
 
-    option_methods!(r#"let election = store.election("controllers/orders")"#);
+    /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
+    /// which of them work here.
+    #[must_use = "it returns the changed value"]
+    pub fn options(mut self, options: LockOptions) -> Self {
+        self.lock = self.lock.options(options);
+        self
+    }
 
-    setters! {
-        r#"let election = store.election("controllers/orders")"#;
+    /// How long a leadership lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
+    #[must_use = "it returns the changed value"]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.lock = self.lock.ttl(ttl);
+        self
+    }
 
-        /// Data of this candidate for others to read while it leads, such as its address: up to 16
-        /// KiB. A new leader replaces it. To change it while leading, call
-        /// [`set_payload`](LockGuard::set_payload).
-        payload(payload: Payload) = Some(payload), as in r#"Payload::from_json_str("8080")?"#;
+    /// A label that shows others who this is: see [`LockOptions::owner()`].
+    #[must_use = "it returns the changed value"]
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.lock = self.lock.owner(label);
+        self
+    }
+
+    /// Free text for the record: see [`LockOptions::note()`].
+    #[must_use = "it returns the changed value"]
+    pub fn note(mut self, text: impl Into<String>) -> Self {
+        self.lock = self.lock.note(text);
+        self
+    }
+
+    /// Whether the store's clock may prove that the lease of another has expired: see
+    /// [`LockOptions::store_clock()`].
+    #[must_use = "it returns the changed value"]
+    pub fn store_clock(mut self, on: bool) -> Self {
+        self.lock = self.lock.store_clock(on);
+        self
+    }
+
+    /// Data of this candidate for others to read while it leads, such as its address: up to 16
+    /// KiB. A new leader replaces it. To change it while leading, call
+    /// [`set_payload`](LockGuard::set_payload).
+    #[must_use = "it returns the changed value"]
+    pub fn payload(mut self, payload: Payload) -> Self {
+        self.lock = self.lock.payload(payload);
+        self
     }
 
     /// The lock of this election, with the options of this candidate, for code that works with any
     /// [`Lock`]. Its holder leads, and its waiters only poll, as all candidates do.
     /// [`health`](Self::health) does not know of its terms.
     pub fn to_lock(&self) -> Lock {
-        Lock::new(self.target.clone()).options(self.options.clone())
+        self.lock.clone()
     }
 
-    waiting_methods! {
-        /// Campaigns until elected. Once the store [has answered](crate::Store::has_answered), the
-        /// campaign outlasts an outage of any length, and logs a warning every 30 to 45 s of it.
-        ///
-        /// # Errors
-        /// As [`Lock::acquire`]. But
-        /// [`Unavailable`](ErrorKind::Unavailable) only comes if the store has never answered,
-        /// because its address may be wrong then.
-        ///
-        /// # Cancel safety
-        /// Cancel safe. A candidate that is elected after the future was dropped resigns in the
-        /// background.
-        campaign, try_campaign, campaign_timeout() -> Leadership, by contend
+    /// Campaigns until elected. Once the store [has answered](Store::has_answered), the campaign
+    /// outlasts an outage of any length, and logs a warning every 30 to 45 s of it.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`]. But [`Unavailable`](ErrorKind::Unavailable) only comes if the store has
+    /// never answered, because its address may be wrong then.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. A candidate that is elected after the future was dropped resigns in the
+    /// background.
+    pub async fn campaign(&self) -> Result<Leadership> {
+        let guard = self.acquire_through_outages().await?;
+        Ok(self.begin_term(guard))
+    }
+
+    /// As [`campaign`](Self::campaign), without waiting.
+    ///
+    /// # Errors
+    /// As [`Lock::try_acquire`]: [`Busy`](ErrorKind::Busy) if somebody else leads.
+    ///
+    /// # Cancel safety
+    /// As [`campaign`](Self::campaign).
+    pub async fn try_campaign(&self) -> Result<Leadership> {
+        let guard = self.lock.try_acquire().await?;
+        Ok(self.begin_term(guard))
+    }
+
+    /// As [`campaign`](Self::campaign), waiting for at most `limit`. A limit of zero does not wait;
+    /// `None` waits forever.
+    ///
+    /// # Errors
+    /// With a limit, as [`Lock::acquire_timeout`]: [`Busy`](ErrorKind::Busy) if somebody else still
+    /// leads then.
+    ///
+    /// # Cancel safety
+    /// As [`campaign`](Self::campaign).
+    pub async fn campaign_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Leadership> {
+        let Some(limit) = limit.into() else { return self.campaign().await };
+        let guard = self.lock.acquire_timeout(limit).await?;
+        Ok(self.begin_term(guard))
     }
 
     /// Campaigns, and runs `work` as the leader. A loss of the leadership drops the work at once.
@@ -243,11 +301,10 @@ impl Election {
     /// Waits until a dropped campaign or leadership has left the record. If the process exited before
     /// that, its entry could keep the other candidates waiting for a TTL.
     async fn wait_for_withdrawal(&self) {
-        let deadline = self.clock().now().boot.plus(WITHDRAWAL_TIMEOUT);
         tokio::select! {
             biased;
             () = self.flush() => {}
-            _ = self.target.client.sleep_until(deadline) => {}
+            _ = self.store.sleep(WITHDRAWAL_TIMEOUT) => {}
         }
     }
 
@@ -260,12 +317,7 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        let target = self.target.clone();
-        let read = async move {
-            let snapshot = target.record()?.read_once().await?;
-            observe::current_leader(&target, &snapshot).await
-        };
-        self.target.client.call(read).await
+        inspect_readable(&self.lock).await.map(Leader::of)
     }
 
     /// Streams the current leader, and then each change of term or payload. `None` means that
@@ -285,8 +337,7 @@ impl Election {
     /// does not answer is reported after 30 s. The stream continues, and ends only after an invalid
     /// name or a shutdown of the store.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
-        // A larger buffer would deliver outdated leaders.
-        self.target.client.stream(1, |sender| observe::send_changes(self.target.clone(), sender))
+        self.lock.observe().map_ok(Leader::of)
     }
 
     /// The health of this candidate, for a liveness probe. It sends no request.
@@ -298,22 +349,33 @@ impl Election {
         self.terms.health()
     }
 
-    record_methods!(
-        r#"let election = store.election("controllers/orders");"#,
-        "election.campaign()",
-        "election"
-    );
+    /// The name.
+    pub fn name(&self) -> &str {
+        self.lock.name()
+    }
 
-    async fn contend(&self, wait: Wait) -> Result<Leadership> {
-        let guard = match wait {
-            Wait::Forever => self.acquire_through_outages().await?,
-            Wait::Try | Wait::Until(_) => self.target.guard(&self.options, wait).await?,
-        };
-        Ok(Leadership {
-            _active: self.terms.add(&guard),
-            guard,
-            stopping: watch::Sender::new(false),
-        })
+    /// Reads the record once: the leader, past leaders and the payload.
+    ///
+    /// # Errors
+    /// As [`Lock::inspect`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<LockInfo> {
+        self.lock.inspect().await
+    }
+
+    /// Waits until a dropped campaign or leadership has left the record: see [`Lock::flush`]. During an
+    /// outage of the store that can take about a TTL, so give it a timeout.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the cleanup.
+    pub async fn flush(&self) {
+        self.lock.flush().await;
+    }
+
+    fn begin_term(&self, guard: LockGuard) -> Leadership {
+        Leadership { _active: self.terms.add(&guard), guard, stopping: watch::Sender::new(false) }
     }
 
     /// Acquires the lock, and starts again whenever an acquisition has given up on an outage.
@@ -321,23 +383,47 @@ impl Election {
     /// An outage hits all candidates together. If they gave up, nobody would lead after it, and a
     /// campaign in a background task would end without anybody seeing its error.
     async fn acquire_through_outages(&self) -> Result<LockGuard> {
-        let client = &self.target.client;
-        let mut backoff = client.store.backoff();
         loop {
-            let error = match self.target.guard(&self.options, Wait::Forever).await {
+            let error = match self.lock.acquire().await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => error,
             };
-            if error.kind() != ErrorKind::Unavailable || !client.store.has_answered() {
+            if error.kind() != ErrorKind::Unavailable || !self.store.has_answered() {
                 return Err(error);
             }
             tracing::warn!(election = %self.name(), %error, "the store is unavailable: campaigning on");
 
             // An acquisition has usually tried for 30 s by now. The pause is for one that fails at
             // once, which would otherwise make this a busy loop.
-            client.sleep_until(self.clock().now().boot.plus(backoff.next())).await?;
+            self.store.sleep(LONGEST_PAUSE.mul_f64(self.store.random())).await?;
         }
     }
+}
+
+/// What a candidate does differently from any other contender for its lock.
+fn options_of_candidate(mut options: LockOptions) -> Result<LockOptions> {
+    let refusal =
+        |what| Error::new(ErrorKind::InvalidOptions, format!("an election cannot have {what}"));
+    if options.fair {
+        return Err(refusal("fairness: its waiters have no queue"));
+    }
+    if !options.auto_renew {
+        return Err(refusal(
+            "manual renewal: only a plain lock can be renewed by hand or detached",
+        ));
+    }
+
+    // An acquisition without a payload keeps the one in the record. Observers would then see the
+    // former leader's address under the new leader's name, so we always write one.
+    if options.payload.is_none() {
+        options.payload = Some(Payload::from_json_str("null")?);
+    }
+    // A hand-off writes nothing, so observers would miss the new term.
+    options.local_handoff = false;
+    // A standby may wait for months, and the order of candidates does not matter. So it only polls,
+    // and saves the renewals of a ticket.
+    options.queue = false;
+    Ok(options)
 }
 
 /// The right to lead. The library renews it in the background.

@@ -15,9 +15,7 @@
 //! tried is never skipped.
 
 use std::collections::VecDeque;
-
-use proto::types::rng::Randomness;
-use proto::types::time::WallTime;
+use std::time::SystemTime;
 
 /// Up to this many items, or a sixteenth of all, a worker reads them itself and needs no survey. A
 /// survey reads all items, so it is the cheaper way from about sixteen workers on.
@@ -27,7 +25,7 @@ const FEW: usize = 16;
 const NAMES_PER_PAGE: usize = 1000;
 
 /// What a listing shows of one write of a record: its ETag and its time, if the store lists them.
-pub(super) type ListedWrite = (Option<String>, Option<WallTime>);
+pub(super) type ListedWrite = (Option<String>, Option<SystemTime>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -97,8 +95,8 @@ impl Agenda {
         }
     }
 
-    /// Takes the outcome of [`Step::Try`].
-    pub(super) fn on_tried(&mut self, finding: Finding, rng: &dyn Randomness) {
+    /// Takes the outcome of [`Step::Try`]. `random` draws a number from 0 to 1.
+    pub(super) fn on_tried(&mut self, finding: Finding, random: impl FnOnce() -> f64) {
         let index = self.queue.pop_front().or_else(|| self.busy.pop_front());
         let index = index.expect("the item that was tried is at the front");
 
@@ -122,7 +120,7 @@ impl Agenda {
         }
         // A short queue keeps the caller's order, since its collisions cost little.
         if self.queue.len() > FEW {
-            let distance = rng.bits() % self.queue.len() as u128;
+            let distance = random() * self.queue.len() as f64;
             self.queue.rotate_left(distance as usize);
         }
     }

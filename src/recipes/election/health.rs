@@ -6,14 +6,9 @@
 //! unhealthy.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use proto::lease::LossReason;
-use proto::types::token::FencingToken;
-
-use crate::lease::guard::LockGuard;
-use crate::lease::state::{LeasePhase, LeaseWatch};
-use crate::runtime::mutex::Mutex;
+use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, LossReason};
 
 /// The health of a candidate: see [`Election::health`](crate::election::Election::health).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +74,7 @@ impl ActiveTerms {
     /// Registers the term of `guard`. It is active until the result is dropped.
     pub(super) fn add(&self, guard: &LockGuard) -> Arc<ActiveTerm> {
         let active = Arc::new(ActiveTerm { term: guard.token(), watch: guard.watch() });
-        let mut terms = self.terms.lock();
+        let mut terms = self.lock();
         // Without this, the list would grow with every term of a long-lived candidate.
         terms.retain(|term| term.strong_count() > 0);
         terms.push(Arc::downgrade(&active));
@@ -90,7 +85,7 @@ impl ActiveTerms {
     /// not hide an earlier one whose work has not stopped.
     pub(super) fn health(&self) -> CandidateHealth {
         let mut health = CandidateHealth::Following;
-        let terms = self.terms.lock();
+        let terms = self.lock();
         for active in terms.iter().filter_map(Weak::upgrade) {
             health = active.health();
             if !health.is_healthy() {
@@ -98,6 +93,11 @@ impl ActiveTerms {
             }
         }
         health
+    }
+
+    /// A clock of the user may panic while we hold the mutex. The list is intact then.
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<ActiveTerm>>> {
+        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -109,7 +109,8 @@ impl ActiveTerm {
             LeasePhase::AtRisk => CandidateHealth::AtRisk { term },
             LeasePhase::Overdue => CandidateHealth::Lost { term, reason: LossReason::Expired },
             LeasePhase::Lost(reason) => CandidateHealth::Lost { term, reason },
-            LeasePhase::Released => CandidateHealth::Following,
+            // The candidate has resigned.
+            _ => CandidateHealth::Following,
         }
     }
 }

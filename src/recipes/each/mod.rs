@@ -15,17 +15,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::types::error::{ErrorKind, Result};
+use leaselock::once::{Outcome, check_key};
+use leaselock::{ErrorKind, LockGuard, LockOptions, Result, Store};
 
-use crate::driver::client::Client;
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LockOptions;
-use crate::lease::setters::option_methods;
-use crate::primitives::each::batch::Settings;
-pub use crate::primitives::each::batch::{Batch, Claim};
-use crate::primitives::each::items::Items;
-pub use crate::primitives::each::report::{Failure, Progress, Report};
-use crate::primitives::once::{Outcome, Start, UnrecordedSuccesses, check_key};
+use crate::recipes::each::batch::Settings;
+pub use crate::recipes::each::batch::{Batch, Claim};
+use crate::recipes::each::items::Items;
+pub use crate::recipes::each::report::{Failure, Progress, Report};
 
 /// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
 ///
@@ -63,18 +59,14 @@ impl fmt::Debug for Each {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Each")
             .field("prefix", &self.prefix)
-            .field("store", &self.settings.client.url)
+            .field("store", &self.settings.store.url())
             .finish_non_exhaustive()
     }
 }
 
 impl Each {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        unrecorded: Arc<UnrecordedSuccesses>,
-        prefix: String,
-    ) -> Self {
-        let settings = Settings::new(client, unrecorded);
+    pub(crate) fn new(store: Store, prefix: String) -> Self {
+        let settings = Settings::new(store);
         Self { prefix, is_key_trusted: false, options: LockOptions::default(), settings }
     }
 
@@ -83,7 +75,42 @@ impl Each {
         &self.prefix
     }
 
-    option_methods!(r#"let each = store.each("import/2026-12-29")"#);
+    /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
+    /// which of them work here.
+    #[must_use = "it returns the changed value"]
+    pub fn options(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// How long the lease of an item lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
+    #[must_use = "it returns the changed value"]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.options = self.options.ttl(ttl);
+        self
+    }
+
+    /// A label that shows others who this is: see [`LockOptions::owner()`].
+    #[must_use = "it returns the changed value"]
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.options = self.options.owner(label);
+        self
+    }
+
+    /// Free text for the record: see [`LockOptions::note()`].
+    #[must_use = "it returns the changed value"]
+    pub fn note(mut self, text: impl Into<String>) -> Self {
+        self.options = self.options.note(text);
+        self
+    }
+
+    /// Whether the store's clock may prove that the lease of another has expired: see
+    /// [`LockOptions::store_clock()`].
+    #[must_use = "it returns the changed value"]
+    pub fn store_clock(mut self, on: bool) -> Self {
+        self.options = self.options.store_clock(on);
+        self
+    }
 
     /// Gives an item up after this many attempts of all workers together, crashes included: see
     /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls leave it alone too, unless
@@ -163,9 +190,8 @@ impl Each {
 
         while let Some(Claim { item, key, run }) = batch.next().await? {
             let attempt = run.attempt();
-            let once = self.settings.once(&key, &self.options);
             let attempted = async |guard: &LockGuard| work(&item, guard).await;
-            match once.run_and_record(Start::Run(run), attempted).await {
+            match run.with(attempted).await {
                 Ok(Outcome::Failed(error)) => {
                     tracing::warn!(key, attempt, %error, "the work of an item has failed");
                     own_errors.insert(item, (attempt, error.to_string()));
@@ -223,7 +249,7 @@ impl Each {
             check_key(&self.prefix, &[])?;
         }
         let texts = items.into_iter().map(Into::into);
-        let items = Items::new(&self.settings.client.store.prefix, &self.prefix, texts)?;
+        let items = Items::new(&self.settings.store, &self.prefix, texts)?;
         Ok(Batch::new(self.settings.clone(), self.options.clone(), items))
     }
 }

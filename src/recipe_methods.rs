@@ -1,0 +1,71 @@
+//! The methods by which users reach the [recipes](crate::recipes), such as [`Store::election`].
+//!
+//! They are not in that folder, because it must also compile outside the library, where nobody can add
+//! a method to `Store`. And they are not beside their types, so that the core knows of no recipe.
+
+use proto::types::error::Result;
+
+use crate::admin::listing::Listing;
+use crate::recipes::check::Check;
+use crate::recipes::each::Each;
+use crate::recipes::election::Election;
+use crate::recipes::history::{self, History};
+use crate::store::Store;
+
+impl Store {
+    /// The election called `name`. It is the lock with that name, and the lock's holder leads. The
+    /// first use checks the name.
+    pub fn election(&self, name: impl Into<String>) -> Election {
+        Election::new(self.clone(), name.into())
+    }
+
+    /// Work on a list of items that any number of workers share. Each item runs [once](Self::once),
+    /// under a key below `prefix`. The first use checks the prefix.
+    pub fn each(&self, prefix: impl Into<String>) -> Each {
+        Each::new(self.clone(), prefix.into())
+    }
+
+    /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
+    /// never started, which no error of a job would tell you.
+    ///
+    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
+    /// success is a run that has finished and was not forgotten, and never a plain hold. For a lock,
+    /// it is a release that reported no trouble, so call
+    /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let day = Duration::from_secs(26 * 60 * 60);
+    /// assert!(!store.check("nightly").succeeded_within(day).await?.is_ok);
+    ///
+    /// store.lock("nightly").with(async |_| println!("working")).await?;
+    /// assert!(store.check("nightly").succeeded_within(day).await?.is_ok);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn check(&self, name: impl Into<String>) -> Check {
+        Check::new(self.clone(), name.into())
+    }
+}
+
+impl Listing {
+    /// Reads each record, and merges their histories: what ran and what failed within the time that
+    /// was given to [`since`](Self::since). The result is kept in memory.
+    ///
+    /// A record remembers 16 holds, among them its last failure and its last success.
+    /// [`History::incomplete`] names the records for which that is not enough. A record that was
+    /// [pruned](crate::Store::prune) has lost its history, and is not named.
+    ///
+    /// # Errors
+    /// The first error of [`records`](Self::records).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn history(self) -> Result<History> {
+        let since = self.start_time();
+        history::collect(self.records(), since).await
+    }
+}

@@ -1,0 +1,18 @@
+//! Tools that are built on the library's public API, as a user could build them.
+//!
+//! - [`election`] is a lock whose holder leads.
+//! - [`each`] shares a list of keys of `once` among workers.
+//! - [`check`] judges the history of one record, and [`history`] merges those of many.
+//!
+//! **Invariant.** These files say `use leaselock::…` for all that is outside this folder, and use
+//! nothing that is private or hidden. `tests/recipes_wall.rs` compiles them again outside the library
+//! to enforce that. If a recipe lacks something, publish it in a form that any user could want, or
+//! change the recipe. Methods such as `Store::election` are in `recipe_methods.rs`, because only the
+//! library can add methods to its types.
+
+pub mod check;
+pub mod each;
+pub mod election;
+pub mod history;
+mod json;
+mod readable;

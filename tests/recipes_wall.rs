@@ -1,0 +1,116 @@
+//! The wall between the recipes and the core: a recipe uses only what any user of the library can.
+//!
+//! This program compiles the recipes again, outside the library, where the compiler refuses every
+//! private item. It would still accept an item that is only hidden from the documents, and the crate
+//! `proto`, so a test looks for those in the text.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "only the library exports them")]
+#[path = "../src/recipes/mod.rs"]
+mod recipes;
+
+/// Calls of public methods that have the name of a hidden one. The text does not show the type of a
+/// receiver, so add a call here once you have checked that.
+const NAMESAKES: [&str; 3] = [
+    "batch.next()",       // `Batch::next`
+    "into_iter().next()", // `Iterator::next`
+    "now.plus(",          // `BootTime::plus`
+];
+
+/// Ways around the wall. The library and this program differ in `cfg(test)`, for example.
+const DETOURS: [&str; 4] = ["proto::", "proto as ", "not(test)", "cfg!(test)"];
+
+/// The Rust files below `folder`, without their comments.
+fn sources(folder: &str) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).expect("is a folder") {
+            let path = entry.expect("is readable").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let text = fs::read_to_string(&path).expect("is text");
+                let code: Vec<_> = text.lines().filter(|it| !it.trim().starts_with("//")).collect();
+                found.push((path, code.join("\n")));
+            }
+        }
+    }
+    assert!(!found.is_empty(), "{folder} has files");
+    found
+}
+
+fn is_in_word(letter: char) -> bool {
+    letter.is_alphanumeric() || letter == '_'
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter| !is_in_word(letter)).filter(|word| !word.is_empty())
+}
+
+/// How other code would spell each item that `code` hides: `Type::name`, and also `.name` for a method
+/// or a field. Any other item is spelled by its name alone.
+fn hidden_spellings(code: &str) -> Vec<String> {
+    let keywords = ["pub", "const", "async", "fn", "mod", "struct", "enum", "trait", "type"];
+    let mut spellings = Vec::new();
+    let mut owner = "";
+    let mut is_hidden = false;
+
+    for line in code.lines() {
+        let item = line.trim_start();
+        if item.starts_with("#[") {
+            is_hidden |= item == "#[doc(hidden)]";
+            continue;
+        }
+        let name = words(item).find(|word| !keywords.contains(word)).unwrap_or_default();
+        let is_member = item.len() < line.len();
+        if !is_member && line.ends_with('{') {
+            owner = words(line).last().unwrap_or_default();
+        }
+
+        if is_hidden && is_member {
+            spellings.push(format!("{owner}::{name}"));
+            if !item.contains("fn ")
+                || words(item).any(|word| word == "self")
+                || item.ends_with('(')
+            {
+                spellings.push(format!(".{name}"));
+            }
+        } else if is_hidden {
+            spellings.push(name.to_owned());
+        }
+        is_hidden = false;
+    }
+    spellings
+}
+
+/// Whether `code` has `spelling`, and not only a longer word that begins with it.
+fn mentions(code: &str, spelling: &str) -> bool {
+    code.split(spelling).skip(1).any(|rest| !rest.starts_with(is_in_word))
+}
+
+#[test]
+fn recipes_use_nothing_that_is_hidden() {
+    let library = [sources("src"), sources("crates/proto/src")].concat();
+    let hidden: Vec<_> = library.iter().flat_map(|(_, code)| hidden_spellings(code)).collect();
+    for known in ["internals", "FencingToken::ZERO", "LockInfo::absent", ".read_at", ".with_detail"]
+    {
+        assert!(hidden.iter().any(|it| it == known), "{known} is not among {hidden:?}");
+    }
+
+    let mut offences = Vec::new();
+    for (path, mut code) in sources("src/recipes") {
+        for namesake in NAMESAKES {
+            code = code.replace(namesake, " ");
+        }
+        for spelling in hidden.iter().filter(|spelling| mentions(&code, spelling)) {
+            offences.push(format!("{} uses the hidden {spelling}", path.display()));
+        }
+        for detour in DETOURS.iter().filter(|detour| code.contains(*detour)) {
+            offences.push(format!("{} has {detour}", path.display()));
+        }
+    }
+    assert_eq!(offences, [""; 0]);
+}
