@@ -5,6 +5,7 @@ mod bad_input;
 mod blocking;
 mod breaks;
 mod budget;
+mod building_blocks;
 mod busy_and_debug;
 mod contention;
 mod crowds;

@@ -1,0 +1,255 @@
+//! What the library offers to those who build a tool of their own on its locks.
+
+use std::time::{Duration, SystemTime};
+
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use leaselock::clock::Clock;
+use leaselock::inspect::{Kind, ListedName, LockState};
+use leaselock::once::{Outcome, Run, Start};
+use leaselock::{Error, ErrorKind, LockOptions, Payload, Store};
+use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A bucket, and the clock that it shares with its processes.
+struct World {
+    clock: ManualClock,
+    bucket: Bucket,
+}
+
+impl World {
+    fn new() -> Self {
+        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
+        bucket.stamp_by(&clock);
+        Self { clock, bucket }
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.bucket.as_store()).open().await.expect("opens")
+    }
+}
+
+async fn start(store: &Store, key: &str) -> Run {
+    match store.once(key).start().await.expect("starts") {
+        Start::Run(run) => run,
+        Start::Done(_) => panic!("{key} is done"),
+    }
+}
+
+fn payload(json: &str) -> Payload {
+    Payload::from_json_str(json).expect("is JSON")
+}
+
+#[tokio::test]
+async fn waiter_that_may_not_queue_only_reads() {
+    for may_queue in [true, false] {
+        let world = World::new();
+        let held = world.process().await.lock("x").acquire().await.expect("is free");
+        let store = world.process().await;
+        let lock = store.lock("x").queue(may_queue);
+        let waiter = tokio::spawn(async move { lock.acquire().await });
+
+        world.clock.pass(60 * SECOND).await;
+        assert_eq!(store.tickets().len(), usize::from(may_queue));
+
+        held.release().await.expect("releases");
+        let _guard = world.clock.passing(waiter).await.expect("no panic").expect("acquires");
+    }
+}
+
+#[tokio::test]
+async fn waiters_that_need_the_queue_cannot_stay_out_of_it() {
+    let world = World::new();
+    let store = world.process().await;
+    let table = store.rwlock("x");
+    let permit = store.semaphore("x", 1).permits(1);
+
+    for lock in [store.lock("x").fair(), table.reader(), table.writer(), permit] {
+        let error = lock.queue(false).acquire().await.expect_err("is refused");
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+    }
+    assert_eq!(world.bucket.counts().total(), 0);
+}
+
+#[tokio::test]
+async fn rule_of_a_lock_changes_or_refuses_options_that_are_set_later() {
+    let world = World::new();
+    let lock = world.process().await.lock("x").constrain(|options| {
+        if options.note.is_some() {
+            return Err(Error::new(ErrorKind::InvalidOptions, "no notes"));
+        }
+        Ok(options.owner("by rule"))
+    });
+
+    let error = lock.clone().note("n").try_acquire().await.expect_err("is refused");
+    assert_eq!((error.to_string().as_str(), world.bucket.counts().total()), ("no notes", 0));
+
+    let lock = lock.options(LockOptions::new().owner("by caller").auto_renew(false));
+    let owner = async || lock.inspect().await.expect("reads").holders.remove(0).owner.label;
+    let guard = lock.acquire().await.expect("is free");
+    assert_eq!(owner().await, "by rule");
+
+    let detached = guard.detach().await.expect("detaches");
+    let _guard = lock.resume(detached.holder).await.expect("resumes");
+    assert_eq!(owner().await, "by rule");
+}
+
+#[tokio::test]
+async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
+    let world = World::new();
+    let reader = world.process().await.rwlock("x").reader();
+    let mut changes = world.process().await.rwlock("x").reader().observe();
+    let mut holders_after_a_minute = async || {
+        world.clock.pass(60 * SECOND).await;
+        let change = changes.next().now_or_never()?;
+        Some(change.expect("continues").expect("reads").holders.len())
+    };
+    assert_eq!(holders_after_a_minute().await, Some(0));
+
+    let first = reader.acquire().await.expect("is free");
+    assert_eq!(holders_after_a_minute().await, Some(1));
+    let _second = reader.acquire().await.expect("has room");
+    assert_eq!(holders_after_a_minute().await, Some(2));
+
+    assert_eq!(holders_after_a_minute().await, None);
+    assert!(first.watch().status().renewals > 0);
+
+    first.release().await.expect("releases");
+    assert_eq!(holders_after_a_minute().await, Some(1));
+}
+
+#[tokio::test]
+async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
+    let world = World::new();
+    let earlier = world.process().await.lock("x").payload(payload("7"));
+    earlier.with(async |_| ()).await.expect("is free");
+    let store = world.process().await;
+    assert!(store.last_seen("x").is_none() && store.last_seen("/invalid").is_none());
+
+    let _guard = store.lock("x").acquire().await.expect("is free");
+    world.bucket.reset();
+
+    assert_eq!(store.last_seen("x").expect("was read").payload, Some(payload("7")));
+    assert_eq!(world.bucket.counts().total(), 0);
+}
+
+#[tokio::test]
+async fn only_the_work_of_a_holder_is_held_by_the_caller() {
+    let store = World::new().process().await;
+    let guard = store.lock("x").acquire().await.expect("is free");
+    let _other = store.lock("y").acquire().await.expect("is free");
+    let held = store.lock("x").inspect().await.expect("reads");
+    let other = store.lock("y").inspect().await.expect("reads");
+
+    assert!(!store.is_held_by_caller(&held));
+    let within = async { [&held, &other].map(|info| store.is_held_by_caller(info)) };
+    assert_eq!(guard.run(within).await.expect("is held"), [true, false]);
+}
+
+#[tokio::test]
+async fn run_records_how_its_work_has_ended() {
+    let store = World::new().process().await;
+
+    let failed = start(&store, "x").await.with(async |_| Err::<u32, _>("no")).await;
+    assert!(matches!(failed, Ok(Outcome::Failed("no"))));
+    let ran = start(&store, "x").await.with(async |guard| Ok::<_, ()>(guard.attempt())).await;
+    assert!(matches!(ran, Ok(Outcome::Ran(2))));
+
+    assert_eq!(store.once("x").inspect().await.expect("reads").state, LockState::Done);
+}
+
+#[tokio::test]
+async fn plain_hold_of_a_key_is_no_run_and_does_not_count_for_it() {
+    let store = World::new().process().await;
+    let run = start(&store, "x").await;
+    let info = store.once("x").inspect().await.expect("reads");
+    assert_eq!(info.run().expect("is running").token, run.guard().token());
+    assert!(info.holders[0].counts_for(Kind::Once));
+    run.fail("no").await.expect("releases");
+
+    let _pause = store.lock("x").acquire().await.expect("is free");
+    let info = store.once("x").inspect().await.expect("reads");
+    assert!(info.run().is_none() && info.history[0].counts_for(Kind::Once));
+    assert!(!info.holders[0].counts_for(Kind::Once) && info.holders[0].counts_for(Kind::Lock));
+}
+
+#[tokio::test]
+async fn listed_etag_shows_a_write_within_the_same_moment() {
+    let store = World::new().process().await;
+    let listed_after_a_hold = async || -> ListedName {
+        store.lock("x").with(async |_| ()).await.expect("is free");
+        store.listing("").names().try_next().await.expect("lists").expect("has a record")
+    };
+
+    let (first, second) = (listed_after_a_hold().await, listed_after_a_hold().await);
+
+    assert_eq!(first.last_modified, second.last_modified);
+    assert_ne!(first.etag, second.etag);
+}
+
+#[tokio::test]
+async fn sleep_goes_by_the_clock_of_the_store_and_ends_at_a_shutdown() {
+    let world = World::new();
+    let store = world.process().await;
+    let before = store.clock().now().boot;
+
+    world.clock.passing(store.sleep(20 * SECOND)).await.expect("sleeps");
+    assert!(store.clock().now().boot.since(before) >= 20 * SECOND);
+    assert_eq!(store.clock().now(), world.clock.now());
+
+    let shutdown = async {
+        run_ready_tasks().await;
+        store.shutdown().await
+    };
+    let (slept, _) = tokio::join!(store.sleep(Duration::MAX), shutdown);
+    assert_eq!(slept.expect_err("is cut short").kind(), ErrorKind::ShutDown);
+}
+
+#[tokio::test]
+async fn time_of_a_read_is_that_of_the_host_if_the_store_tells_none() {
+    let world = World::new();
+    let store = world.process().await;
+    let info = store.lock("x").inspect().await.expect("reads");
+    world.bucket.reset();
+
+    let time = store.time_of_read(&info).await.expect("has a time");
+
+    assert_eq!(time, SystemTime::from(world.clock.now().wall));
+    assert_eq!(world.bucket.counts().total(), 0);
+}
+
+#[tokio::test]
+async fn random_numbers_cover_their_range_and_follow_the_seed() {
+    let draws = async |seed| {
+        let store = Store::builder("memory:///").seed(seed).open().await.expect("opens");
+        (0..200).map(|_| store.random()).collect::<Vec<_>>()
+    };
+
+    let numbers = draws(1).await;
+
+    assert!(numbers.iter().all(|number| (0.0..1.0).contains(number)));
+    assert!(numbers.iter().any(|it| *it < 0.1) && numbers.iter().any(|it| *it > 0.9));
+    assert!(numbers == draws(1).await && numbers != draws(2).await);
+}
+
+#[tokio::test]
+async fn name_is_validated_together_with_the_prefix() {
+    let open = async |prefix: String| {
+        Store::builder("memory:///").prefix(prefix).open().await.expect("opens")
+    };
+    let name = vec!["n".repeat(99); 4].join("/");
+
+    assert!(open("p".into()).await.validate_name(Kind::Lock, &name).is_ok());
+    let error = open("p".repeat(100)).await.validate_name(Kind::Lock, &name).expect_err("is long");
+    assert_eq!(error.kind(), ErrorKind::InvalidName);
+}
+
+#[test]
+fn outage_is_transient_but_a_full_disk_is_not() {
+    let outage = Error::new(ErrorKind::Unavailable, "the write failed");
+    let full = outage.clone().caused_by(std::io::Error::from(std::io::ErrorKind::StorageFull));
+
+    assert!(outage.is_transient() && !full.is_transient());
+    assert!(!Error::new(ErrorKind::Busy, "somebody else holds it").is_transient());
+}
