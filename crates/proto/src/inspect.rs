@@ -246,14 +246,14 @@ impl LockInfo {
         self.holders.iter().find(|holder| holder.is_run)
     }
 
-    /// The last hold that [went wrong](EndReason::may_be_half_done), also if others have succeeded
+    /// The last hold that [went wrong](record::EndReason::may_be_half_done), also if others have succeeded
     /// since. Of a key, only [runs](PastHolder::is_run) count.
     pub fn last_failure(&self) -> Option<&PastHolder> {
         let kind = self.kind?;
         self.history.iter().rfind(|hold| hold.counts_for(kind) && hold.ended.may_be_half_done())
     }
 
-    /// The last hold that [succeeded](EndReason::is_success_of), also if others have failed since,
+    /// The last hold that [succeeded](record::EndReason::is_success_of), also if others have failed since,
     /// or its result was erased.
     pub fn last_success(&self) -> Option<&PastHolder> {
         let kind = self.kind?;

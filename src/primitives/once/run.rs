@@ -75,7 +75,7 @@ impl Run {
     /// [`record_timeout`](crate::once::Once::record_timeout).
     ///
     /// # Errors
-    /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is in the record**, but without
+    /// - [`ResultMissing`](crate::ErrorKind::ResultMissing): **the success is in the record**, but without
     ///   the result, which breaks the rules of [`Once::run`](crate::once::Once::run).
     /// - Others as [`Once::run`](crate::once::Once::run) once the work has begun.
     ///

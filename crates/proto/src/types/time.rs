@@ -1,4 +1,4 @@
-//! Timestamps as plain values. Only [`crate::types::time::clock`] reads the clocks.
+//! Timestamps as plain values. This crate reads no clock.
 //!
 //! The monotonic clock and the wall clock have a type each, so that they cannot be mixed up. The
 //! protocol's specification calls them *B* and *W*.
