@@ -561,9 +561,7 @@ impl StoreBuilder {
     ///
     /// They then decide everything that variables can: the server, credentials, profiles, the home
     /// directory, proxies and the system's certificates. A program that provides credentials, such
-    /// as a `credential_process`, gets exactly these, so include `PATH` if you use one. Only the
-    /// folder in which the processes of a host wake each other, below `XDG_RUNTIME_DIR` or `TMPDIR`,
-    /// belongs to the whole process.
+    /// as a `credential_process`, gets exactly these, so include `PATH` if you use one.
     ///
     /// Without this call, the store copies the variables of the process when it is opened.
     ///

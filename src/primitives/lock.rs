@@ -44,7 +44,6 @@ use crate::primitives::{detached, observe};
 pub struct Lock {
     target: LockTarget,
     options: LockOptions,
-    rule: Option<fn(LockOptions) -> Result<LockOptions>>,
 }
 
 impl fmt::Debug for Lock {
@@ -58,30 +57,11 @@ impl fmt::Debug for Lock {
 
 impl Lock {
     pub(crate) fn new(target: LockTarget) -> Self {
-        Self { target, options: LockOptions::default(), rule: None }
+        Self { target, options: LockOptions::default() }
     }
 
     option_methods!(r#"let lock = store.lock("etl/nightly")"#);
     further_setters!(r#"let lock = store.lock("etl/nightly")"#);
-
-    /// Passes the options through `rule` before each acquisition or [`resume`](Self::resume), also those
-    /// that are set after this call. It replaces an earlier rule.
-    ///
-    /// Use it if you hand a lock to other code, and rely on an option whatever that code sets. The rule
-    /// returns the options to use, or an error, with which the call then fails before any request.
-    ///
-    /// ```
-    /// # use leaselock::LockOptions;
-    /// # fn example(store: leaselock::Store) {
-    /// let lock = store.lock("deploy/production").constrain(|options| Ok(options.fair()));
-    /// let still_fair = lock.options(LockOptions::new().owner("worker-7"));
-    /// # }
-    /// ```
-    #[must_use = "it returns the changed value"]
-    pub fn constrain(mut self, rule: fn(LockOptions) -> Result<LockOptions>) -> Self {
-        self.rule = Some(rule);
-        self
-    }
 
     /// Acquires the lock. Waits while somebody else holds it, and polls with conditional reads: see
     /// [`PollPolicy`](crate::PollPolicy).
@@ -115,7 +95,7 @@ impl Lock {
     /// background and the lock released. A future that was polled once, and is then neither polled
     /// nor dropped, may receive the lock from another task of this process, and keeps it.
     pub async fn acquire(&self) -> Result<LockGuard> {
-        self.contend(Wait::Forever).await
+        self.target.guard(&self.options, Wait::Forever).await
     }
 
     /// As [`acquire`](Self::acquire), without waiting.
@@ -144,7 +124,7 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<LockGuard> {
-        self.contend(Wait::Try).await
+        self.target.guard(&self.options, Wait::Try).await
     }
 
     /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait;
@@ -172,7 +152,7 @@ impl Lock {
     /// As [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
         let now = self.target.client.store.clock.now().boot;
-        self.contend(Wait::from_timeout(limit.into(), now)).await
+        self.target.guard(&self.options, Wait::from_timeout(limit.into(), now)).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at
@@ -241,9 +221,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
     pub async fn resume(&self, holder: HolderId) -> Result<LockGuard> {
-        let constrained = self.constrained_options()?;
-        let options = constrained.as_deref().unwrap_or(&self.options);
-        detached::resume(&self.target, options, holder).await
+        detached::resume(&self.target, &self.options, holder).await
     }
 
     /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
@@ -483,17 +461,4 @@ impl Lock {
     }
 
     flush_method!(r#"let lock = store.lock("etl/nightly");"#, "lock.acquire()", "lock");
-
-    async fn contend(&self, wait: Wait) -> Result<LockGuard> {
-        let constrained = self.constrained_options()?;
-        let options = constrained.as_deref().unwrap_or(&self.options);
-        self.target.guard(options, wait).await
-    }
-
-    /// What the rule makes of the options, if there is one. Boxed, so that this rare and large value
-    /// does not enlarge the future of every acquisition.
-    fn constrained_options(&self) -> Result<Option<Box<LockOptions>>> {
-        let Some(rule) = self.rule else { return Ok(None) };
-        Ok(Some(Box::new(rule(self.options.clone())?)))
-    }
 }

@@ -72,7 +72,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Election {
     store: Store,
+    /// The lock without options, for all that is no campaign.
     lock: Lock,
+    options: LockOptions,
     terms: Arc<ActiveTerms>,
 }
 
@@ -87,36 +89,36 @@ impl fmt::Debug for Election {
 
 impl Election {
     pub(crate) fn new(store: Store, name: String) -> Self {
-        let lock = store.lock(name).constrain(options_of_candidate);
-        Self { store, lock, terms: Arc::default() }
+        let lock = store.lock(name);
+        Self { store, lock, options: LockOptions::new(), terms: Arc::default() }
     }
 
     /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
     /// which of them work here.
     #[must_use = "it returns the changed value"]
     pub fn options(mut self, options: LockOptions) -> Self {
-        self.lock = self.lock.options(options);
+        self.options = options;
         self
     }
 
     /// How long a leadership lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
     #[must_use = "it returns the changed value"]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.lock = self.lock.ttl(ttl);
+        self.options = self.options.ttl(ttl);
         self
     }
 
     /// A label that shows others who this is: see [`LockOptions::owner()`].
     #[must_use = "it returns the changed value"]
     pub fn owner(mut self, label: impl Into<String>) -> Self {
-        self.lock = self.lock.owner(label);
+        self.options = self.options.owner(label);
         self
     }
 
     /// Free text for the record: see [`LockOptions::note()`].
     #[must_use = "it returns the changed value"]
     pub fn note(mut self, text: impl Into<String>) -> Self {
-        self.lock = self.lock.note(text);
+        self.options = self.options.note(text);
         self
     }
 
@@ -124,7 +126,7 @@ impl Election {
     /// [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
-        self.lock = self.lock.store_clock(on);
+        self.options = self.options.store_clock(on);
         self
     }
 
@@ -133,15 +135,26 @@ impl Election {
     /// [`set_payload`](LockGuard::set_payload).
     #[must_use = "it returns the changed value"]
     pub fn payload(mut self, payload: Payload) -> Self {
-        self.lock = self.lock.payload(payload);
+        self.options = self.options.payload(payload);
         self
     }
 
     /// The lock of this election, with the options of this candidate, for code that works with any
     /// [`Lock`]. Its holder leads, and its waiters only poll, as all candidates do.
     /// [`health`](Self::health) does not know of its terms.
+    ///
+    /// Set the options on the election. [`Lock::options`] would replace those that make it a candidate.
     pub fn to_lock(&self) -> Lock {
-        self.lock.clone()
+        // A hand-off writes nothing, so observers would miss the new term. And a standby may wait for
+        // months in any order, so it only polls, and saves the renewals of a ticket.
+        let mut options = self.options.clone().local_handoff(false).queue(false);
+
+        // An acquisition without a payload keeps the one in the record. Observers would then see the
+        // former leader's address under the new leader's name, so we always write one.
+        if options.payload.is_none() {
+            options.payload = Some(Payload::from_json_str("null").expect("null is JSON"));
+        }
+        self.lock.clone().options(options)
     }
 
     /// Campaigns until elected. Once the store [has answered](Store::has_answered), the campaign
@@ -167,7 +180,7 @@ impl Election {
     /// # Cancel safety
     /// As [`campaign`](Self::campaign).
     pub async fn try_campaign(&self) -> Result<Leadership> {
-        let guard = self.lock.try_acquire().await?;
+        let guard = self.candidate()?.try_acquire().await?;
         Ok(self.begin_term(guard))
     }
 
@@ -182,7 +195,7 @@ impl Election {
     /// As [`campaign`](Self::campaign).
     pub async fn campaign_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Leadership> {
         let Some(limit) = limit.into() else { return self.campaign().await };
-        let guard = self.lock.acquire_timeout(limit).await?;
+        let guard = self.candidate()?.acquire_timeout(limit).await?;
         Ok(self.begin_term(guard))
     }
 
@@ -374,6 +387,18 @@ impl Election {
         self.lock.flush().await;
     }
 
+    /// The lock for a campaign, unless the options make no sense for a leader.
+    fn candidate(&self) -> Result<Lock> {
+        let refused = if self.options.fair {
+            "fairness: its waiters have no queue"
+        } else if !self.options.auto_renew {
+            "manual renewal: only a plain lock can be renewed by hand or detached"
+        } else {
+            return Ok(self.to_lock());
+        };
+        Err(Error::new(ErrorKind::InvalidOptions, format!("an election cannot have {refused}")))
+    }
+
     fn begin_term(&self, guard: LockGuard) -> Leadership {
         Leadership { _active: self.terms.add(&guard), guard, stopping: watch::Sender::new(false) }
     }
@@ -383,8 +408,9 @@ impl Election {
     /// An outage hits all candidates together. If they gave up, nobody would lead after it, and a
     /// campaign in a background task would end without anybody seeing its error.
     async fn acquire_through_outages(&self) -> Result<LockGuard> {
+        let lock = self.candidate()?;
         loop {
-            let error = match self.lock.acquire().await {
+            let error = match lock.acquire().await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => error,
             };
@@ -398,32 +424,6 @@ impl Election {
             self.store.sleep(LONGEST_PAUSE.mul_f64(self.store.random())).await?;
         }
     }
-}
-
-/// What a candidate does differently from any other contender for its lock.
-fn options_of_candidate(mut options: LockOptions) -> Result<LockOptions> {
-    let refusal =
-        |what| Error::new(ErrorKind::InvalidOptions, format!("an election cannot have {what}"));
-    if options.fair {
-        return Err(refusal("fairness: its waiters have no queue"));
-    }
-    if !options.auto_renew {
-        return Err(refusal(
-            "manual renewal: only a plain lock can be renewed by hand or detached",
-        ));
-    }
-
-    // An acquisition without a payload keeps the one in the record. Observers would then see the
-    // former leader's address under the new leader's name, so we always write one.
-    if options.payload.is_none() {
-        options.payload = Some(Payload::from_json_str("null")?);
-    }
-    // A hand-off writes nothing, so observers would miss the new term.
-    options.local_handoff = false;
-    // A standby may wait for months, and the order of candidates does not matter. So it only polls,
-    // and saves the renewals of a ticket.
-    options.queue = false;
-    Ok(options)
 }
 
 /// The right to lead. The library renews it in the background.

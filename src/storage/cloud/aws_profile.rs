@@ -3,6 +3,14 @@
 //! A profile has a section in each of two files, `config` and `credentials`. It may choose the
 //! region and the server, hold keys, or lead to them through a role, single sign-on or a program.
 //! `object_store` reads none of that, and `reqsign` does not show the parts that choose the server.
+//!
+//! We read the files and ask for roles ourselves, because a lock must go to the same server as the
+//! user's boto3. `python/tests/test_botocore.py` compares the two on generated setups, and no crate that
+//! we tried agrees on them. `rust-ini` 0.21 joins every indented line to the one before. `configparser`
+//! 3.3 is closest, but takes `[ default ]` for `[default]` and a continued line in brackets for a
+//! section, and accepts repeated sections. Amazon's `aws-runtime` needs Rust 1.94. The providers of
+//! `reqsign` 4 send `AssumeRole` as a GET, refuse MinIO's role names, and split a `credential_process`
+//! by other rules.
 
 use std::path::{Path, PathBuf};
 

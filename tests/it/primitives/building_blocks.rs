@@ -73,29 +73,6 @@ async fn waiters_that_need_the_queue_cannot_stay_out_of_it() {
 }
 
 #[tokio::test]
-async fn rule_of_a_lock_changes_or_refuses_options_that_are_set_later() {
-    let world = World::new();
-    let lock = world.process().await.lock("x").constrain(|options| {
-        if options.note.is_some() {
-            return Err(Error::new(ErrorKind::InvalidOptions, "no notes"));
-        }
-        Ok(options.owner("by rule"))
-    });
-
-    let error = lock.clone().note("n").try_acquire().await.expect_err("is refused");
-    assert_eq!((error.to_string().as_str(), world.bucket.counts().total()), ("no notes", 0));
-
-    let lock = lock.options(LockOptions::new().owner("by caller").auto_renew(false));
-    let owner = async || lock.inspect().await.expect("reads").holders.remove(0).owner.label;
-    let guard = lock.acquire().await.expect("is free");
-    assert_eq!(owner().await, "by rule");
-
-    let detached = guard.detach().await.expect("detaches");
-    let _guard = lock.resume(detached.holder).await.expect("resumes");
-    assert_eq!(owner().await, "by rule");
-}
-
-#[tokio::test]
 async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
     let world = World::new();
     let reader = world.process().await.rwlock("x").reader();

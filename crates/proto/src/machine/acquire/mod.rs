@@ -7,6 +7,23 @@
 //! - [`Acquirers::decide`] says which request it needs next (`decide/`).
 //! - [`PendingAcquire::resolve`] says whether it has been granted or has failed (`pending.rs`).
 //!
+//! ```text
+//!  polling ── it sees a queue, loses a race, has waited for half a TTL, or is fair and blocked
+//!   │   ▲                                       │
+//!   │   │                                       ▼
+//!   │   └───── it is the first ───── creates a ticket, lists the queue, and polls
+//!   │ has room: write                           │ another process admits it
+//!   ▼                                           │
+//!  our entry is in the snapshot ◄───────────────┘
+//!   │ ready       │ over half a TTL old, or lacks what we asked for
+//!   ▼             ▼
+//!  HeldLease ◄── renew it
+//! ```
+//!
+//! In any state, a cancellation, a timeout or an error deletes its ticket, and leaves a [`Cleanup`] if
+//! the record may contain our id or our sign. If its ticket is lost, or its entry is broken before it
+//! has a guard, it starts again under a new id.
+//!
 //! The machine addresses acquisitions by their index, which is their order of arrival. It is only
 //! valid until one is added or removed.
 
