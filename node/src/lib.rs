@@ -5,7 +5,7 @@
 //! - TypeScript checks the arguments, makes all promises and errors, and calls the program's work.
 //!   Rust cannot do the last, because dropping a future does not stop a promise.
 //! - Rust owns the library's objects, and has no thread of its own. An asynchronous method returns
-//!   a [`Call`](call::Call), which the JavaScript thread polls.
+//!   a `Call`, which the JavaScript thread polls.
 //! - Options, reports and errors cross as JSON text.
 //!
 //! Every exported function has `catch_unwind`, because a panic would otherwise abort the process.

@@ -94,8 +94,9 @@ impl Holding {
         self
     }
 
-    /// Adds locks that another process holds until this one has ended. The library adds those in the
-    /// variable `LEASELOCK_HELD` by itself.
+    /// Adds locks that another process holds until this one has ended. Only
+    /// [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and so a batch, goes by these. It
+    /// also knows those in the variable `LEASELOCK_HELD` by itself.
     pub fn inherited(mut self, locks: impl IntoIterator<Item = HeldLock>) -> Self {
         self.inherited.extend(locks);
         self

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use leaselock_test_support::imports::Imports;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 16] = [
     "internals",
     "blocking",
+    "recipe_methods",
+    "recipes",    // elections, `each`, `check` and `history`
     "testing",    // a fake store for the tests of users
     "store",      // the handle that users open
     "primitives", // lock, read-write lock, semaphore, election, …

@@ -218,7 +218,7 @@ impl AcquireRequest {
             (store.rwlock(name).writer(), Share::Whole)
         } else if args.is_election {
             // A candidate takes no ticket, whose renewals would be most of the cost of standing by.
-            (store.election(name).to_lock(), Share::Whole)
+            return Ok(Self::Lock(store.election(name).options(options).to_lock(), Share::Whole));
         } else {
             (store.lock(name), Share::Whole)
         };

@@ -71,7 +71,7 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
     // We look for a run and not for the state `held`, because a plain holder does not hinder us.
-    let is_running = info.holders.iter().any(|holder| holder.is_run);
+    let is_running = info.run().is_some();
     if !is_running
         && info.attempts > 0
         && let Some(failure) = info.last_failure()
@@ -106,7 +106,7 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
     match info.state {
         // The work is running now, so the operator probably wants to stop it, which `forget` never
         // does.
-        LockState::Held if info.holders.iter().any(|holder| holder.is_run) => {
+        LockState::Held if info.run().is_some() => {
             "nothing was changed; `leaselock break KEY` stops a run that hangs"
         }
         // `forget` cannot edit a record that it cannot parse.

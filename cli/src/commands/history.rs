@@ -135,8 +135,8 @@ fn merged_table(history: &History) -> String {
 /// if nobody has taken over yet. The plain holds of keys are left out, or a pause that has run out
 /// would count as a failure of its job.
 fn totals(history: &History) -> String {
-    let ended = || history.ended.iter().filter(|it| it.kind != Kind::Once || it.hold.is_run);
-    let current = || history.current.iter().filter(|it| it.kind != Kind::Once || it.holder.is_run);
+    let ended = || history.ended.iter().filter(|it| it.hold.counts_for(it.kind));
+    let current = || history.current.iter().filter(|it| it.holder.counts_for(it.kind));
 
     let well = ended().filter(|it| it.hold.ended.is_success_of(it.kind)).count();
     let expired = current().filter(|it| it.state == LockState::Expired).count();

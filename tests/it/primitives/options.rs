@@ -150,12 +150,13 @@ impl World {
 async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
     let new = LockOptions::new;
     let payload = Payload::from_json_str("1").expect("is JSON");
-    let table: [(LockOptions, &[Primitive]); 8] = [
+    let table: [(LockOptions, &[Primitive]); 9] = [
         (new().ttl(30 * SECOND).owner("o").note("n").store_clock(false).local_handoff(false), &[]),
         (new().max_hold(60 * SECOND), &[]),
         (new().dead_if(async |_| false), &[QuorumOfOne]),
         (new().polling(PollPolicy::fast()), &[QuorumOfOne]),
         (new().fair(), &[QuorumOfOne, Election, Once]),
+        (new().queue(false), &[Reader, Writer, Permits]),
         (new().renew_every(SECOND), &[Reader, Permits]),
         (new().payload(payload), &[Reader, Permits, LockAll, Once]),
         (new().auto_renew(false), &[Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once]),
@@ -309,7 +310,7 @@ async fn candidate_with_any_options_hides_the_payload_of_the_former_leader() {
     let first = election.clone().payload(address).campaign().await.expect("leads");
     first.resign().await.expect("resigns");
 
-    let lock = election.to_lock().options(LockOptions::new());
+    let lock = election.options(LockOptions::new()).to_lock();
     let _second = lock.acquire().await.expect("leads");
     assert_eq!(lock.inspect().await.expect("reads").payload, None);
 }

@@ -306,7 +306,7 @@ fn is_idle(info: &LockInfo) -> bool {
 /// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
 fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
     // A plain holder makes the state `held`, and must not hide that the key has failed.
-    let has_failed = info.attempts > 0 && !info.holders.iter().any(|holder| holder.is_run);
+    let has_failed = info.attempts > 0 && info.run().is_none();
     if args.failed && !has_failed {
         return false;
     }
