@@ -1,15 +1,15 @@
 //! Locks on a store of your own: implement the four functions of `ConditionalStore`. Two processes take turns
-//! with a lock here. They need no runtime.
+//! with a lock here. The program needs no async runtime of its own.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{executor::block_on, lock::Mutex};
+use futures::lock::Mutex;
 use leaselock::clock::{Clock, SystemClock};
 use leaselock::conditional_store::{ConditionalStore, StoredObject};
-use leaselock::lease_store::{LeaseRequest, LeaseStore};
+use leaselock::{Store, block_on};
 
 type Reply<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -52,16 +52,16 @@ impl ConditionalStore for Table {
 }
 
 pub(crate) fn main() -> leaselock::Result<()> {
-    let (objects, request) =
-        (Table::default().into_object_store(), LeaseRequest::lock("compactor"));
-    let process = || LeaseStore::new(Arc::clone(&objects), "locks");
-    let (first, second) = (process(), process());
+    let objects = Table::default().into_object_store();
+    let open = || block_on(Store::from_object_store(Arc::clone(&objects)).prefix("locks").open());
+    let (first, second) = (open()?, open()?);
     for (holder, other) in [(&first, &second), (&second, &first)] {
-        let lease = block_on(holder.acquire(&request))?;
-        println!("the other process: {}", block_on(other.acquire(&request)).expect_err("is held"));
-        block_on(lease.fence(&holder.objects()).put_fenced("manifest", "compacted"))?;
-        println!("compacts with token {}", lease.token());
-        block_on(holder.release(&lease))?;
+        let guard = block_on(holder.lock("compactor").acquire())?;
+        let refusal = block_on(other.lock("compactor").try_acquire()).expect_err("is held");
+        println!("the other process: {refusal}");
+        block_on(guard.fence(&holder.objects()).put_fenced("manifest", "compacted"))?;
+        println!("compacts with token {}", guard.token());
+        block_on(guard.release())?;
     }
     Ok(())
 }

@@ -7,11 +7,13 @@
 //! has confirmed that the partition was still its own. At the end, every acknowledged row must be in the table
 //! exactly once.
 //!
-//! - `writer.rs` is **the part to copy**. It uses `table.rs`, and gets its rows from `source.rs`.
+//! - `seats.rs` shares the partitions among the writers that are alive, with plain locks.
+//! - `writer.rs` appends to one partition behind a fence. It uses `table.rs`, and gets its rows from `source.rs`.
 //! - `unfenced.rs` shows the common way without a fence. It loses rows with `--unfenced --chaos`.
 //! - `harness/` starts the processes, injects faults, checks the table and draws who had which partition.
 
 mod harness;
+mod seats;
 mod source;
 mod table;
 mod unfenced;

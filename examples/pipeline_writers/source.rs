@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock::FencingToken;
-use leaselock::shards::Shard;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::supervisor::Event;
 use crate::harness::{now, sleep};
+use crate::seats::Partition;
 
 /// The number of rows in a batch.
 pub(crate) const ROWS: u64 = 100;
@@ -44,10 +44,10 @@ impl Rows {
 
 impl Source {
     /// Waits for the rows of a batch.
-    pub(crate) async fn read(&self, shard: &Shard, number: u64) -> Rows {
+    pub(crate) async fn read(&self, partition: &Partition, number: u64) -> Rows {
         sleep(Duration::from_millis(fastrand::u64(100..300))).await;
-        let (partition, token) = (shard.number(), shard.guard().token());
-        let rows = Rows { partition, number, token, read_at: now() };
+        let token = partition.guard.token();
+        let rows = Rows { partition: partition.number, number, token, read_at: now() };
         if self.freeze.swap(false, Ordering::Relaxed) {
             Event::Frozen { at: now() }.report();
             let _ = kill_process(getpid(), Signal::STOP);

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use leaselock::ErrorKind::{Fenced, Lost, Unavailable, Unconfirmed};
 use leaselock::Store;
-use leaselock::shards::Shard;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::now;
 use super::supervisor::Event;
+use crate::seats::{Partition, Worker};
 use crate::source::Source;
 use crate::table::{Error, Table};
 use crate::{unfenced, writer};
@@ -38,28 +38,32 @@ pub(crate) async fn run() -> Result<(), Error> {
     let config: Config = serde_json::from_str(&line)?;
     end_with(config.parent)?;
     let store = Store::builder(&config.store).prefix(&config.prefix).open().await?;
-    let shards = store.shards("writers", config.partitions).ttl(config.ttl);
     let table = Table { objects: store.objects() };
     let source = Source::default();
     let stop = listen(source.clone());
-    let append = |shard: Shard| {
-        let (table, source) = (table.clone(), source.clone());
-        async move {
-            let done = match config.unfenced {
-                false => writer::append(&table, &shard, &source).await,
-                true => unfenced::append(&table, &shard, &source).await,
-            };
-            let Err(error) = done else { return };
-            let (partition, at) = (shard.number(), now());
-            match error.downcast_ref::<leaselock::Error>().map(leaselock::Error::kind) {
-                Some(Lost | Fenced { .. }) => Event::Refused { at, partition }.report(),
-                // Another worker continues.
-                Some(Unavailable | Unconfirmed) => {}
-                _ => Event::Failed(format!("{error:?}")).report(),
-            }
+    let append = async |partition: Partition| {
+        let done = match config.unfenced {
+            false => writer::append(&table, &partition, &source).await,
+            true => unfenced::append(&table, &partition, &source).await,
+        };
+        let Err(error) = done else { return };
+        let (partition, at) = (partition.number, now());
+        match error.downcast_ref::<leaselock::Error>().map(leaselock::Error::kind) {
+            Some(Lost | Fenced { .. }) => Event::Refused { at, partition }.report(),
+            // The next holder of the partition continues.
+            Some(Unavailable | Unconfirmed) => {}
+            _ => Event::Failed(format!("{error:?}")).report(),
         }
     };
-    Ok(writer::work(&shards, stop, append).await?)
+
+    let worker = Worker::new(store.clone(), config.partitions, config.ttl);
+    tokio::select! {
+        result = worker.run(append) => result?,
+        _ = stop => {}
+    }
+    // Waits for the releases, so that other workers need not wait for the leases to expire.
+    store.shutdown().await;
+    Ok(())
 }
 
 /// Obeys the lines of the supervisor: `freeze` and `stop`.
