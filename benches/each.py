@@ -1,21 +1,16 @@
 #!/usr/bin/env python3
-"""Shares a list among worker processes with `each`, and with the loops over `once` that it replaces. Needs Linux.
+"""Counts the requests of worker processes that share a list with `each`, for docs/reference/requests.md. Needs Linux.
 
     localstack/up.sh minio && eval "$(localstack/env.sh)"
     cargo build --profile verify -p leaselock-test-support --bin fault-proxy
-    benches/each.py --new COMMAND PACKAGE --old COMMAND PACKAGE
+    benches/each.py COMMAND PACKAGE
 
 COMMAND is a build of `leaselock`, and PACKAGE a folder from which Python can import the package. In a checkout,
 `cargo build --release -p leaselock-cli` makes the first, and `pip install --target PACKAGE ./python` the second.
 
-The part `requests` counts all requests of a batch in `fault-proxy`. Some workers are killed in the middle of an item,
-with all their processes as in a power failure, and are replaced. The old build runs the loop that loses no item:
-each worker shuffles the list, skips busy keys, and returns to them later. On MinIO alone, the library confirms each
-404 by a listing (hazard H40), so the last column leaves those listings out.
-
-The part `time` compares six workers with one, on items of 1 s. Here the old build runs the obvious loop, which takes
-the items in order and waits for each. By default no worker is killed, because the takeover of its item can add
-half a minute, whatever the length of the list.
+The program `fault-proxy` counts all requests of a batch. Some workers are killed in the middle of an item, with all
+their processes as in a power failure, and are replaced. On MinIO alone, the library confirms each 404 by a listing
+(hazard H40), so the last column leaves those listings out.
 
 Exits with 1 if a worker fails, or if an item was not done exactly once.
 """
@@ -38,24 +33,22 @@ import uuid
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-PARTS = ["requests", "time"]
-LANGUAGES = ["python", "shell"]
 
 # The work on the item $1. If `fatal/ITEM` exists, its first attempt moves that file to `kill/WORKER`, and hangs.
 SHELL_WORK = """\
 if [ -e "fatal/$1" ]; then mv "fatal/$1" "kill/$WORKER"; sleep 600; fi
-sleep "$WORK_SECONDS"
+sleep 0.05
 echo "$1" >> done
 """
 PYTHON_WORK = """\
-import os, random, time
+import os, time
 import leaselock
 
 def work(item):
     if os.path.exists(f"fatal/{item}"):
         os.rename(f"fatal/{item}", f"kill/{os.environ['WORKER']}")
         time.sleep(600)
-    time.sleep(float(os.environ["WORK_SECONDS"]))
+    time.sleep(0.05)
     with open("done", "a") as done:
         done.write(item + "\\n")
 
@@ -63,70 +56,33 @@ store = leaselock.open(os.environ["LEASELOCK_STORE"])
 items = open("items").read().split()
 """
 
-# The programs of the workers, by language and method.
+# The programs of the workers, by language.
 PROGRAMS = {
-    ("python", "each"): 'store.each("job", max_attempts=3).run(items, work)',
-    ("python", "in order"): 'for item in items: store.once(f"job/{item}").run(work, item)',
-    ("python", "shuffled"): """
-random.shuffle(items)
-while items:
-    busy = []
-    for item in items:
-        try:
-            store.once(f"job/{item}", timeout=0).run(work, item)
-        except leaselock.Timeout:
-            busy.append(item)
-    items = busy
-    time.sleep(1 if busy else 0)
-""",
-    ("shell", "each"): '"$COMMAND" -q each --max-attempts 3 job -- sh work {} < items',
-    ("shell", "in order"): 'for item in $(cat items); do "$COMMAND" -q run --once "job/$item" -- sh work "$item" || exit; done',
-    ("shell", "shuffled"): """
-items=$(shuf items)
-while [ -n "$items" ]; do
-  busy=
-  for item in $items; do
-    "$COMMAND" -q run --once --no-wait "job/$item" -- sh work "$item"
-    case $? in 0) ;; 75) busy="$busy $item" ;; *) exit 1 ;; esac
-  done
-  items=$busy
-  [ -z "$busy" ] || sleep 1
-done
-""",
+    "python": 'store.each("job", max_attempts=3).run(items, work)',
+    "shell": '"$COMMAND" -q each --max-attempts 3 job -- sh work {} < items',
 }
 
 
 @dataclasses.dataclass(frozen=True)
-class Build:
-    label: str
+class Trial:
     command: Path
     package: Path
-
-
-@dataclasses.dataclass(frozen=True)
-class Trial:
-    build: Build
     language: str
-    method: str
     workers: int
     items: int
     kills: int
-    work_seconds: float
 
     def __str__(self):
-        return f"{self.language:7} {self.build.label} {self.method:9} {self.workers:7}"
+        return f"{self.language:8} {self.workers:7}"
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--new", nargs=2, type=Path, metavar=("COMMAND", "PACKAGE"), required=True)
-    parser.add_argument("--old", nargs=2, type=Path, metavar=("COMMAND", "PACKAGE"), help="by default, no comparison")
-    parser.add_argument("--only", choices=PARTS, help="by default, both parts")
-    parser.add_argument("--language", choices=LANGUAGES, help="by default, both")
-    parser.add_argument("--items", type=int, default=2000, help="in the part `requests` (default: 2000)")
-    parser.add_argument("--kills", type=int, default=8, help="in the part `requests` (default: 8)")
-    parser.add_argument("--timed-items", type=int, default=60, help="in the part `time` (default: 60)")
-    parser.add_argument("--timed-kills", type=int, default=0, help="in the part `time` (default: 0)")
+    parser.add_argument("command", type=Path, metavar="COMMAND")
+    parser.add_argument("package", type=Path, metavar="PACKAGE")
+    parser.add_argument("--language", choices=PROGRAMS, help="by default, both")
+    parser.add_argument("--items", type=int, default=2000, help="the length of the list (default: 2000)")
+    parser.add_argument("--kills", type=int, default=8, help="how many workers are killed (default: 8)")
     parser.add_argument("--limit", type=float, default=3600, help="give a batch up after these seconds (default: 3600)")
     parser.add_argument("--proxy", type=Path, default=ROOT / "target/verify/fault-proxy", help="the program fault-proxy")
     parser.add_argument(
@@ -140,48 +96,24 @@ def main():
     if not options.proxy.exists():
         parser.error(f"{options.proxy} is missing; --help says how to build it")
 
-    new = Build("new", *(path.resolve() for path in options.new))
-    old = options.old and Build("old", *(path.resolve() for path in options.old))
-    languages = [options.language] if options.language else LANGUAGES
-
     # Unwinding ends the workers, which are in sessions of their own.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with Bucket(options.emulator, options.proxy) as bucket:
-        if options.only != "time":
-            compare_requests(bucket, old, new, languages, options)
-        if options.only != "requests":
-            compare_times(bucket, old, new, languages, options)
-    print(f"load of this host: {os.getloadavg()[0]:.1f}")
+        print_requests(bucket, options)
 
 
-def compare_requests(bucket, old, new, languages, options):
+def print_requests(bucket, options):
     print(f"{options.items} items of 50 ms, {options.kills} workers killed")
-    print(f"{'':21} workers  seconds  requests  for an item  without listings after a 404")
-    methods = [(old, "shuffled", 6)] if old else []
-    methods += [(new, "each", 6), (new, "each", 32)]
-    for language in languages:
-        for build, method, workers in methods:
-            trial = Trial(build, language, method, workers, options.items, options.kills, 0.05)
+    print("language workers  seconds  requests  for an item  without listings after a 404")
+    command, package = options.command.resolve(), options.package.resolve()
+    for language in [options.language] if options.language else PROGRAMS:
+        for workers in (6, 32):
+            trial = Trial(command, package, language, workers, options.items, options.kills)
             seconds, requests = measure(trial, bucket, options.limit)
             kinds = ", ".join(f"{count} {kind}" for kind, count in requests.most_common())
             total = requests.total()
             shares = f"{total / trial.items:12.2f} {(total - requests['GET 404']) / trial.items:29.2f}"
             print(f"{trial} {seconds:8.1f} {total:9} {shares}  ({kinds})", flush=True)
-    print()
-
-
-def compare_times(bucket, old, new, languages, options):
-    print(f"{options.timed_items} items of 1 s, {options.timed_kills} workers killed")
-    print(f"{'':21} workers  seconds  one worker  ratio")
-    methods = [(old, "in order")] if old else []
-    methods += [(new, "each")]
-    for language in languages:
-        for build, method in methods:
-            trial = Trial(build, language, method, 6, options.timed_items, options.timed_kills, 1)
-            seconds, _ = measure(trial, bucket, options.limit)
-            alone, _ = measure(dataclasses.replace(trial, workers=1), bucket, options.limit)
-            print(f"{trial} {seconds:8.1f} {alone:11.1f} {seconds / alone:6.2f}", flush=True)
-    print()
 
 
 def measure(trial, bucket, limit):
@@ -189,7 +121,7 @@ def measure(trial, bucket, limit):
     items = [f"file-{number}.csv" for number in range(trial.items)]
     url = bucket.new_store()
     # This leaves the cached result of the store's check, as on a bucket that is in use.
-    subprocess.run([trial.build.command, "-q", "--config=", "--store", url, "run", "first", "--", "true"], check=True)
+    subprocess.run([trial.command, "-q", "--config=", "--store", url, "run", "first", "--", "true"], check=True)
 
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -246,21 +178,16 @@ def run_workers(trial, url, folder, deadline):
 
 
 def start_worker(trial, url, folder, number):
-    # Processes of one host wake each other through this directory. With one of its own, each is like a host.
-    runtime_directory = folder / f"host-{number}"
-    runtime_directory.mkdir(mode=0o700)
     environment = {
         "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(trial.build.package),
+        "PYTHONPATH": str(trial.package),
         "PYTHONDONTWRITEBYTECODE": "1",
-        "COMMAND": str(trial.build.command),
+        "COMMAND": str(trial.command),
         "LEASELOCK_CONFIG": "",
         "LEASELOCK_STORE": url,
-        "XDG_RUNTIME_DIR": str(runtime_directory),
         "WORKER": str(number),
-        "WORK_SECONDS": str(trial.work_seconds),
     }
-    program = PROGRAMS[trial.language, trial.method]
+    program = PROGRAMS[trial.language]
     command = [sys.executable, "-c", PYTHON_WORK + program] if trial.language == "python" else ["sh", "-c", program]
     return subprocess.Popen(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
 

@@ -2,20 +2,18 @@
 # Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and the raw requests of
 # its stores. Updates the comparison in docs/internals/performance.md, and leaves the rest of that page. All servers run
 # on the loopback interface, and stop at the end.
-#   benches/run.sh                    all scenarios, about 40 minutes
-#   benches/run.sh --quick            a trial of about 5 minutes, reported in target/benches/trial
+#   benches/run.sh                    all scenarios, up to 40 minutes
+#   benches/run.sh --quick            a trial of up to 5 minutes, reported in target/benches/trial
 #   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
-#                                     handoff takeover held growth growth_processes latency contention throttled
-#                                     shared in_memory
+#                                     handoff takeover held latency contention throttled shared in_memory
 #   benches/run.sh --update handoff   one scenario, whose results replace those in docs/internals/performance.md
-#   benches/run.sh --only contention --before 542bc21
-#                                     the same with leaselock of that commit as another competitor
 #   benches/run.sh --competitor redis --competitor leaselock:file
 #                                     some competitors, by their names in benches/peers/competitor.rs
-#   benches/run.sh --dates exact      the distant stores keep the emulator's dates, instead of their cloud's; a trial
 #   benches/run.sh --report           the report again, from docs/internals/benchmarks/results.json
 #   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
 #   benches/run.sh speed --help       the same for steady traffic and slow requests
+#   benches/run.sh speed --baseline COMMIT
+#                                     compares this library with that of another commit, as `crowds` can too
 #   benches/run.sh node               the Node.js package beside its peers; benches/node/run.sh has the options
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
 # Needs: Rust (rustup), Python 3 with venv, npm. As root on Debian, it installs the rest.
@@ -30,27 +28,17 @@ die() {
 }
 
 report_only=0
-before=
 docs=docs/internals
 options=()
-dates=()
 scenarios=()
 while [[ $# -gt 0 ]]; do
   case $1 in
     --quick) options+=("$1") docs=target/benches/trial ;;
-    --only | --competitor | --update | --before)
+    --only | --competitor | --update)
       [[ $# -gt 1 ]] || die "$1 needs a value"
-      case $1 in
-        --before) before=$(git rev-parse --short --verify "$2^{commit}") ;;
-        --update) options+=("$1" "$2") ;;
-        *) options+=("$1" "$2") docs=target/benches/trial ;;
-      esac
+      options+=("$1" "$2")
+      [[ $1 == --update ]] || docs=target/benches/trial
       [[ $1 != --only && $1 != --update ]] || scenarios+=("$2")
-      shift
-      ;;
-    --dates)
-      [[ ${2-} == exact ]] || die "--dates takes 'exact'"
-      dates=("$1" "$2") docs=target/benches/trial
       shift
       ;;
     --report) report_only=1 ;;
@@ -69,19 +57,8 @@ mkdir -p target/benches "$docs/benchmarks"
 work=$(mktemp -d "$PWD/target/benches/work.XXXXXX")
 # The user of PostgreSQL needs access.
 chmod 755 "$work"
-temporary=()
 # shellcheck source-path=SCRIPTDIR source=servers.sh
 . benches/servers.sh
-
-# Copies the program, so that a later build cannot replace it.
-build() { # sources program
-  local features=peers
-  ((!needs_servers)) || features=servers
-  ! grep -qw Attempt "$1/src/lib.rs" || features+=,busy-is-no-error
-  cargo build -q --release --bin peers --features "$features" --manifest-path "$1/benches/Cargo.toml" \
-    --target-dir target/benches/cargo
-  cp target/benches/cargo/release/peers "$2"
-}
 
 # The run starts its own emulators: load from other users would change the results.
 export LEASELOCK_LOCALSTACK_DIR=$work/localstack
@@ -89,26 +66,20 @@ stop() {
   trap - EXIT INT TERM
   stop_servers
   [[ ! -d $LEASELOCK_LOCALSTACK_DIR ]] || localstack/down.sh >/dev/null
-  rm -rf "$work" "${temporary[@]}"
+  rm -rf "$work"
 }
 trap stop EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
 if ((needs_servers)); then install_servers; fi
-if [[ -n $before ]]; then
-  # The program of today with the library of that commit. It is kept until the program changes.
-  sum=$(find benches/peers benches/Cargo.toml -type f | sort | xargs cat | cksum | cut -d' ' -f1)
-  export PEERS_BEFORE=$PWD/target/benches/peers-$before-$sum PEERS_VERSION_BEFORE=$before
-  if [[ ! -x $PEERS_BEFORE ]]; then
-    sources=target/benches/$before
-    temporary+=("$sources")
-    benches/checkout.sh "$before" "$sources"
-    build "$sources" "$PEERS_BEFORE"
-  fi
-fi
+features=peers
+((!needs_servers)) || features=servers
+cargo build -q --release --bin peers --features "$features" --manifest-path benches/Cargo.toml \
+  --target-dir target/benches/cargo
+# We run a copy, so that a later build cannot replace it.
 peers=$work/peers
-build . "$peers"
+cp target/benches/cargo/release/peers "$peers"
 
 if [[ $report_only == 1 ]]; then
   "$peers" report "$docs/benchmarks/results.json" "$docs"
@@ -123,17 +94,17 @@ else
   localstack/up.sh ministack
 fi
 eval "$(localstack/env.sh)"
-export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker PEERS_HOSTS=$work/hosts
+export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker
 cargo build -q --profile verify -p leaselock-test-support --bin fault-proxy
 proxy=target/verify/fault-proxy
-for latency in 0 10 50; do start_proxy $proxy $latency --latency $latency --profile s3 --limits none "${dates[@]}"; done
-start_proxy $proxy s3 --latency 60 --profile s3 --limits s3 "${dates[@]}"
-start_proxy $proxy strict --latency 60 --profile s3 --limits strict "${dates[@]}"
-start_proxy $proxy gcs --latency 500 --profile gcs --limits gcs "${dates[@]}"
+for latency in 0 10 50; do start_proxy $proxy $latency --latency $latency --profile s3 --limits none; done
+start_proxy $proxy s3 --latency 60 --profile s3 --limits s3
+start_proxy $proxy strict --latency 60 --profile s3 --limits strict
+start_proxy $proxy gcs --latency 500 --profile gcs --limits gcs
 export PEERS_DATE PEERS_COMMIT
 PEERS_DATE=$(date -u +%F)
 PEERS_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
-[[ -z $(git status --porcelain -- src benches 2>/dev/null) ]] || PEERS_COMMIT+=", changed"
+[[ -z $(git status --porcelain -- src crates benches 2>/dev/null) ]] || PEERS_COMMIT+=", changed"
 
 "$peers" measure --to "$docs/benchmarks/results.json" "${options[@]}"
 "$peers" report "$docs/benchmarks/results.json" "$docs"

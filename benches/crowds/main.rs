@@ -1,4 +1,4 @@
-//! Measures crowds: many new processes that ask for one lock, latch or group at the same moment.
+//! Measures crowds: many new processes that ask for one lock at the same moment.
 //!
 //! A *scene* says what each process does, and a *trial* runs it once, with one store, size and
 //! seed. The processes and the store are simulated in virtual time, so the results do not depend on
@@ -6,9 +6,9 @@
 //! prints its outcome as JSON. For a *baseline*, that child is this program as built with the
 //! library of another commit. `benches/run.sh crowds --help` lists the options and the scenes.
 //!
-//! With `speed` as its first argument, the program measures [steady traffic](speed) in the same way.
+//! With `speed` instead of `crowds` as its first argument, the program measures
+//! [steady traffic](speed) in the same way.
 
-mod chart;
 mod options;
 mod runner;
 mod scenes;
@@ -23,8 +23,9 @@ use serde::de::DeserializeOwned;
 
 use crate::options::{Options, USAGE};
 use crate::runner::Runner;
-use crate::scenes::{Case, Row, SCENES, Scene, floor};
-use crate::simulation::{Primitive, Trial, Workload};
+use crate::scenes::{Case, SCENES};
+use crate::simulation::Trial;
+use crate::table::Row;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -35,12 +36,8 @@ fn main() -> ExitCode {
         ["--trial", trial] => run_as_child(trial, |trial| Ok(simulation::run(trial))),
         ["--experiment", experiment] => run_as_child(experiment, simulation::traffic::measure),
         ["speed", ref arguments @ ..] => speed::compare(arguments),
-        _ if arguments.contains(&"--help") => {
-            println!("{USAGE}");
-            table::print_descriptions(&SCENES.iter().collect::<Vec<_>>());
-            Ok(())
-        }
-        _ => Options::parse(&arguments).and_then(|options| compare(&options)),
+        ["crowds", ref arguments @ ..] => compare(arguments),
+        _ => Err("the first argument must be `crowds` or `speed`".into()),
     };
     if let Err(error) = result {
         eprintln!("crowds: {error}");
@@ -66,67 +63,37 @@ fn run_as_child<I: DeserializeOwned, O: Serialize>(
     Ok(())
 }
 
-fn compare(options: &Options) -> Result<()> {
+fn compare(arguments: &[&str]) -> Result<()> {
+    if arguments.contains(&"--help") {
+        println!("{USAGE}");
+        table::print_descriptions(&SCENES.iter().collect::<Vec<_>>());
+        return Ok(());
+    }
+    let options = Options::parse(arguments)?;
     let mut current = Runner::of_this_build()?;
     let mut baseline = options.baseline_program.clone().map(Runner::of_baseline).transpose()?;
 
     table::print_head(options.seeds, baseline.is_some());
-    let mut rows = Vec::new();
+    let mut is_safe = true;
     for &scene in &options.scenes {
-        for case in options.cases(scene) {
+        for Case { store, size } in options.cases(scene) {
             for &spread in &options.spreads {
-                let trial = trial_of(scene, case, spread, options);
-                let mut row = Row {
-                    scene,
-                    trial,
-                    targets: case.targets,
-                    current: current.worst_of(trial, options.seeds)?,
-                    baseline: None,
-                    create_delete: None,
-                };
+                let trial = Trial { workload: scene.workload, store, size, spread, seed: 1 };
+                let outcome = current.worst_of(trial, options.seeds)?;
+                let mut row = Row { scene, trial, current: outcome, baseline: None };
                 if let Some(baseline) = &mut baseline {
                     row.baseline = Some(baseline.worst_of(trial, options.seeds)?);
                 }
-                if scene.suits_create_delete() {
-                    let workload =
-                        Workload { primitive: Primitive::CreateDelete, ..scene.workload };
-                    let trial = Trial { workload, ..trial };
-                    row.create_delete = Some(current.worst_of(trial, options.seeds)?);
-                }
                 table::print_row(&row);
-                rows.push(row);
+                is_safe &= row.current.violation.is_none();
             }
         }
     }
     println!();
     table::print_descriptions(&options.scenes);
 
-    if let Some(path) = &options.chart
-        && let Some(svg) = chart::draw(&rows)?
-    {
-        std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))?;
-        eprintln!("crowds: the chart is {}", path.display());
-    }
-    if rows.iter().any(|row| row.current.violation.is_some()) {
+    if !is_safe {
         return Err("this build has broken a guarantee".into());
     }
     Ok(())
-}
-
-fn trial_of(scene: &Scene, case: Case, spread: f64, options: &Options) -> Trial {
-    let Case { store, size, .. } = case;
-    let Options { has_exact_dates, has_stalls, .. } = *options;
-    let workload = scene.workload;
-    let trial = Trial {
-        workload,
-        store,
-        has_exact_dates,
-        has_stalls,
-        size,
-        spread,
-        seed: 1,
-        time_limit: 0.0,
-    };
-    let default_limit = (3.0 * floor(&trial).unwrap_or_default()).max(300.0).ceil();
-    Trial { time_limit: options.time_limit.unwrap_or(default_limit), ..trial }
 }

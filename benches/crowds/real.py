@@ -9,8 +9,8 @@ the writes of each object. `python3` must be able to import the package, for exa
     benches/crowds/real.py --size 128 --store strict
     benches/crowds/real.py --size 8 --stalls --dates exact --scene once --scene turns
 
-In the scenes `readers`, `latch` and `lock`, each process makes one call. In `turns` each takes one lock 16 times, and
-in `once` each makes 250 payments with new keys. To compare two builds, run the script with the package of each.
+In the scenes `readers` and `lock`, each process makes one call. In `turns` each takes one lock 16 times, and
+in `once` each makes 250 payments with new keys.
 
 Expect longer times than in the simulation: the proxy delays a read as long as a write, and all processes and the
 emulator share this host's processors. The proxy counts requests by their method, so a listing counts as a GET.
@@ -18,8 +18,8 @@ emulator share this host's processors. The proxy counts requests by their method
 With --bucket, they talk directly to the store in LEASELOCK_TEST_BUCKET, and nothing counts their requests.
 `./test bucket` does that, and deletes their objects afterwards.
 
-Exits with 1 if two processes held the lock at once, or if one passed the latch before all had arrived. With --bucket,
-also if a process has not finished or has not got its lock.
+Exits with 1 if two processes held the lock at once. With --bucket, also if a process has not finished or has not got
+its lock.
 """
 
 import argparse
@@ -35,7 +35,6 @@ import re
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 import uuid
 from pathlib import Path
@@ -45,8 +44,8 @@ import leaselock
 ROOT = Path(__file__).resolve().parents[2]
 STORES = ["s3", "gcs", "strict"]
 # How long a holder works in each scene, in seconds.
-HOLDS = {"readers": 5, "latch": 0, "lock": 0, "turns": 0, "once": 0}
-DEFAULT_SCENES = ["readers", "latch", "lock"]
+HOLDS = {"readers": 5, "lock": 0, "turns": 0, "once": 0}
+DEFAULT_SCENES = ["readers", "lock"]
 # How many calls each process makes, where it is more than one.
 CALLS = {"turns": 16, "once": 250}
 # A forked process shares the memory of the imported package, which matters for a hundred of them.
@@ -58,7 +57,7 @@ class Report:
     """What became of one call. Times are those of `time.monotonic`, which all processes of a host share."""
 
     started: float
-    # When it acquired or passed the latch, and when its work was done.
+    # When it acquired, and when its work was done.
     entered: float | None = None
     left: float | None = None
     returned: float | None = None
@@ -67,7 +66,7 @@ class Report:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--scene", action="append", choices=HOLDS, help="may be repeated (default: the first three)")
+    parser.add_argument("--scene", action="append", choices=HOLDS, help="may be repeated (default: the first two)")
     parser.add_argument("--size", type=int, default=128, help="the number of processes (default: 128)")
     parser.add_argument("--store", choices=STORES, default="s3", help="the limit of an object (default: s3)")
     parser.add_argument("--dates", choices=["exact"], help="keep the emulator's dates, instead of the cloud's")
@@ -176,7 +175,7 @@ def run_crowd(scene, url, size, hold, limit):
     start = PROCESSES.Barrier(size)
     finished = PROCESSES.Queue()
     crowd = [
-        PROCESSES.Process(target=run_process, args=(scene, url, number, size, hold, start, finished), daemon=True)
+        PROCESSES.Process(target=run_process, args=(scene, url, number, hold, start, finished), daemon=True)
         for number in range(size)
     ]
     for process in crowd:
@@ -197,26 +196,21 @@ def run_crowd(scene, url, size, hold, limit):
     return reports
 
 
-def run_process(scene, url, number, size, hold, start, finished):
-    # Processes of one host wake each other through this directory. With one of its own, each is like a host.
-    with tempfile.TemporaryDirectory() as runtime_directory:
-        os.environ["XDG_RUNTIME_DIR"] = runtime_directory
-        store = leaselock.open(url)
-        start.wait()
+def run_process(scene, url, number, hold, start, finished):
+    store = leaselock.open(url)
+    start.wait()
 
-        reports = []
-        for call in range(CALLS.get(scene, 1)):
-            report = Report(started=time.monotonic())
-            if scene == "latch":
-                pass_latch(store.latch(scene, size), f"p{number}", report)
-            elif scene == "once":
-                pay(store.once(f"payment-{number}-{call}"), report)
-            else:
-                lock = store.read_lock(scene) if scene == "readers" else store.lock(scene)
-                take_turn(lock, hold, report)
-            report.returned = time.monotonic()
-            reports.append(report)
-        store.shutdown()
+    reports = []
+    for call in range(CALLS.get(scene, 1)):
+        report = Report(started=time.monotonic())
+        if scene == "once":
+            pay(store.once(f"payment-{number}-{call}"), report)
+        else:
+            lock = store.read_lock(scene) if scene == "readers" else store.lock(scene)
+            take_turn(lock, hold, report)
+        report.returned = time.monotonic()
+        reports.append(report)
+    store.shutdown()
     finished.put(reports)
 
 
@@ -228,18 +222,6 @@ def pay(once, report):
         once.run(work)
     except leaselock.LeaselockError as error:
         report.failures.append(type(error).__name__)
-
-
-def pass_latch(latch, member, report):
-    # If one member gave up, the others would wait for ever.
-    while report.entered is None:
-        try:
-            latch.arrive(member)
-            latch.wait()
-            report.entered = time.monotonic()
-        except leaselock.LeaselockError as error:
-            report.failures.append(type(error).__name__)
-            time.sleep(1)
 
 
 def take_turn(lock, hold, report):
@@ -262,9 +244,6 @@ def most_holders(reports):
 def find_violation(scene, reports):
     if scene in ("lock", "turns") and most_holders(reports) > 1:
         return f"{most_holders(reports)} held at once"
-    if scene == "latch" and reports:
-        if min(report.entered for report in reports) < max(report.started for report in reports):
-            return "the latch opened early"
     return None
 
 
@@ -282,7 +261,7 @@ def print_summary(scene, store, options, reports, requests):
         spread = last_start - min(report.started for report in reports)
         seconds = max(report.returned for report in reports) - last_start
         print(f"  {seconds:.1f} s from the last start; the starts were spread over {spread:.1f} s")
-    if scene not in ("latch", "once"):
+    if scene != "once":
         print(f"  at most {most_holders(reports)} held at once")
 
     if requests is not None:

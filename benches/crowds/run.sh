@@ -15,17 +15,11 @@ build_baseline() { # commit
   baseline_program=$output/baseline-${1:0:8}-$sum
   [[ ! -x $baseline_program ]] || return 0
 
-  benches/checkout.sh "$1" "$sources"
-  # Older libraries poll less often when they see more competitors, which they tell apart by host and
-  # pid. All simulated processes have the same, so we let the library use their labels instead.
-  local polling=$sources/src/machine/polling.rs
-  [[ ! -f $polling ]] || sed -E -i.orig 's/\(&(owner|own)\.host, /(\&\1.label, /' "$polling"
-  # Libraries without an option for it bound only the requests to clouds and directories. The simulated store
-  # stands for a cloud.
-  if ! grep -rq 'pub fn max_requests(' "$sources/src"; then
-    find "$sources/src/storage" -name '*.rs' -exec sed -i.orig \
-      's/Backend::Memory | Backend::Custom => None,/Backend::Memory => None, Backend::Custom => Some(queue),/' {} +
-  fi
+  # The library of that commit with the benchmarks of today, so that the same program measures both libraries.
+  # Cargo builds again only what is newer than its last build, so the files get the present time and not the commit's.
+  mkdir -p "$sources"
+  git archive "$1" -- . ':!benches' ':!tests/support/src/bucket' | tar -xm -C "$sources"
+  tar -c --exclude target benches tests/support/src/bucket | tar -xm -C "$sources"
   build "$sources" "$baseline_program"
 }
 
@@ -37,7 +31,7 @@ build() { # sources program
 }
 
 mkdir -p "$output"
-if [[ ${1-} == speed ]]; then options=(speed); else options=(--chart "$output/crowds.svg"); fi
+options=("$1")
 shift
 while [[ $# -gt 0 ]]; do
   if [[ $1 == --baseline && $# -gt 1 ]]; then
@@ -55,6 +49,4 @@ done
 program=$(mktemp "$output/current.XXXXXX")
 trap 'rm -f "$program"' EXIT
 build . "$program"
-# A baseline derives its bound on requests from this limit.
-ulimit -Sn 1024
 "$program" "${options[@]}"

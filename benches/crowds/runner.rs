@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Result;
 use crate::simulation::traffic::{Experiment, Measurement};
-use crate::simulation::{Outcome, Primitive, Trial};
+use crate::simulation::{Outcome, Trial};
 
 /// This program, built with some version of the library.
 pub(crate) struct Runner {
@@ -88,8 +88,8 @@ impl Runner {
 fn worse_of(one: Outcome, other: Outcome, trial: &Trial) -> Outcome {
     let failures = |outcome: &Outcome| outcome.failed_calls.values().sum::<usize>();
     let has_more_failures = failures(&other) > failures(&one);
-    // For readers, permits and workers, more at once is better. For a lock, two is the worst.
-    let most_holders = if trial.permits() == 1 && trial.workload.primitive != Primitive::Shards {
+    // For readers and permits, more at once is better. For a lock, two is the worst.
+    let most_holders = if trial.permits() == 1 {
         one.most_holders.max(other.most_holders)
     } else {
         one.most_holders.min(other.most_holders)
@@ -103,7 +103,6 @@ fn worse_of(one: Outcome, other: Outcome, trial: &Trial) -> Outcome {
         failed_calls: if has_more_failures { other.failed_calls } else { one.failed_calls },
         unconfirmed_releases: one.unconfirmed_releases.max(other.unconfirmed_releases),
         most_holders,
-        overtaken_by: one.overtaken_by.max(other.overtaken_by),
         violation: one.violation.or(other.violation),
     }
 }

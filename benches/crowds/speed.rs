@@ -1,4 +1,4 @@
-//! `benches/run.sh speed`: scenes with steady traffic or slow requests, their targets and their table.
+//! `benches/run.sh speed`: scenes with steady traffic or slow requests, and their table.
 
 use std::path::PathBuf;
 
@@ -14,15 +14,13 @@ benches/run.sh speed [OPTION…]
 Measures steady traffic and slow requests, in virtual time. With stalls, one
 request in a hundred takes 1 to 5 s longer, independently of the others.
 
-  --baseline COMMIT    also measure the library of that commit; the targets
-                       that name a baseline were set against b671628e
+  --baseline COMMIT    also measure the library of that commit
   --baseline-program PATH
                        the same, with this program as built for a baseline
   --scenes LIST        only these scenes, separated by commas
   --seeds NUMBER       report the worst of this many seeds (default: 5)
 
-Exits with 1 if a name has two holders or a key is paid twice, but not for a
-missed target. The scenes are:
+Exits with 1 if a name has two holders or a key is paid twice. The scenes are:
 ";
 
 const LEGEND: &str = "\
@@ -31,14 +29,12 @@ baseline / create/delete. They count the requests of one call with its release, 
 minute. `writes` includes listings, and `price` is in dollars for a million times these requests on S3.";
 
 /// The title and the width of each column.
-const COLUMNS: [(&str, usize); 12] = [
+const COLUMNS: [(&str, usize); 10] = [
     ("scene", 16),
     ("unit", 5),
     ("baseline", 8),
     ("this build", 10),
     ("ratio", 6),
-    ("target", 29),
-    ("met", 3),
     ("create/delete", 13),
     ("writes", 18),
     ("reads", 18),
@@ -51,22 +47,7 @@ struct Scene {
     description: &'static str,
     traffic: Traffic,
     has_stalls: bool,
-    targets: &'static [Target],
 }
-
-/// A target is only met if no call fails.
-#[derive(Clone, Copy)]
-enum Target {
-    AtMost(f64),
-    /// At most the baseline's figure, divided by this.
-    BaselineOver(f64),
-    /// At least the baseline's figure, multiplied by this.
-    TimesBaseline(f64),
-    HalfOfCreateDelete,
-    Requests(f64),
-}
-
-use Target::*;
 
 const PAYMENT: Holds = Holds { shortest: 0.2, longest: 3.0 };
 
@@ -76,42 +57,36 @@ const SCENES: &[Scene] = &[
         description: "`once` on a new key, 99th percentile",
         traffic: Traffic::Payments,
         has_stalls: true,
-        targets: &[BaselineOver(10.0), Requests(3.1)],
     },
     Scene {
         name: "lock",
         description: "128 processes take one lock, until all have released it",
         traffic: Traffic::Crowd { processes: 128 },
         has_stalls: true,
-        targets: &[HalfOfCreateDelete],
     },
     Scene {
         name: "busy",
         description: "mean wait at a lock that is 60 % busy with holds of 0.1 to 1 s",
         traffic: Traffic::Arrivals { load: 0.6, holds: Holds { shortest: 0.1, longest: 1.0 } },
         has_stalls: true,
-        targets: &[BaselineOver(40.0)],
     },
     Scene {
         name: "lock-all",
         description: "`lock_all` of 100 free names",
         traffic: Traffic::ManyNames { processes: 1, names: 100, turns: 1 },
         has_stalls: false,
-        targets: &[BaselineOver(14.0)],
     },
     Scene {
         name: "hand-off",
         description: "mean time until a waiter has the lock, after holds of 20 to 120 s",
         traffic: Traffic::HandOff { holds: Holds { shortest: 20.0, longest: 120.0 } },
         has_stalls: false,
-        targets: &[BaselineOver(6.0)],
     },
     Scene {
         name: "duplicate",
         description: "mean delay of a duplicate's result, after a payment of 0.2 to 3 s",
         traffic: Traffic::Duplicates { keys: 300, duplicates: 1, holds: PAYMENT },
         has_stalls: false,
-        targets: &[BaselineOver(4.0)],
     },
     Scene {
         name: "throughput",
@@ -119,71 +94,60 @@ const SCENES: &[Scene] = &[
                       gives the library 256",
         traffic: Traffic::Throughput { max_in_flight: 256 },
         has_stalls: false,
-        targets: &[TimesBaseline(1.8)],
     },
     Scene {
         name: "heap",
         description: "heap for each held lease, in real time",
         traffic: Traffic::HeldLeases,
         has_stalls: false,
-        targets: &[BaselineOver(1.5)],
     },
     Scene {
         name: "standby",
         description: "cost of a standby of `leaselock elect` in 1,000 hours, as in cost.md",
         traffic: Traffic::Standby,
         has_stalls: false,
-        targets: &[AtMost(0.37)],
     },
-    // The remaining scenes have no targets. They show what the others cost elsewhere.
     Scene {
         name: "first-once",
         description: "`once` on a new key in a new process, 99th percentile",
         traffic: Traffic::FirstPayments,
         has_stalls: true,
-        targets: &[],
     },
     Scene {
         name: "throughput-128",
         description: "payments a second of one process with 1,024 descriptors and the default bound",
         traffic: Traffic::Throughput { max_in_flight: 128 },
         has_stalls: false,
-        targets: &[],
     },
     Scene {
         name: "busy-no-stalls",
         description: "mean wait at a lock that is 60 % busy with holds of 0.1 to 1 s",
         traffic: Traffic::Arrivals { load: 0.6, holds: Holds { shortest: 0.1, longest: 1.0 } },
         has_stalls: false,
-        targets: &[],
     },
     Scene {
         name: "very-busy",
         description: "mean wait at a lock that is 90 % busy with holds of 0.1 to 10 s",
         traffic: Traffic::Arrivals { load: 0.9, holds: Holds { shortest: 0.1, longest: 10.0 } },
         has_stalls: false,
-        targets: &[],
     },
     Scene {
         name: "same-names",
         description: "mean wait of 4 processes that keep locking the same 20 names",
         traffic: Traffic::ManyNames { processes: 4, names: 20, turns: 15 },
         has_stalls: false,
-        targets: &[],
     },
     Scene {
         name: "early-hand-off",
         description: "mean time until a waiter has the lock, after holds of 1 to 15 s",
         traffic: Traffic::HandOff { holds: Holds { shortest: 1.0, longest: 15.0 } },
         has_stalls: false,
-        targets: &[],
     },
     Scene {
         name: "many-duplicates",
         description: "mean delay of the result for 100 duplicates of one payment",
         traffic: Traffic::Duplicates { keys: 10, duplicates: 100, holds: PAYMENT },
         has_stalls: false,
-        targets: &[],
     },
 ];
 
@@ -307,15 +271,12 @@ impl Row {
             all.map(|one| one.map_or("-".to_owned(), |one| three_digits(cost(&one)))).join(" / ")
         };
         let ratio = self.baseline.map(|baseline| self.current.figure / baseline.figure);
-        let targets: Vec<_> = self.scene.targets.iter().map(|target| target.describe()).collect();
         let cells = [
             self.scene.name.to_owned(),
             self.scene.unit().to_owned(),
             self.baseline.map(describe_figure).unwrap_or_default(),
             describe_figure(self.current),
             ratio.map(|ratio| format!("{ratio:.3}")).unwrap_or_default(),
-            targets.join(", "),
-            self.verdict().to_owned(),
             self.create_delete.map(describe_figure).unwrap_or_default(),
             of_all(|one| one.writes),
             of_all(|one| one.reads),
@@ -323,43 +284,6 @@ impl Row {
             of_all(|one| one.price() * 1e6),
         ];
         print_cells(&COLUMNS, cells);
-    }
-
-    fn verdict(&self) -> &'static str {
-        let results: Vec<_> = self.scene.targets.iter().map(|target| target.is_met(self)).collect();
-        if results.contains(&Some(false)) || self.current.failures > 0 {
-            "NO"
-        } else if results.is_empty() {
-            ""
-        } else if results.contains(&None) {
-            "?"
-        } else {
-            "yes"
-        }
-    }
-}
-
-impl Target {
-    fn describe(self) -> String {
-        match self {
-            AtMost(figure) => figure.to_string(),
-            BaselineOver(divisor) => format!("baseline / {divisor}"),
-            TimesBaseline(factor) => format!("{factor} x baseline"),
-            HalfOfCreateDelete => "create/delete / 2".to_owned(),
-            Requests(requests) => format!("{requests} requests"),
-        }
-    }
-
-    /// Whether this build meets the target, or `None` if there is nothing to compare it with.
-    fn is_met(self, row: &Row) -> Option<bool> {
-        let ours = row.current.figure;
-        Some(match self {
-            AtMost(figure) => ours <= figure,
-            BaselineOver(divisor) => ours <= row.baseline?.figure / divisor,
-            TimesBaseline(factor) => ours >= factor * row.baseline?.figure,
-            HalfOfCreateDelete => ours <= row.create_delete?.figure / 2.0,
-            Requests(requests) => row.current.requests() <= requests,
-        })
     }
 }
 

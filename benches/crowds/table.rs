@@ -1,32 +1,34 @@
 //! The results as a Markdown table. Its columns have fixed widths, so that we can print each row as
 //! soon as it is measured.
 
-use crate::scenes::{Row, Scene, floor};
-use crate::simulation::Outcome;
+use crate::scenes::Scene;
+use crate::simulation::{Outcome, Trial};
 
 /// The title and the width of each column.
-const COLUMNS: [(&str, usize); 15] = [
-    ("scene", 12),
+const COLUMNS: [(&str, usize); 10] = [
+    ("scene", 10),
     ("store", 6),
     ("size", 4),
     ("spread", 6),
-    ("floor", 5),
-    ("target", 23),
-    ("met", 3),
     ("time", 15),
-    ("create/delete", 13),
     ("writes", 13),
     ("reads", 14),
     ("deletions", 9),
     ("at once", 11),
-    ("overtaken", 11),
-    ("failures", 8),
+    ("failures", 11),
 ];
 
 const LEGEND: &str = "\
 Times are seconds from the last start, and the starts are spread over `spread` seconds. Requests
-are the mean of a process, and `writes` includes listings. `overtaken` is the most seconds by which
-someone asked later than another, and still acquired earlier. A target is only met without failures.";
+are the mean of a process, and `writes` includes listings.";
+
+/// The worst results of one case and one spread of starts, over all seeds.
+pub(crate) struct Row {
+    pub(crate) scene: &'static Scene,
+    pub(crate) trial: Trial,
+    pub(crate) current: Outcome,
+    pub(crate) baseline: Option<Outcome>,
+}
 
 pub(crate) fn print_head(seeds: u64, has_baseline: bool) {
     println!("Each figure is the worst of {seeds} seed(s).");
@@ -43,7 +45,6 @@ pub(crate) fn print_row(row: &Row) {
         Some(baseline) => format!("{} / {}", show(&row.current), show(baseline)),
         None => show(&row.current),
     };
-    let targets: Vec<_> = row.targets.iter().map(|target| target.describe()).collect();
     print_cells(
         &COLUMNS,
         [
@@ -51,16 +52,11 @@ pub(crate) fn print_row(row: &Row) {
             row.trial.store.name().to_owned(),
             row.trial.size.to_string(),
             row.trial.spread.to_string(),
-            floor(&row.trial).map(|floor| format!("{floor:.1}")).unwrap_or_default(),
-            targets.join(", "),
-            verdict(row).to_owned(),
-            if floor(&row.trial).is_some() { both(time) } else { String::new() },
-            row.create_delete.as_ref().map(time).unwrap_or_default(),
+            both(time),
             both(|outcome| format!("{:.1}", outcome.writes)),
             both(|outcome| format!("{:.1}", outcome.reads)),
             both(|outcome| format!("{:.1}", outcome.deletions)),
             both(|outcome| outcome.most_holders.to_string()),
-            both(|outcome| format!("{:.2}", outcome.overtaken_by)),
             both(describe_failures),
         ],
     );
@@ -77,19 +73,6 @@ pub(crate) fn print_cells<const N: usize>(columns: &[(&str, usize); N], cells: [
     let pad = |(cell, &(_, width)): (&String, &(&str, usize))| format!("{cell:width$}");
     let cells: Vec<_> = cells.iter().zip(columns).map(pad).collect();
     println!("| {} |", cells.join(" | "));
-}
-
-fn verdict(row: &Row) -> &'static str {
-    let results: Vec<_> = row.targets.iter().map(|target| target.is_met(row)).collect();
-    if results.is_empty() {
-        ""
-    } else if results.contains(&Some(false)) || !failures(&row.current).is_empty() {
-        "NO"
-    } else if results.contains(&None) {
-        "?"
-    } else {
-        "yes"
-    }
 }
 
 fn time(outcome: &Outcome) -> String {

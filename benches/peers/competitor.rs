@@ -12,22 +12,13 @@ use crate::competitors::{baseline, baton, naive};
 use crate::lock_client::LockClient;
 use crate::test_store::TestStore;
 
-/// The variable with the path of the program for `Kind::Before`.
-pub const BEFORE: &str = "PEERS_BEFORE";
-
 /// An implementation of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// leaselock without options. Each process acts as if it had a host of its own.
+    /// leaselock without options.
     Leaselock,
     /// leaselock with its queue.
     Fair,
-    /// leaselock without options, whose processes share a host and so wake each other.
-    OneMachine,
-    /// leaselock with `try_acquire` in a loop.
-    Newcomer,
-    /// leaselock of the commit that `benches/run.sh --before` names. Only its workers run.
-    Before,
     /// An object that is created and deleted.
     Naive,
     /// No lock: each process writes whose turn is next.
@@ -42,12 +33,9 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [(Self, &str); 13] = [
+    const ALL: [(Self, &str); 10] = [
         (Self::Leaselock, "leaselock"),
         (Self::Fair, "leaselock-fair"),
-        (Self::OneMachine, "leaselock-machine"),
-        (Self::Newcomer, "leaselock-newcomer"),
-        (Self::Before, "leaselock-before"),
         (Self::Naive, "naive"),
         (Self::Baton, "baton"),
         (Self::Baseline, "baseline"),
@@ -58,7 +46,7 @@ impl Kind {
         (Self::Postgres, "postgres"),
     ];
     /// The lock services with a server.
-    pub const PEERS: [Self; 5] =
+    const PEERS: [Self; 5] =
         [Self::Redis, Self::Redlock, Self::Etcd, Self::ZooKeeper, Self::Postgres];
 
     pub fn name(self) -> &'static str {
@@ -83,31 +71,24 @@ impl Competitor {
         Self { kind, store: Some(store.clone()) }
     }
 
-    pub fn peer(kind: Kind) -> Self {
+    fn peer(kind: Kind) -> Self {
         Self { kind, store: None }
+    }
+
+    /// The rows of the table that compares leaselock with the lock servers.
+    pub fn compared() -> Vec<Self> {
+        let stores = TestStore::shared();
+        let leaselock = stores.iter().map(|store| Self::on(Kind::Leaselock, store));
+        let naive = Self::on(Kind::Naive, &TestStore::Emulator("ministack".to_owned()));
+        leaselock.chain([naive]).chain(Kind::PEERS.map(Self::peer)).collect()
     }
 
     /// Whether its server or store is running.
     pub fn is_available(&self) -> bool {
-        let is_built = self.kind != Kind::Before || std::env::var(BEFORE).is_ok();
         match &self.store {
-            Some(store) => is_built && store.is_available(),
+            Some(store) => store.is_available(),
             None => std::env::var(self.kind.variable()).is_ok(),
         }
-    }
-
-    /// Whether several processes can contend for its locks.
-    pub fn is_shared(&self) -> bool {
-        self.store.as_ref().is_none_or(TestStore::is_shared)
-    }
-
-    /// Whether it is measured with several processes. The variants are there for comparison, so a
-    /// directory and one store over HTTP are enough for them.
-    pub fn is_measured_between_processes(&self) -> bool {
-        let is_variant = matches!(self.kind, Kind::Fair | Kind::OneMachine | Kind::Naive);
-        let typical = [TestStore::File, TestStore::Emulator("ministack".to_owned())];
-        let is_typical = self.store.as_ref().is_some_and(|store| typical.contains(store));
-        self.is_shared() && (!is_variant || is_typical)
     }
 
     /// Connects. Leases last for `ttl`, if the competitor has leases.
@@ -115,10 +96,8 @@ impl Competitor {
         let store = || self.store.as_ref().context("needs a store");
         let leaselock = async |waiting| Leaselock::open(waiting, store()?, ttl).await;
         Ok(match self.kind {
-            Kind::Leaselock | Kind::OneMachine => Arc::new(leaselock(Waiting::Default).await?),
+            Kind::Leaselock => Arc::new(leaselock(Waiting::Default).await?),
             Kind::Fair => Arc::new(leaselock(Waiting::Fair).await?),
-            Kind::Newcomer => Arc::new(leaselock(Waiting::TryAgain).await?),
-            Kind::Before => bail!("{BEFORE} runs only as a worker"),
             Kind::Naive => Arc::new(naive::Naive::open(store()?)?),
             Kind::Baton => Arc::new(baton::Baton::open(store()?)?),
             Kind::Baseline => Arc::new(baseline::Baseline::open(store()?)?),

@@ -25,8 +25,6 @@ const CONCURRENCY: usize = 64;
 pub enum HeldBy {
     /// One lease per lock.
     Leases,
-    /// One session for all locks.
-    Session,
     /// No locks, only their records. The store is in this process, and its memory is not leaselock's.
     Records,
 }
@@ -54,21 +52,12 @@ pub async fn measure(
     let began = clock::now();
     let names = (0..count).map(|number| format!("held/{number}"));
     let mut guards: Vec<LockGuard> = Vec::with_capacity(count);
-    let mut session = None;
     match held_by {
         HeldBy::Leases => {
             let locks = names.map(|name| library.store().lock(name).ttl(ttl));
             let acquired = locks.map(|lock| async move { lock.acquire().await });
             let acquired = stream::iter(acquired).buffered(CONCURRENCY);
             guards.extend(acquired.try_collect::<Vec<_>>().await?);
-        }
-        HeldBy::Session => {
-            let open = library.store().session().ttl(ttl).open().await?;
-            let locks: Vec<_> = names.map(|name| open.lock(name)).collect();
-            let acquired = locks.into_iter().map(|lock| async move { lock.acquire().await });
-            let acquired = stream::iter(acquired).buffered(CONCURRENCY);
-            guards.extend(acquired.try_collect::<Vec<_>>().await?);
-            session = Some(open);
         }
         HeldBy::Records => {
             for name in names {
@@ -84,7 +73,7 @@ pub async fn measure(
     let sent = library.requests().unwrap_or_default().since(&before).sum();
     anyhow::ensure!(guards.iter().all(LockGuard::is_held), "some locks were lost");
     // The process ends next, and the store with it: a release of each lock would only cost time.
-    std::mem::forget((guards, session, Arc::clone(&objects)));
+    std::mem::forget((guards, Arc::clone(&objects)));
     Ok(Footprint { seconds, bytes, requests_per_second: sent as f64 / length.as_secs_f64() })
 }
 

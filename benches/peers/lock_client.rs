@@ -3,7 +3,6 @@
 use anyhow::Result;
 use async_trait::async_trait;
 
-use crate::clock::Nanos;
 use crate::requests::Requests;
 
 /// One process's connection to a lock service.
@@ -29,9 +28,4 @@ pub trait LockClient: Send + Sync {
 pub trait HeldLock: Send + Sync {
     /// Releases the lock and waits until the server has confirmed that.
     async fn unlock(self: Box<Self>) -> Result<()>;
-
-    /// The time at which the latest renewal was sent, if it is known.
-    fn renewed(&self) -> Option<Nanos> {
-        None
-    }
 }

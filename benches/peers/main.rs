@@ -36,7 +36,7 @@ peers measure --to FILE [--quick] [--only SCENARIO]… [--competitor NAME[:STORE
 peers measure --to FILE --update SCENARIO
     measures one scenario, and replaces its results in FILE
 peers report FILE DIRECTORY
-    prints the tables, updates them in DIRECTORY/performance.md, and writes DIRECTORY/benchmarks/*.svg
+    prints the tables, and updates them in DIRECTORY/performance.md
 peers worker NAME[:STORE] TTL-IN-MILLISECONDS
     runs one of the processes that `measure` starts";
 
@@ -120,10 +120,7 @@ async fn measure(options: Options) -> Result<()> {
             // Written after each scenario, so that an interrupted run leaves results.
             let about = host::about(run.plan.quick, clock::since(began), &load)?;
             if options.update {
-                let mut update = format!("{} at commit {}", about.date, about.commit);
-                if let Some(before) = about.versions.get("before") {
-                    update += &format!(", with {before} as *before*");
-                }
+                let update = format!("{} at commit {}", about.date, about.commit);
                 run.results.about.updates.insert(scenario.to_owned(), update);
             } else {
                 run.results.about = about;

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::competitor::{Competitor, Kind};
+use crate::competitor::Competitor;
 use crate::plan::Plan;
 use crate::results::{Failure, Figures, Measurement, Results};
-use crate::test_store::TestStore;
 
 /// Long enough that no competitor has to renew in a scenario without dead holders.
 pub const TTL: Duration = Duration::from_secs(30);
@@ -32,18 +31,9 @@ impl Run {
         Self { plan, results: Results::default(), chosen, names: 0 }
     }
 
-    /// Each of `kinds` on each of `stores`, then the peers, without those that are not running.
-    pub fn competitors(&self, kinds: &[Kind], stores: &[TestStore]) -> Vec<Competitor> {
-        let on_stores =
-            kinds.iter().flat_map(|kind| stores.iter().map(|store| Competitor::on(*kind, store)));
-        let all = on_stores.chain(Kind::PEERS.map(Competitor::peer));
-        all.filter(|competitor| self.includes(competitor)).collect()
-    }
-
-    /// leaselock on `store`, and its earlier build if the run has one.
-    pub fn builds(&self, store: &TestStore) -> Vec<Competitor> {
-        let builds = [Kind::Leaselock, Kind::Before].map(|kind| Competitor::on(kind, store));
-        builds.into_iter().filter(|build| self.includes(build)).collect()
+    /// The competitors of the main table, without those that are not chosen or not running.
+    pub fn competitors(&self) -> Vec<Competitor> {
+        Competitor::compared().into_iter().filter(|competitor| self.includes(competitor)).collect()
     }
 
     pub fn includes(&self, competitor: &Competitor) -> bool {
@@ -56,10 +46,7 @@ impl Run {
 
     /// Records a failure for each server that is not running, so that the report names it.
     pub fn record_missing_servers(&mut self) {
-        let stores = TestStore::all();
-        let leaselock = stores.iter().map(|store| Competitor::on(Kind::Leaselock, store));
-        let all: Vec<Competitor> = leaselock.chain(Kind::PEERS.map(Competitor::peer)).collect();
-        for competitor in all {
+        for competitor in Competitor::compared() {
             if self.is_chosen(&competitor) && !competitor.is_available() {
                 let error = anyhow::anyhow!("its server is not running");
                 self.record("all", "all", &competitor, 0, Err(error));

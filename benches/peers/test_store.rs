@@ -21,27 +21,15 @@ pub enum TestStore {
 }
 
 impl TestStore {
-    /// All stores without a delay.
-    pub fn all() -> Vec<Self> {
+    /// All stores without a delay in which several processes can use the same objects.
+    pub fn shared() -> Vec<Self> {
         let emulators = ["ministack", "minio", "azurite", "gcs"];
         let emulators = emulators.map(|name| Self::Emulator(name.to_owned()));
-        [Self::Memory, Self::File].into_iter().chain(emulators).collect()
-    }
-
-    /// All stores without a delay that results can name. Earlier runs also measured SeaweedFS.
-    pub fn reported() -> Vec<Self> {
-        let mut stores = Self::all();
-        stores.insert(3, Self::Emulator("seaweedfs".to_owned()));
-        stores
+        [Self::File].into_iter().chain(emulators).collect()
     }
 
     pub fn is_available(&self) -> bool {
         self.url().is_ok()
-    }
-
-    /// Whether several processes can use the same objects.
-    pub fn is_shared(&self) -> bool {
-        !matches!(self, Self::Memory)
     }
 
     /// The URL for leaselock.
@@ -110,7 +98,11 @@ impl FromStr for TestStore {
         if let Some(name) = text.strip_prefix("delayed-") {
             return Ok(Self::Delayed(name.to_owned()));
         }
-        match Self::reported().into_iter().find(|store| store.to_string() == text) {
+        match Self::shared()
+            .into_iter()
+            .chain([Self::Memory])
+            .find(|store| store.to_string() == text)
+        {
             Some(store) => Ok(store),
             None => bail!("unknown store {text}"),
         }

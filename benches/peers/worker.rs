@@ -1,9 +1,6 @@
 //! A contender in its own process. `measure` starts this program as `peers worker …`, and exchanges lines
 //! of JSON with it.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -15,7 +12,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use crate::checker::Checker;
 use crate::clock::{self, Nanos};
-use crate::competitor::{BEFORE, Competitor, Kind};
+use crate::competitor::Competitor;
 use crate::contention::{Contender, Window, contend};
 use crate::footprint::{self, Footprint, HeldBy};
 use crate::lock_client::{HeldLock, LockClient};
@@ -37,8 +34,6 @@ pub enum Command {
     Lock { name: String },
     /// Release it.
     Unlock,
-    /// Reply after each renewal, until killed.
-    ReportRenewals,
     /// Hold many locks at once.
     HoldMany { held_by: HeldBy, count: usize, length: Duration },
     /// Let many tasks acquire one lock together, and then release it.
@@ -62,9 +57,6 @@ pub enum Reply {
     /// The time just before the release.
     Unlocked {
         before: Nanos,
-    },
-    Renewed {
-        at: Nanos,
     },
     HeldMany(Footprint),
     /// The figures of each case.
@@ -114,9 +106,8 @@ impl Worker {
         rank: usize,
         count: usize,
     ) -> Result<Self> {
-        let mut child = program(competitor)?
-            .arg(ttl.as_millis().to_string())
-            .env("XDG_RUNTIME_DIR", runtime_directory(competitor)?)
+        let mut child = tokio::process::Command::new(std::env::current_exe()?)
+            .args(["worker", &competitor.to_string(), &ttl.as_millis().to_string()])
             .env("PEERS_RANK", format!("{rank}/{count}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -179,31 +170,6 @@ impl Worker {
     }
 }
 
-/// The directory through which leaselock's processes wake each other. A worker with one of its own
-/// has to poll, as if it had a host of its own.
-fn runtime_directory(competitor: &Competitor) -> Result<PathBuf> {
-    let host = match competitor.kind {
-        Kind::OneMachine => "shared".to_owned(),
-        _ => format!("{:016x}", fastrand::u64(..)),
-    };
-    let hosts = std::env::var_os("PEERS_HOSTS").context("PEERS_HOSTS")?;
-    let directory = std::path::absolute(hosts)?.join(host);
-    // If others could write to it, leaselock would use the temporary directory, which all share.
-    DirBuilder::new().mode(0o700).recursive(true).create(&directory)?;
-    Ok(directory)
-}
-
-/// The command `peers worker NAME[:STORE]`.
-fn program(competitor: &Competitor) -> Result<tokio::process::Command> {
-    let (path, kind) = match competitor.kind {
-        Kind::Before => (std::env::var_os(BEFORE).context(BEFORE)?.into(), Kind::Leaselock),
-        kind => (std::env::current_exe()?, kind),
-    };
-    let mut program = tokio::process::Command::new(path);
-    program.args(["worker", &Competitor { kind, ..competitor.clone() }.to_string()]);
-    Ok(program)
-}
-
 /// The main function of the worker process.
 pub async fn main(competitor: &Competitor, ttl: Duration) -> Result<()> {
     let done = run(competitor, ttl).await;
@@ -251,9 +217,6 @@ async fn execute(
             held.unlock().await?;
             Ok(Reply::Unlocked { before })
         }
-        Command::ReportRenewals => {
-            report_renewals(held.as_deref().context("no lock is held")?).await
-        }
         Command::HoldMany { held_by, count, length } => {
             let store = competitor.store.as_ref().context("needs a store")?;
             Ok(Reply::HeldMany(footprint::measure(store, held_by, ttl, count, length).await?))
@@ -266,18 +229,6 @@ async fn execute(
             let measuring = tokio::task::spawn_blocking(move || in_memory::measure(tasks, length));
             Ok(Reply::Measured(vec![measuring.await??]))
         }
-    }
-}
-
-async fn report_renewals(held: &dyn HeldLock) -> Result<Reply> {
-    let mut last = None;
-    loop {
-        let renewed = held.renewed();
-        if let Some(at) = renewed.filter(|_| renewed != last) {
-            write(&Reply::Renewed { at })?;
-            last = renewed;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

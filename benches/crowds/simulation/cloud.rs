@@ -4,18 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{Store, StoreBuilder, TaskRuntime};
+use leaselock::{Store, TaskRuntime};
 use leaselock_benches::bucket::{Bucket, Cloud, Dates, Fate, Limits, Request, Verb};
 use serde::{Deserialize, Serialize};
 
 use super::clock::HostClock;
 
 /// The mean round trip of a read, in seconds.
-pub(crate) const READ: f64 = 0.025;
+const READ: f64 = 0.025;
 /// That of a write or a deletion.
-pub(crate) const WRITE: f64 = 0.060;
+pub(super) const WRITE: f64 = 0.060;
 /// That of one page of a listing.
-pub(crate) const LIST: f64 = 0.050;
+const LIST: f64 = 0.050;
 /// With stalls, this share of the requests takes 1 to 5 s longer. That is an assumption.
 const STALLED_SHARE: f64 = 0.01;
 /// The library's default bound on the requests to a cloud, in a process with 1,024 descriptors.
@@ -29,19 +29,12 @@ pub(crate) enum StoreModel {
 }
 
 impl StoreModel {
-    pub(crate) const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Strict];
-
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::S3 => "s3",
             Self::Gcs => "gcs",
             Self::Strict => "strict",
         }
-    }
-
-    /// The seconds between two writes of one object, at the highest rate that it sustains.
-    pub(crate) fn write_interval(self) -> f64 {
-        self.limits().write_interval.as_secs_f64()
     }
 
     pub(super) fn new_bucket(self, has_exact_dates: bool) -> Bucket {
@@ -100,17 +93,6 @@ pub(super) async fn open_store(connection: &Bucket, max_in_flight: usize) -> Sto
         .await
         .expect("the options are valid")
 }
-
-/// Lets this file build with a library that lacks the option. `run.sh` makes such a library use its
-/// default bound for our store. Where `StoreBuilder` has the method itself, Rust prefers that one.
-#[allow(dead_code)]
-trait WithoutBoundOption: Sized {
-    fn max_requests(self, _: usize) -> Self {
-        self
-    }
-}
-
-impl WithoutBoundOption for StoreBuilder {}
 
 /// Half of the mean round trip, give or take a quarter.
 fn one_way_delay(request: &Request) -> Duration {

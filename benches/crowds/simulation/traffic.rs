@@ -41,8 +41,7 @@ pub(crate) enum Traffic {
     Payments,
     /// The same, with a new process for each key.
     FirstPayments,
-    /// The keys that one process with 1,000 tasks gets through in a second. Libraries that have no
-    /// option for the bound on their requests keep their default.
+    /// The keys that one process with 1,000 tasks gets through in a second.
     Throughput { max_in_flight: usize },
     /// The time until processes that start together have all had one lock, for no time.
     Crowd { processes: usize },
@@ -88,10 +87,6 @@ pub(crate) struct Measurement {
 }
 
 impl Measurement {
-    pub(crate) fn requests(&self) -> f64 {
-        self.writes + self.reads + self.deletions
-    }
-
     /// The price of the requests, in dollars.
     pub(crate) fn price(&self) -> f64 {
         self.writes * WRITE_PRICE + self.reads * READ_PRICE

@@ -12,7 +12,6 @@ use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
 };
 
-use crate::clock::Nanos;
 use crate::lock_client::{HeldLock, LockClient};
 use crate::requests::Requests;
 use crate::test_store::TestStore;
@@ -24,12 +23,7 @@ pub enum Waiting {
     Default,
     /// It joins the queue at once.
     Fair,
-    /// It calls `try_acquire` in a loop.
-    TryAgain,
 }
-
-/// The pause between two calls of `try_acquire`.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Leaselock {
     waiting: Waiting,
@@ -39,7 +33,6 @@ pub struct Leaselock {
 
 struct Held {
     guard: LockGuard,
-    ttl: Duration,
 }
 
 impl Leaselock {
@@ -55,36 +48,16 @@ impl Leaselock {
     async fn guard(&self, lock: Lock) -> Result<LockGuard> {
         match self.waiting {
             Waiting::Fair => Ok(lock.fair().acquire().await?),
-            Waiting::TryAgain => loop {
-                match try_acquire(&lock).await? {
-                    Some(guard) => return Ok(guard),
-                    None => tokio::time::sleep(RETRY_INTERVAL).await,
-                }
-            },
             Waiting::Default => Ok(lock.acquire().await?),
         }
     }
-}
-
-/// `None` if the lock is busy.
-#[cfg(not(feature = "busy-is-no-error"))]
-async fn try_acquire(lock: &Lock) -> Result<Option<LockGuard>> {
-    match lock.try_acquire().await {
-        Err(error) if error.kind() == leaselock::ErrorKind::Busy => Ok(None),
-        attempt => Ok(Some(attempt?)),
-    }
-}
-
-#[cfg(feature = "busy-is-no-error")]
-async fn try_acquire(lock: &Lock) -> Result<Option<LockGuard>> {
-    Ok(lock.try_acquire().await?.acquired())
 }
 
 #[async_trait]
 impl LockClient for Leaselock {
     async fn lock(&self, name: &str) -> Result<Box<dyn HeldLock>> {
         let guard = self.guard(self.store.lock(name).ttl(self.ttl)).await?;
-        Ok(Box::new(Held { guard, ttl: self.ttl }))
+        Ok(Box::new(Held { guard }))
     }
 
     fn lock_is_cancel_safe(&self) -> bool {
@@ -102,13 +75,6 @@ impl HeldLock for Held {
         let outcome = self.guard.release().await?;
         anyhow::ensure!(outcome == ReleaseOutcome::Released, "not released: {outcome:?}");
         Ok(())
-    }
-
-    fn renewed(&self) -> Option<Nanos> {
-        // The deadline is 0.9 × TTL after the moment before the write was sent.
-        let trusted = self.ttl / 10 * 9;
-        let deadline = self.guard.watch().status().boot_deadline;
-        deadline.checked_sub(trusted).map(|sent| sent.as_nanos() as Nanos)
     }
 }
 

@@ -7,7 +7,6 @@ use anyhow::Result;
 use async_trait::async_trait;
 use redis::aio::MultiplexedConnection;
 
-use crate::clock::{self, Nanos};
 use crate::lock_client::{HeldLock, LockClient};
 
 /// The default of redis-py's `Lock`.
@@ -24,7 +23,6 @@ struct Key {
     connection: MultiplexedConnection,
     name: String,
     value: String,
-    set_at: Nanos,
 }
 
 impl Redis {
@@ -39,9 +37,8 @@ impl LockClient for Redis {
         let value = unique_value();
         let mut connection = self.connection.clone();
         loop {
-            let set_at = clock::now();
             if set(&mut connection, name, &value, self.ttl).await? {
-                return Ok(Box::new(Key { connection, name: name.to_owned(), value, set_at }));
+                return Ok(Box::new(Key { connection, name: name.to_owned(), value }));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -54,10 +51,6 @@ impl HeldLock for Key {
         let deleted = delete(&mut self.connection, &self.name, &self.value).await?;
         anyhow::ensure!(deleted, "the key has another value");
         Ok(())
-    }
-
-    fn renewed(&self) -> Option<Nanos> {
-        Some(self.set_at)
     }
 }
 

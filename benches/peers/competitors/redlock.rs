@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use redis::aio::MultiplexedConnection;
 
 use super::redis::{connect, delete, set, unique_value};
-use crate::clock::{self, Nanos};
+use crate::clock;
 use crate::lock_client::{HeldLock, LockClient};
 
 /// The defaults of node-redlock: 200 ms, with a jitter of 100 ms.
@@ -23,7 +23,6 @@ struct Majority {
     connections: Vec<MultiplexedConnection>,
     name: String,
     value: String,
-    set_at: Nanos,
 }
 
 impl Redlock {
@@ -67,10 +66,10 @@ impl LockClient for Redlock {
                 connections: self.connections.clone(),
                 name: name.to_owned(),
                 value: unique_value(),
-                set_at: clock::now(),
             };
+            let set_at = clock::now();
             let votes = majority.acquire(self.ttl).await;
-            if majority.is_reached(votes) && clock::since(majority.set_at) < self.validity() {
+            if majority.is_reached(votes) && clock::since(set_at) < self.validity() {
                 return Ok(Box::new(majority));
             }
             majority.release().await;
@@ -85,9 +84,5 @@ impl HeldLock for Majority {
         let votes = self.release().await;
         anyhow::ensure!(self.is_reached(votes), "only {votes} servers still had the key");
         Ok(())
-    }
-
-    fn renewed(&self) -> Option<Nanos> {
-        Some(self.set_at)
     }
 }

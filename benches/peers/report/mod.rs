@@ -1,7 +1,5 @@
 //! The report. It needs only the results file.
 
-mod charts;
-mod plot;
 mod prose;
 mod summary;
 mod table;
@@ -17,16 +15,13 @@ use summary::Summary;
 const BEGIN: &str = "<!-- benches/run.sh writes from here -->";
 const END: &str = "<!-- benches/run.sh writes up to here -->";
 
-/// Prints the tables, replaces the text between the marks in `performance.md`, and draws the charts below
-/// `directory`.
+/// Prints the tables, and replaces the text between the marks in the `performance.md` of `directory`.
 pub fn write(results: &Results, directory: &Path) -> Result<()> {
     let summary = Summary { results };
-    let charts = charts::draw(&summary, &directory.join("benchmarks"))?;
     let mut parts = vec![prose::introduction(&results.about)];
     let tables = tables::all(&summary);
     println!("{}", tables.join("\n"));
     parts.extend(tables);
-    parts.push(prose::links(&charts));
     parts.extend(prose::failures(results));
     let path = directory.join("performance.md");
     let page = std::fs::read_to_string(&path)?;

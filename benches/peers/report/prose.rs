@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::charts::Chart;
 use super::summary::label;
 use super::table::{Table, number};
 use crate::competitor::Competitor;
@@ -17,8 +16,7 @@ const VERSIONS: [(&str, &str); 5] = [
     ("rust", "Rust"),
 ];
 
-const UPDATES: &str = "Some of the script's scenarios were measured again later, each with all of \
-     its competitors. The list below names them.";
+const UPDATES: &str = "Some of the script's scenarios were measured again later:";
 
 pub fn introduction(about: &About) -> String {
     let versions: Vec<String> = VERSIONS
@@ -32,7 +30,8 @@ pub fn introduction(about: &About) -> String {
     let option = if about.quick { " --quick" } else { "" };
     let mut text = format!(
         "The script `benches/run.sh{option}` measured these figures on {} at commit {}, in a run of \
-         {} s. The host had {} cores ({}) and ran {}. The versions of the other software were {}.",
+         {} s. The host had {} cores ({}) and ran {}. The versions of the other software were {}. \
+         [results.json](benchmarks/results.json) has the figures of every round.",
         about.date,
         about.commit,
         number(Some(about.seconds as f64)),
@@ -56,17 +55,6 @@ pub fn introduction(about: &About) -> String {
     }
     let warning = if about.quick { "**This was a trial run: it has few values.**\n\n" } else { "" };
     format!("## Comparison with other locks\n\n{warning}{text}\n")
-}
-
-pub fn links(charts: &[Chart]) -> String {
-    let mut text = "[results.json](benchmarks/results.json) has every measured figure.".to_owned();
-    if !charts.is_empty() {
-        text += " These charts compare the locks:\n";
-    }
-    for chart in charts {
-        text += &format!("\n- [{}](benchmarks/{})", chart.name, chart.file);
-    }
-    format!("### All figures, and charts\n\n{text}\n")
 }
 
 pub fn failures(results: &Results) -> Option<String> {

@@ -110,7 +110,7 @@ fn position(store: Option<&TestStore>) -> (u64, usize) {
     match store {
         Some(TestStore::Delayed(delay)) => (delay.parse().unwrap_or(u64::MAX), 0),
         Some(store) => {
-            (0, TestStore::reported().iter().position(|one| one == store).unwrap_or_default())
+            (0, TestStore::shared().iter().position(|one| one == store).unwrap_or_default())
         }
         None => (0, 0),
     }
@@ -127,9 +127,6 @@ pub fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Leaselock => "leaselock",
         Kind::Fair => "leaselock (fair)",
-        Kind::OneMachine => "leaselock (one host)",
-        Kind::Newcomer => "newcomer",
-        Kind::Before => "leaselock before",
         Kind::Naive => "create/delete",
         Kind::Baton => "baton",
         Kind::Baseline => "raw requests",
@@ -150,7 +147,6 @@ pub fn store_name(store: &TestStore) -> String {
         TestStore::Emulator(name) => match &**name {
             "ministack" => "ministack (S3)".to_owned(),
             "minio" => "MinIO (S3)".to_owned(),
-            "seaweedfs" => "SeaweedFS (S3)".to_owned(),
             "azurite" => "Azurite (Azure)".to_owned(),
             "gcs" => "fake-gcs-server (GCS)".to_owned(),
             other => other.to_owned(),

@@ -36,22 +36,18 @@ const COMPETITORS: &[&str] = &[
      in for the clouds. *Create/delete* is the simplest possible lock on a bucket: create an \
      object to acquire it, and delete the object to release it. It has no figure for a takeover, \
      because a holder that crashes keeps that lock forever. The other rows are locks that need a \
-     server. All figures are medians.",
+     server. leaselock has its default settings, and all figures are medians.",
     "The columns about *tasks* measure async tasks inside one process. When such tasks share a \
      lock, leaselock passes it from one task to the next without any request to the store. In \
      the column about *processes*, 8 separate processes each hold the lock for 5 ms at a time. \
      The *fairness* in brackets (Jain's index) is 1 if all 8 get the lock equally often, and \
      falls to 1/8 if one gets it every time.",
-    "leaselock has its default settings, and each of its processes acts as if it had a host of \
-     its own, so a waiter learns of a release by asking the store. Only in the last rows, marked \
-     *one host*, does a release [wake the waiters](../operate/crowds.md#many-processes-on-one-host).",
     "*Hand-off* is the time from a release until a waiting process has the lock. In this \
      measurement, the holder keeps the lock for about 200 ms before it releases it. The table \
      gives the median, and the longest time in brackets. For leaselock, Redis and Redlock (a \
      lock over several Redis servers), this time depends on how often the waiter asks for the \
-     lock. leaselock asks often at first, but after a long wait only every 4 to 5 s. Here \
-     the Redis client asks every 100 ms, and the Redlock client pauses for up to 300 ms between \
-     attempts.",
+     lock. leaselock asks often at first, and less often as its wait grows. Here the Redis client \
+     asks every 100 ms, and the Redlock client pauses for up to 300 ms between attempts.",
     "*Takeover* is the time from killing the holder with SIGKILL until the next process has the \
      lock. Leases last 3 s here, or 4 s in ZooKeeper. PostgreSQL is so quick because it sees \
      the holder's connection close, which it would not see if the holder's host lost power.",
@@ -67,12 +63,7 @@ fn competitors(summary: &Summary<'_>) -> Table {
         "hand-off, ms (longest)",
         "takeover, ms",
     ]);
-    let stores = TestStore::reported().into_iter().filter(TestStore::is_shared);
-    let leaselock = stores.map(|store| Competitor::on(Kind::Leaselock, &store));
-    let naive = Competitor::on(Kind::Naive, &TestStore::Emulator("ministack".to_owned()));
-    let one_host = TestStore::all().into_iter().map(|it| Competitor::on(Kind::OneMachine, &it));
-    let all = leaselock.chain([naive]).chain(Kind::PEERS.map(Competitor::peer)).chain(one_host);
-    for competitor in all {
+    for competitor in Competitor::compared() {
         let figure = |scenario, case, name| summary.figure(scenario, case, &competitor, name);
         let sample = |scenario, case, part| summary.percentile(scenario, case, &competitor, part);
         let cells = [
@@ -110,7 +101,7 @@ fn raw_requests(summary: &Summary<'_>) -> Table {
         "ratio for a lock that the process has used before",
         "ratio for a new lock",
     ]);
-    for store in TestStore::reported().into_iter().filter(TestStore::is_shared) {
+    for store in TestStore::shared() {
         let leaselock = Competitor::on(Kind::Leaselock, &store);
         let baseline = Competitor::on(Kind::Baseline, &store);
         let over = |case| summary.ratio("cycle", case, (&leaselock, &baseline), "p50_us");
@@ -160,9 +151,8 @@ fn latency(summary: &Summary<'_>) -> Table {
 }
 
 const CONTENTION: &[&str] = &[
-    "Here 8 processes want one lock all the time, and release it as soon as they have it. Each \
-     process acts as if it had a host of its own. The rows marked *fair* use a fair lock, which \
-     serves waiters in their order of arrival.",
+    "Here 8 processes want one lock all the time, and release it as soon as they have it. The \
+     rows marked *fair* use a fair lock, which serves waiters in their order of arrival.",
     "The store is ministack, an emulator of S3, behind a proxy that imitates a cloud in one of \
      four ways. In the rows marked *50 ms*, the proxy delays each request by 50 ms, and does \
      not limit writes. For *S3*, it delays each request by 60 ms, and accepts 15 writes a \
@@ -215,7 +205,7 @@ const SHARED: &[&str] =
 
 fn shared(summary: &Summary<'_>) -> Table {
     let title = "requests of all 100 tasks (seconds taken)";
-    builds(summary, "shared", title, ["requests", "time_s"])
+    cases(summary, "shared", title, ["requests", "time_s"])
 }
 
 const IN_MEMORY: &[&str] =
@@ -224,33 +214,27 @@ const IN_MEMORY: &[&str] =
      Fairness is 1 if all tasks get equally many turns."];
 
 fn in_memory(summary: &Summary<'_>) -> Table {
-    builds(summary, "in_memory", "acquisitions per s (fairness)", ["rate_per_s", "jain"])
+    cases(summary, "in_memory", "acquisitions per s (fairness)", ["rate_per_s", "jain"])
 }
 
 const HELD: &[&str] =
     &["Here one process holds 10,000 locks. A cell gives the bytes of memory that each lock \
-     takes, and in brackets the requests per second that are needed to keep all the locks. In \
-     the row *leases*, each lock is renewed separately. In the row *session*, all locks share \
-     one lease, called a [session](../tools/sessions.md), so a single renewal serves \
-     them all."];
+     takes, and in brackets the requests per second that are needed to keep all the locks."];
 
 fn held(summary: &Summary<'_>) -> Table {
     let title = "bytes per lock (requests per s for all locks)";
-    builds(summary, "held", title, ["bytes_each", "requests_per_s"])
+    cases(summary, "held", title, ["bytes_each", "requests_per_s"])
 }
 
-/// A row for each case, and a column for each build of leaselock.
-fn builds(summary: &Summary<'_>, scenario: &str, title: &str, figures: [&str; 2]) -> Table {
-    let cases = summary.cases(scenario);
-    let builds = cases.first().map(|case| summary.competitors(scenario, case)).unwrap_or_default();
-    let names = builds.iter().map(|build| kind_name(build.kind));
-    let mut table = Table::new(std::iter::once(title).chain(names));
-    for case in &cases {
-        let cells = builds.iter().map(|build| {
-            let [value, detail] = figures.map(|name| summary.figure(scenario, case, build, name));
-            format!("{} ({})", number(value), number(detail))
-        });
-        table.row(std::iter::once(case.clone()).chain(cells));
+/// A row for each case of a scenario that measures only leaselock.
+fn cases(summary: &Summary<'_>, scenario: &str, title: &str, figures: [&str; 2]) -> Table {
+    let mut table = Table::new([title, "leaselock"]);
+    for case in summary.cases(scenario) {
+        for competitor in summary.competitors(scenario, &case) {
+            let figure = |name| number(summary.figure(scenario, &case, &competitor, name));
+            let [value, detail] = figures.map(figure);
+            table.row([case.clone(), format!("{value} ({detail})")]);
+        }
     }
     table
 }

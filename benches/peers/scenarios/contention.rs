@@ -7,8 +7,7 @@ use crate::competitor::{Competitor, Kind};
 use crate::run::Run;
 use crate::test_store::TestStore;
 
-const PROCESSES: usize = 8;
-const KINDS: [Kind; 5] = [Kind::Leaselock, Kind::Fair, Kind::Before, Kind::Naive, Kind::Baton];
+const KINDS: [Kind; 4] = [Kind::Leaselock, Kind::Fair, Kind::Naive, Kind::Baton];
 
 /// A high-latency store.
 struct Cloud {
@@ -28,16 +27,16 @@ const CLOUDS: [Cloud; 3] = [
 pub async fn run(run: &mut Run) {
     for Cloud { name, proxy, windows } in CLOUDS {
         let store = TestStore::Delayed(proxy.to_owned());
-        let cases = [format!("{name}, held 0 ms")];
+        let case = format!("{name}, held 0 ms");
         for kind in KINDS {
             let competitor = Competitor::on(kind, &store);
             if !run.includes(&competitor) {
                 continue;
             }
-            let holds = [(Duration::ZERO, run.name("contention"))];
+            let name = run.name("contention");
             let length = run.plan.cloud_window * windows;
-            let outcomes = processes::measure(&competitor, PROCESSES, &holds, length).await;
-            run.record_all("contention", &cases, &competitor, 0, outcomes);
+            let outcome = processes::measure(&competitor, &name, Duration::ZERO, length).await;
+            run.record("contention", &case, &competitor, 0, outcome);
         }
     }
 }

@@ -14,10 +14,12 @@ use crate::statistics::percentile;
 use crate::test_store::TestStore;
 
 pub async fn run(run: &mut Run) {
-    let kinds = [Kind::Leaselock, Kind::Naive, Kind::Baseline];
+    let mut competitors = run.competitors();
+    let baselines = TestStore::shared().into_iter().map(|it| Competitor::on(Kind::Baseline, &it));
+    competitors.extend(baselines.filter(|baseline| run.includes(baseline)));
     let (warm, cold) = (run.plan.warm_cycles, run.plan.cold_cycles);
     let mut open = Vec::new();
-    for competitor in run.competitors(&kinds, &TestStore::all()) {
+    for competitor in competitors {
         match open_and_check(&competitor).await {
             Ok(client) => open.push((competitor, client)),
             Err(error) => run.record("cycle", "warm", &competitor, 0, Err(error)),

@@ -4,48 +4,40 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::competitor::{Competitor, Kind};
-use crate::plan::HoldTime;
+use crate::competitor::Competitor;
 use crate::run::{Outcome, Run, TTL, rotated};
-use crate::test_store::TestStore;
 use crate::worker::{Command, Worker};
 
+/// How long the lock is held before each hand-off, on average.
+const HOLD: Duration = Duration::from_millis(200);
+
 pub async fn run(run: &mut Run) {
-    let kinds = [Kind::Leaselock, Kind::OneMachine, Kind::Naive];
-    let mut competitors = run.competitors(&kinds, &TestStore::all());
-    competitors.retain(Competitor::is_measured_between_processes);
-    let handoffs = run.plan.handoffs.clone();
-    let cases: Vec<_> = handoffs.iter().map(|(hold_time, _)| hold_time.to_string()).collect();
+    let competitors = run.competitors();
+    let case = format!("about {} ms", HOLD.as_millis());
     for round in 0..run.plan.long_rounds {
         for competitor in rotated(&competitors, round) {
             let name = run.name("handoff");
-            let outcomes = measure(&competitor, &name, &handoffs).await;
-            run.record_all("handoff", &cases, &competitor, round, outcomes);
+            let outcome = measure(&competitor, &name, run.plan.handoffs).await;
+            run.record("handoff", &case, &competitor, round, outcome);
         }
     }
 }
 
-pub async fn measure(
-    competitor: &Competitor,
-    name: &str,
-    handoffs: &[(HoldTime, usize)],
-) -> Result<Vec<Outcome>> {
+pub async fn measure(competitor: &Competitor, name: &str, handoffs: usize) -> Result<Outcome> {
     let mut holder = Worker::start(competitor, TTL).await?;
     let mut waiter = Worker::start(competitor, TTL).await?;
     holder.send(&Command::Lock { name: name.to_owned() }).await?;
     holder.locked().await?;
-    let mut outcomes = Vec::new();
-    for (hold_time, count) in handoffs {
-        let mut samples = Vec::new();
-        for _ in 0..*count {
-            samples.push(hand_off(&mut holder, &mut waiter, name, hold_time.draw()).await?);
-            std::mem::swap(&mut holder, &mut waiter);
-        }
-        outcomes.push(Outcome { samples, ..Outcome::default() });
+    let mut samples = Vec::new();
+    for _ in 0..handoffs {
+        // Without a jitter, the hold could match the fixed interval of a polling waiter.
+        let hold = HOLD.mul_f64(0.75 + 0.5 * fastrand::f64());
+        samples.push(hand_off(&mut holder, &mut waiter, name, hold).await?);
+        std::mem::swap(&mut holder, &mut waiter);
     }
     holder.unlock().await?;
     tokio::try_join!(holder.end(), waiter.end())?;
-    Ok(outcomes)
+    Ok(Outcome { samples, ..Outcome::default() })
 }
 
 /// Returns milliseconds. The waiter begins to wait at the start of `hold`.

@@ -1,9 +1,8 @@
 //! Ten thousand locks of one process.
 
 use anyhow::{Result, bail};
-use futures::future::join_all;
 
-use crate::competitor::Competitor;
+use crate::competitor::{Competitor, Kind};
 use crate::footprint::{Footprint, HeldBy};
 use crate::plan::Plan;
 use crate::results::Figures;
@@ -12,17 +11,18 @@ use crate::test_store::TestStore;
 use crate::worker::{Command, Reply, Worker};
 
 pub async fn run(run: &mut Run) {
-    for competitor in run.builds(&TestStore::Memory) {
-        let ways = [HeldBy::Leases, HeldBy::Session, HeldBy::Records];
-        // In parallel: this measures memory and counts, not speed.
-        let measured = join_all(ways.map(|held_by| measure(&competitor, held_by, &run.plan))).await;
-        let records = measured[2].as_ref().map_or(0.0, |footprint| footprint.bytes);
-        for (case, footprint) in ["leases", "session"].into_iter().zip(measured) {
-            let outcome =
-                footprint.map(|footprint| figures(footprint, records, run.plan.held_locks));
-            run.record("held", case, &competitor, 0, outcome);
-        }
+    let competitor = Competitor::on(Kind::Leaselock, &TestStore::Memory);
+    if !run.includes(&competitor) {
+        return;
     }
+    // In parallel: this measures memory and counts, not speed.
+    let measured = tokio::try_join!(
+        measure(&competitor, HeldBy::Leases, &run.plan),
+        measure(&competitor, HeldBy::Records, &run.plan),
+    );
+    let outcome =
+        measured.map(|(leases, records)| figures(leases, records.bytes, run.plan.held_locks));
+    run.record("held", "leases", &competitor, 0, outcome);
 }
 
 async fn measure(competitor: &Competitor, held_by: HeldBy, plan: &Plan) -> Result<Footprint> {

@@ -7,8 +7,9 @@ use futures::future::try_join_all;
 use leaselock::Lock;
 
 use crate::clock::{self, Nanos};
+use crate::competitor::{Competitor, Kind};
 use crate::results::Figures;
-use crate::run::{Run, rotated};
+use crate::run::Run;
 use crate::statistics::jain;
 use crate::test_store::TestStore;
 use crate::worker::{Command, Worker};
@@ -16,14 +17,15 @@ use crate::worker::{Command, Worker};
 const CASES: [(usize, &str); 3] = [(1, "1 task"), (8, "8 tasks"), (1000, "1,000 tasks")];
 
 pub async fn run(run: &mut Run) {
-    let builds = run.builds(&TestStore::Memory);
+    let competitor = Competitor::on(Kind::Leaselock, &TestStore::Memory);
+    if !run.includes(&competitor) {
+        return;
+    }
     for round in 0..run.plan.rounds {
         for (tasks, case) in CASES {
-            for competitor in rotated(&builds, round) {
-                let command = Command::TakeTurns { tasks, length: run.plan.window };
-                let outcomes = Worker::measure(&competitor, &command).await;
-                run.record_all("in_memory", &[case.to_owned()], &competitor, round, outcomes);
-            }
+            let command = Command::TakeTurns { tasks, length: run.plan.window };
+            let outcomes = Worker::measure(&competitor, &command).await;
+            run.record_all("in_memory", &[case.to_owned()], &competitor, round, outcomes);
         }
     }
 }

@@ -1,13 +1,10 @@
 //! The main scenarios again, on a store as distant as a cloud.
 
-use std::time::Duration;
-
 use anyhow::Result;
 
-use super::{cycle, handoff, many_locks, one_lock};
+use super::{cycle, handoff};
 use crate::clock;
 use crate::competitor::{Competitor, Kind};
-use crate::plan::HoldTime;
 use crate::results::Figures;
 use crate::run::{Outcome, Run, TTL, rotated};
 use crate::statistics::percentile;
@@ -15,49 +12,39 @@ use crate::test_store::TestStore;
 
 /// Milliseconds. `benches/run.sh` starts a proxy for each.
 const DELAYS: [&str; 3] = ["0", "10", "50"];
-const LOCKS: usize = 32;
-const CONTENDERS: usize = 8;
-const HOLD_TIME: HoldTime = HoldTime::About(Duration::from_millis(200));
 
 pub async fn run(run: &mut Run) {
-    let kinds = [Kind::Leaselock, Kind::Naive, Kind::Baseline];
-    let mut competitors =
-        run.competitors(&kinds, &DELAYS.map(|delay| TestStore::Delayed(delay.to_owned())));
-    competitors.retain(|competitor| competitor.store.is_some());
+    let stores = DELAYS.map(|delay| TestStore::Delayed(delay.to_owned()));
     for round in 0..run.plan.latency_rounds {
-        for competitor in rotated(&competitors, round) {
-            if let Err(error) = in_this_process(run, &competitor, round).await {
-                run.record("latency", "warm", &competitor, round, Err(error));
+        for store in rotated(&stores, round) {
+            let leaselock = Competitor::on(Kind::Leaselock, &store);
+            if run.includes(&leaselock)
+                && let Err(error) = measure(run, &leaselock, round).await
+            {
+                run.record("latency", "warm", &leaselock, round, Err(error));
             }
-            if competitor.kind != Kind::Baseline {
+            let naive = Competitor::on(Kind::Naive, &store);
+            if run.includes(&naive) {
                 let name = run.name("latency");
-                let handoffs = [(HOLD_TIME, run.plan.latency_handoffs)];
-                let outcomes = handoff::measure(&competitor, &name, &handoffs).await;
-                run.record_all("latency", &["hand-off".to_owned()], &competitor, round, outcomes);
+                run.record("latency", "first", &naive, round, first_cycles(&naive, &name).await);
             }
         }
     }
 }
 
-async fn in_this_process(run: &mut Run, competitor: &Competitor, round: usize) -> Result<()> {
-    let (cycles, length) = (run.plan.latency_cycles, run.plan.latency_window);
+async fn measure(run: &mut Run, competitor: &Competitor, round: usize) -> Result<()> {
+    let cycles = run.plan.latency_cycles;
     let client = cycle::open_and_check(competitor).await?;
     let name = run.name("latency");
     let warm = cycle::cycles(&*client, std::iter::repeat_n(name.clone(), cycles)).await;
     run.record("latency", "warm", competitor, round, warm);
-    if competitor.kind != Kind::Baseline {
-        run.record("latency", "first", competitor, round, first_cycles(competitor, &name).await);
-    }
+    run.record("latency", "first", competitor, round, first_cycles(competitor, &name).await);
     let names = (0..cycles).map(|number| format!("{name}-{number}"));
     run.record("latency", "cold", competitor, round, cycle::cycles(&*client, names).await);
+
     let name = run.name("latency");
-    let outcome = many_locks::measure(&client, LOCKS, &name, length).await;
-    run.record("latency", "32 locks", competitor, round, outcome);
-    if competitor.kind != Kind::Baseline {
-        let name = run.name("latency");
-        let outcome = one_lock::measure(&client, CONTENDERS, &name, length).await;
-        run.record("latency", "8 tasks", competitor, round, outcome);
-    }
+    let outcome = handoff::measure(competitor, &name, run.plan.latency_handoffs).await;
+    run.record("latency", "hand-off", competitor, round, outcome);
     Ok(())
 }
 

@@ -2,7 +2,6 @@
 
 mod contention;
 mod cycle;
-mod growth;
 mod handoff;
 mod held;
 pub mod in_memory;
@@ -18,7 +17,7 @@ use anyhow::{Result, bail};
 
 use crate::run::Run;
 
-pub const ALL: [&str; 14] = [
+pub const ALL: [&str; 12] = [
     "cycle",
     "many_locks",
     "one_lock",
@@ -26,8 +25,6 @@ pub const ALL: [&str; 14] = [
     "handoff",
     "takeover",
     "held",
-    "growth",
-    "growth_processes",
     "latency",
     "contention",
     "throttled",
@@ -44,8 +41,6 @@ pub async fn run(scenario: &str, run: &mut Run) -> Result<()> {
         "handoff" => handoff::run(run).await,
         "takeover" => takeover::run(run).await,
         "held" => held::run(run).await,
-        "growth" => growth::run(run).await,
-        "growth_processes" => growth::run_processes(run).await,
         "latency" => latency::run(run).await,
         "contention" => contention::run(run).await,
         "throttled" => throttled::run(run).await,

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use futures::future::try_join_all;
 
 use crate::clock::{self, Nanos};
-use crate::competitor::{Competitor, Kind};
+use crate::competitor::Competitor;
 use crate::contention;
 use crate::requests::Requests;
 use crate::run::{Outcome, Run, TTL, rotated};
@@ -16,39 +16,31 @@ use crate::worker::{Command, Reply, Worker};
 const PROCESSES: usize = 8;
 /// All processes begin at the same time. This first part does not count, nor does a quarter of a long window.
 const WARM_UP: Duration = Duration::from_secs(1);
-const HOLDS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(5)];
+const HOLD: Duration = Duration::from_millis(5);
 
 pub async fn run(run: &mut Run) {
-    let kinds = [Kind::Leaselock, Kind::Fair, Kind::OneMachine, Kind::Naive];
-    let mut competitors = run.competitors(&kinds, &TestStore::all());
-    competitors.retain(Competitor::is_measured_between_processes);
-    let cases = HOLDS.map(|hold| format!("held {} ms", hold.as_millis()));
+    let competitors = run.competitors();
+    let case = format!("held {} ms", HOLD.as_millis());
     for round in 0..run.plan.long_rounds {
         for competitor in rotated(&competitors, round) {
-            let names = HOLDS.map(|_| run.name("processes"));
-            let holds: Vec<_> = HOLDS.into_iter().zip(names).collect();
-            let length = run.plan.contention_window;
-            let outcomes = measure(&competitor, PROCESSES, &holds, length).await;
-            run.record_all("processes", &cases, &competitor, round, outcomes);
+            let name = run.name("processes");
+            let outcome = measure(&competitor, &name, HOLD, run.plan.contention_window).await;
+            run.record("processes", &case, &competitor, round, outcome);
         }
     }
 }
 
-/// Measures the same processes once for each hold time.
 pub async fn measure(
     competitor: &Competitor,
-    processes: usize,
-    holds: &[(Duration, String)],
+    name: &str,
+    hold: Duration,
     length: Duration,
-) -> Result<Vec<Outcome>> {
-    let mut workers = Worker::start_all(competitor, TTL, processes).await?;
-    let mut outcomes = Vec::new();
-    for (hold, name) in holds {
-        let proxy = competitor.store.as_ref().and_then(TestStore::proxy);
-        outcomes.push(contend(&mut workers, name, *hold, length, proxy).await?);
-    }
+) -> Result<Outcome> {
+    let mut workers = Worker::start_all(competitor, TTL, PROCESSES).await?;
+    let proxy = competitor.store.as_ref().and_then(TestStore::proxy);
+    let outcome = contend(&mut workers, name, hold, length, proxy).await?;
     try_join_all(workers.into_iter().map(Worker::end)).await?;
-    Ok(outcomes)
+    Ok(outcome)
 }
 
 async fn contend(

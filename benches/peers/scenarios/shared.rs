@@ -6,6 +6,7 @@ use leaselock::ReleaseOutcome;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
+use crate::competitor::{Competitor, Kind};
 use crate::competitors::leaselock::{Leaselock, Waiting};
 use crate::requests::Requests;
 use crate::results::Figures;
@@ -22,13 +23,15 @@ pub enum Holders {
 }
 
 pub async fn run(run: &mut Run) {
+    let competitor = Competitor::on(Kind::Leaselock, &TestStore::Delayed("50".to_owned()));
+    if !run.includes(&competitor) {
+        return;
+    }
     for (holders, name) in [(Holders::Readers, "readers"), (Holders::Permits, "permits")] {
         let cases = ["acquire", "release"].map(|step| format!("{name}: {step}"));
-        for competitor in run.builds(&TestStore::Delayed("50".to_owned())) {
-            let command = Command::Share { name: run.name("shared"), holders };
-            let outcomes = Worker::measure(&competitor, &command).await;
-            run.record_all("shared", &cases, &competitor, 0, outcomes);
-        }
+        let command = Command::Share { name: run.name("shared"), holders };
+        let outcomes = Worker::measure(&competitor, &command).await;
+        run.record_all("shared", &cases, &competitor, 0, outcomes);
     }
 }
 

@@ -8,18 +8,15 @@ use crate::competitor::{Competitor, Kind};
 use crate::run::Run;
 use crate::test_store::TestStore;
 
-const PROCESSES: usize = 8;
-
 pub async fn run(run: &mut Run) {
     let store = TestStore::Delayed("strict".to_owned());
-    let cases = ["strict S3, held 0 ms".to_owned()];
-    for kind in [Kind::Leaselock, Kind::Before, Kind::Baton] {
+    for kind in [Kind::Leaselock, Kind::Baton] {
         let competitor = Competitor::on(kind, &store);
         if run.includes(&competitor) {
-            let holds = [(Duration::ZERO, run.name("throttled"))];
+            let name = run.name("throttled");
             let length = run.plan.cloud_window;
-            let outcomes = processes::measure(&competitor, PROCESSES, &holds, length).await;
-            run.record_all("throttled", &cases, &competitor, 0, outcomes);
+            let outcome = processes::measure(&competitor, &name, Duration::ZERO, length).await;
+            run.record("throttled", "strict S3, held 0 ms", &competitor, 0, outcome);
         }
     }
 }
