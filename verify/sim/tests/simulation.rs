@@ -143,17 +143,17 @@ fn a_seed_repeats_in_any_order_and_with_a_timeline() {
     assert_eq!(forwards, backwards);
 }
 
-/// Without a seed for tokio, each of these seeds gave different runs. They all have workers of shards
-/// and a shutdown, which wakes several tasks at once. We compare whole timelines, because the digest
-/// ignores the order of the events of one instant.
+/// Each of these seeds has a shutdown, which wakes several tasks at once. We compare whole timelines,
+/// because the digest ignores the order of the events of one instant.
 #[test]
 #[ignore = "needs a seeded tokio: ./test simulation-tests"]
 fn a_seed_repeats_although_tokio_wakes_tasks_in_a_random_order() {
     let options = Options { timeline: true, ..Options::default() };
     let timeline = |seed| run(seed, &options).timeline.expect("was asked for").to_string();
 
-    for seed in [19_753, 49_545, 69_644, 72_003, 93_865] {
+    for seed in [13, 19, 19_753, 72_003, 93_865] {
         let first = timeline(seed);
+        assert!(first.contains("shuts down"), "seed {seed} has no shutdown");
         for _ in 0..10 {
             // `assert_eq!` would print thousands of lines.
             assert!(timeline(seed) == first, "seed {seed} gave two different runs");
