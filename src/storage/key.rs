@@ -55,8 +55,12 @@ const TICKET_SUFFIX: &str = ".ticket";
 /// The key of the record of this `name` below `prefix`. The `kind` only chooses the words of an error.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
+/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks, or
+/// [`InvalidUrl`](ErrorKind::InvalidUrl) if the prefix breaks one.
 pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
+    // The name gets the room that the prefix leaves, and a prefix beyond its limits may leave none.
+    check_prefix(prefix)?;
+
     let refusal = |fault: String, hint: &str| {
         let what = match kind {
             Kind::Once => "the key of work that is run once".to_owned(),

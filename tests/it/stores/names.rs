@@ -164,6 +164,15 @@ fn every_name_is_refused_at_once_or_fits_every_store_in_a_queue() {
     assert!(longest.get() > 450, "the longest key had {longest:?} bytes");
 }
 
+/// A store refuses such a prefix when it is opened, but the fuzz targets pass any.
+#[test]
+fn prefix_beyond_the_limits_of_a_key_is_refused() {
+    for (prefix, reason) in [("p".repeat(600), "600 bytes"), ("p/".repeat(60), "60 parts")] {
+        let error = key_of(Kind::Lock, &Path::parse(prefix).expect("is a path"), "x").err();
+        assert_refused(error, ErrorKind::InvalidUrl, reason);
+    }
+}
+
 #[tokio::test]
 async fn any_escaped_text_is_a_name_below_the_longest_and_deepest_prefix() {
     let prefix = "prefix7/".repeat(31) + "prefix78";
