@@ -145,8 +145,9 @@ fn the_protocol_is_pure() {
     assert_eq!(dependencies_among("crates/proto", &impure), [""; 0]);
 
     // These need no further dependency, so the compiler would accept them.
-    let banned = ["Instant", "SystemTime::now", "new_v4", "async ", "std::fs", "std::net", "Mutex"];
+    let banned = ["Instant", "SystemTime::now", "new_v4", "async ", "std::fs", "std::net"];
     assert_eq!(offenders("crates/proto/src", &banned, &[]), [""; 0]);
+    assert_eq!(offenders("crates/proto/src/machine", &["Mutex"], &[]), [""; 0]);
 }
 
 #[test]

@@ -84,8 +84,9 @@ fn golden_files_of_shared_locks_are_read_correctly() {
 
     let semaphore = read(SEMAPHORE);
     assert_eq!((semaphore.limit, semaphore.permits_held()), (5, 4));
-    assert_eq!(semaphore.holders[0].ticket_id(), None);
-    assert!(semaphore.holders[1].ticket_id().is_some());
+    for entry in &semaphore.holders {
+        assert_eq!(entry.ticket.as_ref().expect("is under a ticket").permits, entry.permits);
+    }
 
     let ticket = Record::decode_of(Kind::Ticket, TICKET.as_bytes()).expect("is a record");
     assert_eq!((ticket.kind, ticket.holders[0].renewals), (Kind::Ticket, 12));

@@ -6,7 +6,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::Clock;
 use leaselock::inspect::{Kind, ListedName, LockState};
 use leaselock::once::{Outcome, Run, Start};
-use leaselock::{Error, ErrorKind, LockOptions, Payload, Store};
+use leaselock::{Error, ErrorKind, Payload, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 

@@ -337,19 +337,20 @@ async fn reader_that_is_shut_down_in_a_crowd_counts_as_interrupted() {
 }
 
 #[tokio::test]
-async fn label_that_is_too_long_for_a_ticket_is_not_cut_in_a_crowd() {
+async fn holder_from_the_queue_mends_a_label_that_was_too_long_for_its_ticket() {
     let label = "/".repeat(128);
     let world = World::new(ROUND_TRIP);
-    let readers = world.processes(8).await;
+    let (_holder, first) = world.holder().await;
+    let lock = world.process().await.store.lock("x").fair().owner(&label);
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    world.pass(SECOND).await;
 
-    // They start together, so some of them admit others from their tickets.
-    let read =
-        async |reader: &Process| reader.store.rwlock("x").reader().owner(&label).acquire().await;
-    let _guards = world.within(TTL, try_join_all(readers.iter().map(read))).await.expect("acquire");
+    world.release(first).await;
+    let _guard = world.within(5 * SECOND, waiting).await.expect("no panic").expect("acquires");
 
-    let holders = world.record().holders;
-    assert!(holders.iter().all(|entry| entry.owner.label == label), "{holders:?}");
-    assert!(holders.iter().any(|entry| entry.renewals > 0), "none had to mend its entry");
+    let entry = world.record().holders.remove(0);
+    assert_eq!(entry.owner.label, label);
+    assert!(entry.renewals > 0, "it did not have to mend its entry");
 }
 
 /// The next holder may have to repair what the crashed one has left half done.
