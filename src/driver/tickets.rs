@@ -167,7 +167,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
             return true;
         }
 
-        let retry_at = store.clock.now().boot.plus(backoff.next());
+        let retry_at = store.clock.now().boot.plus(backoff.next_delay());
         if error.kind() != ErrorKind::Unavailable || retry_at >= deadline {
             tracing::warn!(%error, "a ticket was not deleted, and delays others until it expires");
             return false;
@@ -199,7 +199,7 @@ async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     let began = store.clock.now();
     let mut backoff = store.backoff();
     loop {
-        let pause = backoff.next();
+        let pause = backoff.next_delay();
         let is_closing = record.services().ensure_open().is_err();
         let patience = if is_closing { DELETION_PATIENCE_AT_SHUTDOWN } else { ttl };
         if store.clock.now().since(began) + pause >= patience {

@@ -179,7 +179,7 @@ impl<'a> ObjectRequests<'a> {
     /// [`Conflict`](ErrorKind::Conflict): the timeout would pass.
     pub(super) async fn back_off(&mut self) -> Result<()> {
         let store = Arc::clone(&self.access.store);
-        let retry_at = store.clock.now().boot.plus(self.backoff.next());
+        let retry_at = store.clock.now().boot.plus(self.backoff.next_delay());
         if retry_at >= self.retry.until {
             return Err(conflict(format!("other writers kept changing {}", self.path)));
         }

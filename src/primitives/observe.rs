@@ -69,7 +69,7 @@ pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result
                 backoff.reset();
             }
         }
-        clock.sleep_until(clock.now().boot.plus(backoff.next())).await;
+        clock.sleep_until(clock.now().boot.plus(backoff.next_delay())).await;
     }
 }
 

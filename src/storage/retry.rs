@@ -214,7 +214,7 @@ impl<'a> Retries<'a> {
     /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
     async fn back_off(&mut self, attempts_made: u32, was_throttled: bool) -> NextAttempt {
         let now = self.transport.now();
-        let resume = now.plus(self.backoff.next());
+        let resume = now.plus(self.backoff.next_delay());
         let failing_since = *self.failing_since.get_or_insert(now);
         let is_patient =
             was_throttled && resume.since(failing_since) < self.policy.throttling_patience;

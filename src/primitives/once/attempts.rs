@@ -164,7 +164,7 @@ pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
         if !may_retry {
             return Err(error);
         }
-        target.client.sleep_until(wait.clamp_to_deadline(now.plus(backoff.next()))).await?;
+        target.client.sleep_until(wait.clamp_to_deadline(now.plus(backoff.next_delay()))).await?;
     }
 }
 

@@ -241,7 +241,7 @@ impl Success {
             }
             is_first_failure = false;
             update = later;
-            store.clock.sleep_until(now.plus(backoff.next())).await;
+            store.clock.sleep_until(now.plus(backoff.next_delay())).await;
         };
         unrecorded.tasks.fetch_sub(1, Ordering::SeqCst);
 

@@ -142,7 +142,7 @@ impl Acquisition {
                 }
 
                 // If the leases end before the next poll, take over then.
-                let next_poll = now.plus(self.polling.next());
+                let next_poll = now.plus(self.polling.next_delay());
                 Ok(free_at.map_or(next_poll, |free_at| next_poll.min(free_at)))
             }
             RoundFailure::Overtaken { .. } => {
@@ -159,13 +159,13 @@ impl Acquisition {
                 }
 
                 // The delay is random, so that one of the contenders comes first next time.
-                Ok(now.plus(self.retrying.next()))
+                Ok(now.plus(self.retrying.next_delay()))
             }
             RoundFailure::WrongKind(error) => Err(error),
             RoundFailure::Unreachable { answered, failures } => {
                 let error = no_majority(answered, self.context.members.len(), failures);
                 match self.outage.on_failure(&error, now, self.wait) {
-                    AfterFailure::Retry => Ok(now.plus(self.retrying.next())),
+                    AfterFailure::Retry => Ok(now.plus(self.retrying.next_delay())),
                     AfterFailure::GiveUp => Err(error),
                 }
             }

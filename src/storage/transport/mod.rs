@@ -566,7 +566,7 @@ impl Transport {
             if !is_throttled {
                 return;
             }
-            let resume = self.now().plus(backoff.next());
+            let resume = self.now().plus(backoff.next_delay());
             if resume >= patient_until {
                 return;
             }

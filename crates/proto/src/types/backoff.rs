@@ -81,7 +81,7 @@ impl Backoff {
     }
 
     /// Draws the next delay.
-    pub fn next(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         let delay = self.range.pause(self.earlier_delays, &*self.rng);
         self.earlier_delays = self.earlier_delays.saturating_add(1);
         delay
@@ -101,10 +101,10 @@ mod tests {
     #[test]
     fn bounds_double_up_to_the_cap_until_reset() {
         let mut backoff = Backoff::new(POLLING, Arc::new(Always(u128::MAX)));
-        let bounds: Vec<_> = (0..7).map(|_| backoff.next().as_millis()).collect();
+        let bounds: Vec<_> = (0..7).map(|_| backoff.next_delay().as_millis()).collect();
         assert_eq!(bounds, [100, 200, 400, 800, 1600, 3000, 3000]);
         backoff.reset();
-        assert_eq!(backoff.next().as_millis(), 100);
+        assert_eq!(backoff.next_delay().as_millis(), 100);
     }
 
     #[test]
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn delays_have_jitter() {
         let mut backoff = Backoff::new(POLLING, Arc::new(SeededRandomness::new(1)));
-        let delays: Vec<_> = (0..50).map(|_| backoff.next()).collect();
+        let delays: Vec<_> = (0..50).map(|_| backoff.next_delay()).collect();
         assert!(delays.windows(2).any(|pair| pair[1] < pair[0]));
         assert!(delays.iter().all(|delay| *delay <= POLLING.cap));
     }
