@@ -87,8 +87,9 @@ impl Lock {
     /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has another
     ///   number of permits.
     /// - [`Deadlock`](ErrorKind::Deadlock): the call is awaited within a [`with`](Self::with) or a
-    ///   `run` that holds this name, and could never end. A call with a time limit ends with `Busy`
-    ///   instead. A spawned task, a reader within a reader, and a request for permits may wait.
+    ///   `run` that holds this name, and could never end. A call with a time limit waits until
+    ///   that is over, and then ends with `Busy`. A spawned task, a reader within a reader, and a
+    ///   request for permits may wait.
     ///
     /// # Cancel safety
     /// Cancel safe. If the future is dropped during a write, the write is completed in the
@@ -102,6 +103,10 @@ impl Lock {
     ///
     /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
     /// without the lock. The lock also counts as busy if another process takes it during this call.
+    ///
+    /// It takes over from a crashed holder if it can prove that the lease has expired. Usually the
+    /// store's clock shows that. Otherwise it takes two calls on one store handle, which find the
+    /// lease unchanged a little more than its TTL apart.
     ///
     /// ```
     /// use leaselock::ErrorKind;
@@ -118,8 +123,8 @@ impl Lock {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if somebody else holds the lock; the error names the
-    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but after four
-    /// failures of the store.
+    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), except that
+    /// `Unavailable` comes after four requests in a row have failed.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).

@@ -176,3 +176,22 @@ async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
     assert!(line.counts().writes() > 100, "the store was not checked");
     assert!(took <= Duration::from_secs(36), "{took:?}");
 }
+
+/// A recipe such as `examples/pool.rs` never waits for one lock, so only its tries can watch a lease.
+#[tokio::test]
+async fn repeated_tries_take_over_without_the_clock_of_the_store() {
+    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
+    let holder = clock.process(objects.as_store()).open().await.expect("opens");
+    let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
+    clock.pass(seconds(60.0)).await;
+    // By this process's own time of day the lease has not expired, so it ignores what the store says.
+    let behind = Arc::new(WrongClock(clock.clone(), -3600));
+    let contender = clock.process(objects.as_store()).clock(behind).open().await.expect("opens");
+
+    assert!(contender.lock("x").try_acquire().await.is_busy());
+    clock.pass(seconds(29.0)).await;
+    assert!(contender.lock("x").try_acquire().await.is_busy());
+    clock.pass(seconds(2.0)).await;
+
+    let _guard = contender.lock("x").try_acquire().await.expect("takes over");
+}
