@@ -1,9 +1,10 @@
 //! The clocks by which leases are measured.
 //!
 //! The library reads two clocks together, because each can be wrong in its own way. The monotonic
-//! clock ([`BootTime`]) is never set, but may stand still while a virtual machine is frozen. The
-//! wall clock ([`WallTime`]) catches up after such a freeze, but may be set back. A holder measures
-//! its lease by whichever has moved further: see [`ClockReading::since`].
+//! clock ([`BootTime`]) is never set and counts while the host is suspended, but may stand still
+//! while a virtual machine is frozen. The wall clock ([`WallTime`]) catches up after such a freeze,
+//! but may be set back. A holder measures its lease by whichever has moved further: see
+//! [`ClockReading::since`].
 //!
 //! The library reads the time and sleeps only through a [`Clock`]. That is [`SystemClock`], unless
 //! a test or a simulation [replaces it](crate::StoreBuilder::clock).

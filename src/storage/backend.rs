@@ -115,8 +115,8 @@ pub(super) struct OpenedStore {
 }
 
 impl OpenedStore {
-    /// The caller's own store, whose location we do not know. Without an identity, it has no
-    /// wake-ups between processes, and a quorum cannot notice that it was opened twice.
+    /// The caller's own store, whose location we do not know. Without an identity, a quorum
+    /// cannot notice that it was opened twice.
     pub(super) fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self {
             objects,

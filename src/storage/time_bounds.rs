@@ -16,7 +16,9 @@ use std::time::Duration;
 use proto::storage::StoreTimeBounds;
 use proto::types::time::micros;
 
-use crate::runtime::clock::{BootTime, WallTime};
+use crate::runtime::clock::BootTime;
+#[cfg(any(test, feature = "__http", feature = "__internals"))]
+use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 
 /// The resolution of the headers `Date` and `Last-Modified`, which have whole seconds.

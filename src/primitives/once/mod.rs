@@ -886,8 +886,7 @@ impl Once {
     fn run_settings(&self, retention: Option<Duration>, period: Option<WallTime>) -> RunSettings {
         let Self { target, fingerprint, record_timeout, options, unrecorded, .. } = self.clone();
         // If the success has to acquire the key again, the caller's `dead_if` could remove a run
-        // that came first. That risk is only worth taking for work that is still to be done. And no
-        // work would send a heartbeat.
+        // that came first. That risk is only worth taking for work that is still to be done.
         let options = LockOptions { dead_if: None, ..options };
         RunSettings { target, options, retention, fingerprint, period, record_timeout, unrecorded }
     }

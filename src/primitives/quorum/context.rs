@@ -29,7 +29,6 @@ impl QuorumContext {
     ) -> Self {
         // `max_hold` is measured from the acquisition of the majority. Members are acquired at
         // other times, and the earliest ones would end too soon if each had that limit.
-        // Heartbeats, likewise, reach only the composite lease.
         let member_config = Arc::new(LeaseConfig { max_hold: None, ..config.clone() });
         Self { name, members, majority, config: Arc::new(config), member_config }
     }

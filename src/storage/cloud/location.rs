@@ -32,9 +32,8 @@ pub(super) mod s3;
 #[derive(Debug)]
 pub(super) struct StoreAddress {
     /// The server, in one form for all its spellings. It is only compared and hashed into the
-    /// identity, by which a quorum refuses a store that is listed twice. Processes of one host also
-    /// find each other's wake-up pipes by it. It must not be printed, because for an
-    /// emulator of Google's it is a whole private key.
+    /// identity, by which a quorum refuses a store that is listed twice. It must not be printed,
+    /// because for an emulator of Google's it is a whole private key.
     pub(super) server: String,
     /// The bucket, or Azure's container.
     pub(super) bucket: String,

@@ -35,7 +35,7 @@ pub enum ErrorKind {
     /// object archived or immutable. The [hint](Error::hint) says what to do.
     PermissionDenied,
     /// The store did not respond, or responded with errors until the timeout. A later attempt may
-    /// succeed.
+    /// succeed, unless the store is full: see [`Error::is_transient`].
     Unavailable,
     /// The store does not honour conditional writes, so a lock on it could have several holders.
     /// For work with a schedule, also: the store's clock and the host's disagree about the period.
