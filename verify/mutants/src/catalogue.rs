@@ -896,8 +896,8 @@ pub(crate) const ALL: &[Mutant] = &[
     ),
     tested(
         "wanted-by-itself",
-        "a run of `once` mistakes its own earlier wait for another waiter",
-        "primitives::holder_knowledge::run_of_once_is_not_wanted_because_of_its_own_wait",
+        "a holder that may not list mistakes its own earlier wait for another waiter",
+        "primitives::crowds::waiter_that_may_not_list_does_not_leave_its_sign_behind",
         &[edit(
             "crates/proto/src/machine/acquire/decide/mod.rs",
             "record.wanted_since = None;",
