@@ -3,6 +3,8 @@
 //! They are not in that folder, because it must also compile outside the library, where nobody can add
 //! a method to `Store`. And they are not beside their types, so that the core knows of no recipe.
 
+use std::sync::Arc;
+
 use proto::types::error::Result;
 
 use crate::admin::listing::Listing;
@@ -28,7 +30,8 @@ impl Store {
     /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
     /// never started, which no error of a job would tell you.
     ///
-    /// `name` is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
+    /// `name` may be the prefix of a [batch](Self::each), which succeeds when all its items are done.
+    /// Otherwise it is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
     /// success is a run that has finished and was not forgotten, and never a plain hold. For a lock,
     /// it is a release that reported no trouble, so call
     /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
@@ -53,7 +56,8 @@ impl Store {
 
 impl Listing {
     /// Reads each record, and merges their histories: what ran and what failed within the time that
-    /// was given to [`since`](Self::since). The result is kept in memory.
+    /// was given to [`since`](Self::since). The result is kept in memory. A [batch](Store::each)
+    /// has one entry for all its successes.
     ///
     /// A record remembers 16 holds, among them its last failure and its last success.
     /// [`History::incomplete`] names the records for which that is not enough. A record that was
@@ -66,6 +70,8 @@ impl Listing {
     /// Cancel safe.
     pub async fn history(self) -> Result<History> {
         let since = self.start_time();
-        history::collect(self.records(), since).await
+        // The recipe only reads through this handle, so it needs no successes of the caller's.
+        let store = Store { client: self.client(), unrecorded: Arc::default() };
+        history::collect(store, self.records(), since).await
     }
 }

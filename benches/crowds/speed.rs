@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::Result;
 use crate::options::{at_least, list};
 use crate::runner::Runner;
+use crate::simulation::batch::Batch;
 use crate::simulation::traffic::{Experiment, Holds, Measurement, Traffic};
 use crate::table::print_cells;
 
@@ -151,6 +152,35 @@ const SCENES: &[Scene] = &[
     },
 ];
 
+/// These take minutes, so they only run if `--scenes` names them.
+const BATCH_SCENES: &[Scene] = &[
+    Scene {
+        name: "batch",
+        description: "100,000 items of 0.1 s on 32 workers, as a multiple of the work alone; \
+                      this is by far the slowest to simulate",
+        traffic: Traffic::Batch(Batch::Run { in_groups: false }),
+        has_stalls: false,
+    },
+    Scene {
+        name: "batch-groups",
+        description: "the same in groups",
+        traffic: Traffic::Batch(Batch::Run { in_groups: true }),
+        has_stalls: false,
+    },
+    Scene {
+        name: "batch-repeat",
+        description: "repeating that call when one item is left",
+        traffic: Traffic::Batch(Batch::Repeat),
+        has_stalls: false,
+    },
+    Scene {
+        name: "batch-history",
+        description: "`history` over 100,000 keys",
+        traffic: Traffic::Batch(Batch::History),
+        has_stalls: false,
+    },
+];
+
 struct Options {
     baseline_program: Option<PathBuf>,
     scenes: Vec<&'static Scene>,
@@ -180,6 +210,8 @@ pub(crate) fn compare(arguments: &[&str]) -> Result<()> {
     if arguments.contains(&"--help") {
         println!("{USAGE}");
         SCENES.iter().for_each(Scene::print_description);
+        println!("\nThese take minutes for each seed, and only run if you name them:");
+        BATCH_SCENES.iter().for_each(Scene::print_description);
         return Ok(());
     }
     let options = Options::parse(arguments)?;
@@ -199,7 +231,7 @@ pub(crate) fn compare(arguments: &[&str]) -> Result<()> {
         if let Some(baseline) = &mut baseline {
             row.baseline = Some(scene.measure(baseline, true, options.seeds)?);
         }
-        if scene.sends_requests() {
+        if scene.sends_requests() && !matches!(scene.traffic, Traffic::Batch(_)) {
             row.create_delete = Some(scene.measure(&mut current, false, options.seeds)?);
         }
         row.print();
@@ -211,7 +243,7 @@ pub(crate) fn compare(arguments: &[&str]) -> Result<()> {
 
 impl Scene {
     fn named(name: &str) -> Result<&'static Self> {
-        let scene = SCENES.iter().find(|scene| scene.name == name);
+        let scene = SCENES.iter().chain(BATCH_SCENES).find(|scene| scene.name == name);
         scene.ok_or_else(|| format!("unknown scene '{name}'; see --help").into())
     }
 
@@ -244,6 +276,7 @@ impl Scene {
             Traffic::Throughput { .. } => "per s",
             Traffic::HeldLeases => "bytes",
             Traffic::Standby => "$",
+            Traffic::Batch(Batch::Run { .. }) => "times",
             _ => "s",
         }
     }

@@ -3,13 +3,24 @@
 use std::rc::Rc;
 
 use futures::lock::Mutex;
+use leaselock::each::Report;
 use napi::bindgen_prelude::Either;
 use napi_derive::napi;
+use serde::Deserialize;
 
 use crate::call::Call;
 use crate::once::{Attempt, AttemptOptions};
 use crate::store::Store;
 use crate::{errors, options};
+
+/// The options that `each` has beyond those of `once`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BatchOptions {
+    max_failures: Option<u32>,
+    #[serde(default)]
+    groups: bool,
+}
 
 /// The prefix of a batch, with its options.
 #[napi]
@@ -37,15 +48,34 @@ impl Each {
         if let Some(ms) = given.record_timeout_ms {
             each = each.record_timeout(options::duration(ms));
         }
-        Ok(Self { each })
+
+        let BatchOptions { max_failures, groups } = options::parse(&options)?;
+        if let Some(limit) = max_failures {
+            each = each.max_failures(limit);
+        }
+        Ok(Self { each: each.groups(groups) })
     }
 
-    /// Makes a worker for these items. It sends no request.
+    /// Makes up to `count` workers for these items. It sends no request.
     #[napi(catch_unwind)]
-    pub fn start(&self, items: Vec<String>) -> napi::Result<Batch> {
-        let batch = self.each.start(items).map_err(errors::from_library)?;
-        Ok(Batch { batch: Rc::new(Mutex::new(batch)) })
+    pub fn start(&self, items: Vec<String>, count: u32) -> napi::Result<Vec<Batch>> {
+        let batches = self.each.start_many(items, count as usize).map_err(errors::from_library)?;
+        Ok(batches.into_iter().map(|batch| Batch { batch: Rc::new(Mutex::new(batch)) }).collect())
     }
+
+    /// Results in the JSON text of the summary, or of null.
+    #[napi(catch_unwind)]
+    pub fn inspect(&self) -> Call {
+        let each = self.each.clone();
+        Call::reporting(async move { each.inspect().await })
+    }
+}
+
+/// Makes one report of those of several workers. All are JSON texts.
+#[napi(catch_unwind)]
+pub fn merge_reports(reports: Vec<String>) -> napi::Result<String> {
+    let reports: napi::Result<Vec<Report>> = reports.iter().map(|it| options::parse(it)).collect();
+    errors::to_json(&reports?.into_iter().reduce(Report::merge))
 }
 
 /// An item that the caller is to run.
@@ -55,7 +85,7 @@ pub struct Claim {
     pub attempt: Attempt,
 }
 
-/// One worker's way through a list. It holds no lock between two calls.
+/// One worker's way through a list.
 #[napi]
 pub struct Batch {
     batch: Rc<Mutex<leaselock::each::Batch>>,
@@ -70,9 +100,18 @@ impl Batch {
         Call::new(async move {
             let mut batch = batch.lock().await;
             Ok(match batch.next().await.map_err(errors::from_library)? {
-                Some(next) => Either::A(Claim { item: next.item, attempt: Attempt::new(next.run) }),
+                Some(next) => {
+                    Either::A(Claim { attempt: Attempt::new(&next.key, next.run), item: next.item })
+                }
                 None => Either::B(errors::to_json(&batch.report())?),
             })
         })
+    }
+
+    /// Saves and releases the worker's group, if it has one.
+    #[napi(catch_unwind)]
+    pub fn flush(&self) -> Call {
+        let batch = Rc::clone(&self.batch);
+        Call::new(async move { batch.lock().await.flush().await.map_err(errors::from_library) })
     }
 }

@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::slice;
 
 use futures::future::try_join_all;
+use leaselock::each::ItemRun;
 use leaselock::election::Leadership;
 use leaselock::inspect::PastHolder;
-use leaselock::once::Run;
 use leaselock::{ErrorKind, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 use napi_derive::napi;
 
@@ -21,7 +21,7 @@ pub(crate) enum Hold {
     Multi(MultiLockGuard),
     Leadership(Leadership),
     /// An attempt at work that runs once. A release leaves it without a success.
-    Run(Run),
+    Run(ItemRun),
 }
 
 impl Hold {
@@ -49,7 +49,21 @@ impl Hold {
             Self::Lock(guard) => guard.previous(),
             Self::Multi(guard) => guard.previous(),
             Self::Leadership(leadership) => leadership.guard().previous(),
-            Self::Run(run) => run.guard().previous(),
+            Self::Run(run) => run.previous(),
+        }
+    }
+
+    fn mark_failed(&self, reason: &str) {
+        match self {
+            Self::Run(run) => run.mark_failed(reason),
+            _ => self.guards().iter().for_each(|guard| guard.mark_failed(reason)),
+        }
+    }
+
+    fn mark_interrupted(&self, reason: &str) {
+        match self {
+            Self::Run(run) => run.mark_interrupted(reason),
+            _ => self.guards().iter().for_each(|guard| guard.mark_interrupted(reason)),
         }
     }
 
@@ -90,8 +104,8 @@ impl MarkOnDrop {
 
 impl Drop for MarkOnDrop {
     fn drop(&mut self) {
-        for guard in self.0.iter().flat_map(|hold| hold.guards()) {
-            guard.mark_interrupted("its thread has ended");
+        if let Some(hold) = &self.0 {
+            hold.mark_interrupted("its thread has ended");
         }
     }
 }
@@ -166,10 +180,10 @@ impl Guard {
         }))
     }
 
-    fn mark(&self, mark: impl Fn(&LockGuard)) {
+    fn mark(&self, mark: impl Fn(&Hold)) {
         self.unreleased.with(|unreleased| {
             unreleased.on_drop.disarm();
-            unreleased.hold.guards().iter().for_each(mark);
+            mark(&unreleased.hold);
         });
     }
 }
@@ -239,6 +253,10 @@ impl Guard {
     /// Sets the payload to this JSON text.
     #[napi(catch_unwind)]
     pub fn set_payload(&self, json: String) -> napi::Result<Call> {
+        if matches!(*self.hold()?, Hold::Run(ItemRun::Group(_))) {
+            let message = "an item in a group cannot set a payload, which is the group's progress";
+            return Err(errors::new(ErrorKind::InvalidOptions, message));
+        }
         let payload = options::payload(&json)?;
         self.request(async move |guard| guard.set_payload(payload.clone()).await)
     }
@@ -246,13 +264,13 @@ impl Guard {
     /// Lets the release say that the work has failed.
     #[napi(catch_unwind)]
     pub fn mark_failed(&self, reason: String) {
-        self.mark(|guard| guard.mark_failed(&reason));
+        self.mark(|hold| hold.mark_failed(&reason));
     }
 
     /// Lets the release say that the work was stopped.
     #[napi(catch_unwind)]
     pub fn mark_interrupted(&self, reason: String) {
-        self.mark(|guard| guard.mark_interrupted(&reason));
+        self.mark(|hold| hold.mark_interrupted(&reason));
     }
 
     /// Lets the end of the thread be an ordinary release, because the program has run to its end.

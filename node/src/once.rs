@@ -1,7 +1,8 @@
 //! [`Once`]: work that runs once for each key or period. `ts/once.ts` calls the program's work.
 
 use leaselock::ErrorKind;
-use leaselock::once::{Run, Start};
+use leaselock::each::ItemRun;
+use leaselock::once::Start;
 use leaselock::schedule::Schedule;
 use napi::bindgen_prelude::{Either, Uint8ArraySlice};
 use napi_derive::napi;
@@ -41,13 +42,13 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub(crate) fn new(run: Run) -> Self {
+    pub(crate) fn new(key: &str, run: ItemRun) -> Self {
         let guard = run.guard();
         let period = guard
             .period()
             .map(|period| json!({ "start": period.start_text(), "end": period.end_text() }));
         let details = json!({
-            "key": guard.name(),
+            "key": key,
             "attempt": run.attempt(),
             "period": period,
             "missed_periods": guard.missed_periods(),
@@ -114,7 +115,7 @@ impl Once {
         let start = async move {
             let start = once.start_timeout(timeout_ms.map(options::duration)).await;
             Ok(match start.map_err(errors::from_library)? {
-                Start::Run(run) => Either::A(Attempt::new(run)),
+                Start::Run(run) => Either::A(Attempt::new(once.key(), ItemRun::Key(run))),
                 Start::Done(done) => {
                     let result = done.require_result(once.key()).map_err(errors::from_library)?;
                     Either::B(result.to_json())
@@ -151,7 +152,10 @@ fn record(guard: &Guard, result: Result<String, String>) -> napi::Result<Call> {
         return Err(errors::new(ErrorKind::Internal, "this guard belongs to no attempt"));
     };
     Ok(Call::new(async move {
-        let recording = run.record(result.as_deref().map_err(String::clone)).await;
-        recording.outcome.map_err(errors::from_library)
+        let outcome = match run {
+            ItemRun::Key(run) => run.record(result.as_deref().map_err(String::clone)).await.outcome,
+            ItemRun::Group(run) => run.finish(),
+        };
+        outcome.map_err(errors::from_library)
     }))
 }

@@ -1,5 +1,6 @@
 // tests/it/primitives/each.rs tests how workers divide a list.
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -183,4 +184,54 @@ test("bad input is refused before any work", async () => {
   await assert.rejects(each.run(["a"]), withCode("InvalidOptions"));
   assert.throws(() => store.each("job", { timeoutMs: 1 }), withCode("InvalidOptions"));
   assert.equal((await store.once("job/a").inspect()).state, "absent");
+});
+
+test("a call halts at maxFailures", async () => {
+  const each = open("memory:///").each("job", { maxFailures: 2 });
+  const fail = () => Promise.reject(new RangeError());
+
+  const { report, message } = await each.run(FILES, fail).then(never, (error) => error);
+
+  assert.match(message, /maxFailures/);
+  assert.deepEqual([report.halted, report.failures.map(({ item }) => item)], [true, FILES.slice(0, 2)]);
+});
+
+test("items in groups have keys only when they fail, and the batch can be inspected", async () => {
+  const store = open("memory:///");
+  const each = store.each("job", { groups: true, maxAttempts: 1 });
+  assert.equal(await each.inspect(), null);
+  const ran = [];
+  const work = async (item, run) => {
+    ran.push([item, run.key]);
+    if (item === 2) await run.setPayload("which would replace the progress");
+  };
+
+  for (let call = 0; call < 2; call++)
+    await assert.rejects(each.run([1, 2, 3], work, { concurrency: 2 }), ItemsFailedError);
+
+  assert.deepEqual(
+    ran.toSorted(),
+    [1, 2, 3].map((item) => [item, `job/${item}`]),
+  );
+  assert.equal((await store.once("job/1").inspect()).state, "absent");
+  assert.equal((await store.once("job/2").inspect()).history.at(-1).reason, "LeaselockError");
+  const summary = await each.inspect();
+  assert.deepEqual(summary, { ...summary, state: "failed", total: 3, done: 2, failed: 1, groups: 256 });
+  assert.ok(summary.updatedAt instanceof Date);
+});
+
+test("an abort keeps the progress of the group", async () => {
+  // These all fall into the first of 256 groups.
+  const items = Array.from({ length: 5000 }, (_, number) => String(number)).filter(
+    (text) => createHash("sha256").update(text).digest()[0] === 0,
+  );
+  const each = open("memory:///").each("job", { groups: true });
+  const controller = new AbortController();
+  const ran = [];
+  const work = (item) => ran.push(item) === 5 && controller.abort();
+
+  await assert.rejects(each.run(items, work, { signal: controller.signal }), { name: "AbortError" });
+
+  assert.equal((await each.run(items, work)).ranHere, items.length - 5);
+  assert.deepEqual(ran.toSorted(), items.toSorted());
 });

@@ -1,11 +1,11 @@
 // A list of items that several workers share.
 //
 // The library chooses the items, counts the attempts and knows when the batch is over. Its workers run one item at a
-// time and need not know of each other, so a call with `concurrency` simply has several.
+// time, so a call with `concurrency` simply has several.
 
-import { type Checked, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
-import { type ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
-import { onAbort } from "./call.js";
+import { type Checked, checkBoolean, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
+import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
+import { call, onAbort } from "./call.js";
 import { attempt, LeaselockError, LostError, register } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
 import { fromJson } from "./info.js";
@@ -21,14 +21,25 @@ export type Item = string | number | bigint;
 export interface EachOptions extends AttemptOptions {
   /**
    * Give an item up after this many attempts of all workers together, crashes included. Later calls leave it alone too.
-   * Without a limit, an item whose work has thrown is not tried again until a later call.
+   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work has thrown gets one
+   * more attempt from another worker, and then waits for a later call.
    */
   maxAttempts?: number | undefined;
+  /** Begin no further item once this many attempts of one call have gone wrong. It then throws an `ItemsFailedError`. */
+  maxFailures?: number | undefined;
+  /**
+   * Claim some hundreds of items with one lease, which is much cheaper and faster for a long list of short items. A crash
+   * then repeats some seconds of finished items. Every call of a batch has to pass it, or none.
+   */
+  groups?: boolean | undefined;
 }
+
+/** @internal */
+export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount, groups: checkBoolean };
 
 /** The options of one call of `Each.run`. */
 export interface BatchOptions {
-  /** How many items this call works on at a time. The default is 1. Each of them costs a copy of the list. */
+  /** How many items this call works on at a time. The default is 1. */
   concurrency?: number | undefined;
   /**
    * After an abort no further item begins, and `run.signal` tells those in progress to stop. The call waits for them, and
@@ -47,6 +58,23 @@ export interface BatchReport<T extends Item = Item> {
   ranHere: number;
   /** The items that were given up, in the order of the list. */
   failures: ItemFailure<T>[];
+  /** Set if the call has stopped at `maxFailures`. `done` may then be too low, and `failures` has all that failed here. */
+  halted?: true;
+}
+
+/** How a batch stands. Its workers write this when they begin a new list and when they end. */
+export interface BatchSummary {
+  prefix: string;
+  /** It is "unfinished" while no worker has come to the end of the list. `done` and `failed` may then be too low. */
+  state: "unfinished" | "failed" | "complete";
+  total: number;
+  done: number;
+  failed: number;
+  /** The number of its groups, if it has any. */
+  groups: number | null;
+  updatedAt: Date;
+  /** When this list or an earlier one last became complete. */
+  completedAt: Date | null;
 }
 
 /** An item that was given up. */
@@ -82,7 +110,7 @@ export class Each {
   readonly #native: NativeEach;
 
   /** @internal */
-  constructor(store: NativeStore, prefix: string, options: Checked<typeof ATTEMPT_OPTIONS>) {
+  constructor(store: NativeStore, prefix: string, options: Checked<typeof EACH_OPTIONS>) {
     this.prefix = prefix;
     this.#store = store;
     this.#native = attempt(() => new native.Each(store, prefix, optionsJson(options)));
@@ -100,7 +128,7 @@ export class Each {
    * a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work throws, the other
    * items go on.
    *
-   * @throws {ItemsFailedError} Some items were given up, and all others are done.
+   * @throws {ItemsFailedError} Some items were given up, and all others are done, or `maxFailures` was reached.
    * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
    * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
@@ -120,9 +148,7 @@ export class Each {
     const byText = checkItems(items);
     const texts = [...byText.keys()];
 
-    // Even an empty list gets a worker, which checks the prefix.
-    const length = Math.max(1, Math.min(concurrency, texts.length));
-    const batches = Array.from({ length }, () => attempt(() => this.#native.start(texts)));
+    const batches = attempt(() => this.#native.start(texts, concurrency));
     const keys = new Set(texts.map((text) => `${this.prefix}/${escapeItem(text)}`));
     const target: Target = { kind: "key", names: keys, stores: [this.#store] };
 
@@ -132,8 +158,13 @@ export class Each {
       ...counts,
       failures: failures.map((failure) => ({ ...failure, item: byText.get(failure.item) as T })),
     };
-    if (failures.length > 0) throw this.#itemsFailed(report);
+    if (report.done < report.total) throw this.#itemsFailed(report);
     return report;
+  }
+
+  /** Reads how the batch stands. It is null if the batch has never begun. */
+  async inspect(): Promise<BatchSummary | null> {
+    return fromJson(await call(() => this.#native.inspect()));
   }
 
   #itemsFailed(report: BatchReport): ItemsFailedError {
@@ -143,6 +174,7 @@ export class Each {
       lines.push(`  ${JSON.stringify(String(item))}: ${reason} (attempts: ${attempts})`);
     }
     if (failures.length > NAMED_FAILURES) lines.push(`  and ${failures.length - NAMED_FAILURES} more, in its report`);
+    if (report.halted) lines.push("no further item has begun, because of maxFailures");
 
     const thrown = failures.find((failure) => "error" in failure);
     return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });
@@ -198,7 +230,7 @@ class Team {
     if (signal?.aborted) throw signal.reason;
     const stopListening = onAbort(signal, () => this.#claiming.abort(signal?.reason));
 
-    const reports: BatchReport<string>[] = [];
+    const reports: string[] = [];
     const errors: unknown[] = [];
     const runWorker = async (batch: NativeBatch) => {
       try {
@@ -206,6 +238,8 @@ class Team {
       } catch (error) {
         errors.push(error);
         this.#claiming.abort(error);
+        // If this fails too, the latest items of its group run again.
+        await call(() => batch.flush()).catch(() => {});
       }
     };
     await Promise.all(batches.map(runWorker));
@@ -213,17 +247,18 @@ class Team {
 
     // An unconfirmed success matters more than an abort that came before it.
     if (errors.length > 0) throw errors.find((error) => error !== signal?.reason) ?? errors[0];
-    const report = reports.reduce(combine);
+    const report = fromJson<BatchReport<string>>(attempt(() => native.mergeReports(reports)));
     for (const failure of report.failures) {
       if (this.#errors.has(failure.item)) failure.error = this.#errors.get(failure.item);
     }
     return report;
   }
 
-  async #runItems(batch: NativeBatch): Promise<BatchReport<string>> {
+  /** Returns the JSON text of the worker's report. */
+  async #runItems(batch: NativeBatch): Promise<string> {
     for (;;) {
       const claim = await waitFor(this.#target, () => batch.claim(), { signal: this.#claiming.signal });
-      if (typeof claim === "string") return fromJson(claim);
+      if (typeof claim === "string") return claim;
 
       const current = new Attempt(claim.attempt, this.#store, this.#signal);
       try {
@@ -242,11 +277,4 @@ class Team {
       }
     }
   }
-}
-
-/** An item that one worker has given up may have succeeded in another since. */
-function combine(one: BatchReport<string>, other: BatchReport<string>): BatchReport<string> {
-  const failedEarlier = new Set(one.failures.map(({ key }) => key));
-  const failures = other.failures.filter(({ key }) => failedEarlier.has(key));
-  return { total: one.total, done: one.total - failures.length, ranHere: one.ranHere + other.ranHere, failures };
 }

@@ -7,6 +7,7 @@ export type { AwsCredentials } from "./credentials.js";
 export {
   type BatchOptions,
   type BatchReport,
+  type BatchSummary,
   Each,
   type EachOptions,
   type Item,

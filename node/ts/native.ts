@@ -71,11 +71,13 @@ export interface NativeOnce {
 }
 
 export interface NativeEach {
-  start(items: string[]): NativeBatch;
+  start(items: string[], count: number): NativeBatch[];
+  inspect(): NativeCall<string>;
 }
 
 export interface NativeBatch {
   claim(): NativeCall<{ item: string; attempt: NativeAttempt } | string>;
+  flush(): NativeCall<void>;
 }
 
 export interface NativeElection {
@@ -128,6 +130,7 @@ interface Addon {
   Once: new (store: NativeStore, key: string, options: string) => NativeOnce;
   recordResult(guard: NativeGuard, result: string): NativeCall<void>;
   recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<void>;
+  mergeReports(reports: string[]): string;
   Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;
   Election: new (store: NativeStore, name: string, options: string) => NativeElection;
   Objects: new (store: NativeStore) => NativeObjects;

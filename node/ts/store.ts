@@ -1,9 +1,8 @@
 // `Store` and `Quorum`, which make all other objects.
 
 import { type Checked, checkCount, checkName, checkOptions, checkText, invalid } from "./arguments.js";
-import { ATTEMPT_OPTIONS } from "./attempt.js";
 import { call } from "./call.js";
-import { Each, type EachOptions } from "./each.js";
+import { EACH_OPTIONS, Each, type EachOptions } from "./each.js";
 import { Election } from "./election.js";
 import { attempt, LeaselockError } from "./errors.js";
 import { Objects } from "./fence.js";
@@ -150,7 +149,7 @@ export class Store implements AsyncDisposable {
   /** A list of items that any number of workers share. Each item runs as a key of `once` below `prefix`. */
   each(prefix: string, options?: EachOptions): Each {
     checkName(prefix, "the prefix of each()");
-    return new Each(this.#native, prefix, checkOptions(options, ATTEMPT_OPTIONS, "each()"));
+    return new Each(this.#native, prefix, checkOptions(options, EACH_OPTIONS, "each()"));
   }
 
   /** Your own objects in this store, for example to read what was written through a fence. */

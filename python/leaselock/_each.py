@@ -12,13 +12,13 @@ from ._names import check_key, escape, has_fixed_form
 from ._once import ENCLOSING_RUNS, Once
 from ._reload import keep_first_classes
 from ._unfinished import refuse_pending
-from .errors import InvalidName, ItemsFailed, Lost, ResultMissing
+from .errors import InvalidName, InvalidOptions, ItemsFailed, Lost, ResultMissing
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Awaitable, Callable, Iterable
 
-    from ._leaselock import BatchReport, Run, Store
+    from ._leaselock import BatchReport, NativeBatch, Run, Store
 
 #: How many failures the message of `ItemsFailed` names. Its report has all.
 NAMED_FAILURES = 10
@@ -28,8 +28,8 @@ class Each(NativeEach):
     """A list of items that any number of workers share. `Store.each` makes it.
 
     Every worker calls `run` with the same items. It runs those that nobody else
-    has begun, one at a time and in no promised order. Then it waits for the
-    others, and takes over the items of workers that have died.
+    has begun, in no promised order. Then it waits for the others, and takes
+    over the items of workers that have died.
     """
 
     def __init__(self, store: Store, prefix: str, **options: Any) -> None:
@@ -41,7 +41,7 @@ class Each(NativeEach):
 
         return functools.partial(self._store.each, self.prefix, **self._options), ()
 
-    def run(self, items: Iterable[Any], work: Callable[..., object]) -> BatchReport:
+    def run(self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1) -> BatchReport:
         """Call `work(item)` for the items that fall to this worker.
 
         Returns when every item is done, here, elsewhere or in an earlier call.
@@ -53,11 +53,16 @@ class Each(NativeEach):
         must not end that run itself, and what it returns is not stored. As with
         `Once.run`, a crash can repeat the work.
 
+        With a `concurrency` above 1, that many threads work on an item each.
+
         If `work` raises an exception, that is logged, and the other items go
-        on. `KeyboardInterrupt` and `SystemExit` end the call instead.
+        on. `KeyboardInterrupt` and `SystemExit` end the call instead, once the
+        items of the other threads have ended.
 
         Raises:
-        - `ItemsFailed`: some items were given up, and all others are done.
+        - `ItemsFailed`: some items were given up, and all others are done, or
+          `max_failures` was reached.
+        - `InvalidOptions`: the list or `groups` does not fit the batch.
         - `InvalidName`: an item is empty or None. Nothing has run.
         - `Deadlock`: the call comes from work that holds one of its items.
         - `Unavailable`, `Unconfirmed`: the store has failed for too long.
@@ -67,48 +72,43 @@ class Each(NativeEach):
 
         if inspect.iscoroutinefunction(work):
             raise TypeError("the work is a coroutine function: use run_async")
-        worker = Worker(self, items, work)
-        while True:
-            # As in `Once._run`, we call no function between getting the run and its `with` block.
-            claimed: Any = worker.batch.next().wait()
-            if claimed.__class__ is dict:
-                return worker.conclude(claimed)
+        call = BatchCall(self, items, work, concurrency)
+        if len(call.batches) == 1:
+            call.work_through(call.batches[0])
+            return call.conclude()
 
-            once = None
+        import concurrent.futures
+        import contextvars
+
+        with concurrent.futures.ThreadPoolExecutor(len(call.batches), "leaselock-each") as pool:
             try:
-                with claimed as run:
-                    once = ItemOnce(self._store, run.key)
-                    entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (once, run, Caller.current())))
-                    try:
-                        call = worker.prepare(run)
-                        run._has_begun = True
-                        once._consumed(call())
-                    finally:
-                        ENCLOSING_RUNS.reset(entered)
-                    run.finish(None)
-            except Exception as error:
-                if once is None or not worker.goes_on_after(error, once):
-                    raise
+                workers = [pool.submit(contextvars.copy_context().run, call.work_through, it) for it in call.batches]
+                for worker in workers:
+                    worker.result()
+            finally:
+                call.interrupt()
+        return call.conclude()
 
-    async def run_async(self, items: Iterable[Any], work: Callable[..., Awaitable[object]]) -> BatchReport:
-        """`run` for a coroutine function.
+    async def run_async(
+        self, items: Iterable[Any], work: Callable[..., Awaitable[object]], *, concurrency: int = 1
+    ) -> BatchReport:
+        """`run` for a coroutine function, with a task for each of `concurrency`.
 
         If the lease of an item is lost, its work is cancelled, as in
-        `Once.run_async`. To work on several items at a time, `gather` several
-        calls with the same list.
+        `Once.run_async`.
         """
-        worker = Worker(self, items, work)
-        while True:
-            claimed: Any = await worker.batch.next().start()
-            if isinstance(claimed, dict):
-                return worker.conclude(claimed)
+        import asyncio
 
-            once = ItemOnce(self._store, claimed.key)
-            try:
-                await once._work_async(claimed, worker.prepare)
-            except Exception as error:
-                if not worker.goes_on_after(error, once):
-                    raise
+        call = BatchCall(self, items, work, concurrency)
+        if len(call.batches) == 1:
+            await call.work_through_async(call.batches[0])
+            return call.conclude()
+
+        # This form waits for all workers, even after an exception or a cancellation.
+        for outcome in await asyncio.gather(*map(call.work_through_async, call.batches), return_exceptions=True):
+            if outcome is not None:
+                raise outcome
+        return call.conclude()
 
 
 class ItemOnce(Once):
@@ -121,10 +121,14 @@ class ItemOnce(Once):
         self.has_work_returned = True
 
 
-class Worker:
-    """The state of one call of `Each.run`."""
+class BatchCall:
+    """The state of one call of `Each.run`. Each of its `batches` is one worker."""
 
-    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any]) -> None:
+    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any], concurrency: int) -> None:
+        if type(concurrency) is not int:
+            raise TypeError(f"expected a number as the concurrency, not {type(concurrency).__name__}")
+        if concurrency < 1:
+            raise InvalidOptions(f"the concurrency must be at least 1, not {concurrency}")
         if isinstance(items, (str, bytes)):
             raise TypeError("expected a list of items, not one text, whose characters would be the items")
         # Each item would fail for this reason, and use up its attempts.
@@ -136,8 +140,8 @@ class Worker:
 
         items = list(items)
         texts = [text_of(item, number) for number, item in enumerate(items, 1)]
-        self.batch = each._start(texts)
-        self._prefix = each.prefix
+        self.batches = each._start(texts, concurrency)
+        self._each = each
         # By the last part of their keys. Of equal items, the first one counts.
         self._items = {escape(text): item for text, item in zip(reversed(texts), reversed(items))}
         self._last_errors: dict[str, Exception] = {}
@@ -149,6 +153,55 @@ class Worker:
             self._decorated = None
         else:
             self._decorated.values((None,), {})  # Raises `TypeError` unless it takes one item.
+
+    def work_through(self, batch: NativeBatch) -> None:
+        """Run the items that one worker claims."""
+        try:
+            # As in `Once._run`, we call no function between getting the run and its `with` block.
+            while (claimed := batch.next().wait()) is not None:
+                once = None
+                try:
+                    with claimed as run:
+                        once = ItemOnce(self._each._store, run.key)
+                        entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (once, run, Caller.current())))
+                        try:
+                            call = self.prepare(run)
+                            run._has_begun = True
+                            once._consumed(call())
+                        finally:
+                            ENCLOSING_RUNS.reset(entered)
+                        run.finish(None)
+                except Exception as error:
+                    if once is None or not self.goes_on_after(error, once):
+                        raise
+        except BaseException:
+            self.interrupt()
+            raise
+        finally:
+            batch.flush().wait()
+
+    async def work_through_async(self, batch: NativeBatch) -> None:
+        """`work_through` for a coroutine function."""
+        try:
+            while (claimed := await batch.next().start()) is not None:
+                once = ItemOnce(self._each._store, claimed.key)
+                try:
+                    await once._work_async(claimed, self.prepare)
+                except Exception as error:
+                    if not self.goes_on_after(error, once):
+                        raise
+        except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
+            raise
+        except BaseException:
+            self.interrupt()
+            await batch.flush().start()
+            raise
+        await batch.flush().start()
+
+    def interrupt(self) -> None:
+        """Let no worker begin another item."""
+        for batch in self.batches:
+            batch.interrupt()
 
     def prepare(self, run: Run) -> Callable[[], Any]:
         """The work with the item of `run` as its argument."""
@@ -169,21 +222,24 @@ class Worker:
         self._last_errors = {once.key: error}
         return True
 
-    def conclude(self, report: Any) -> BatchReport:
+    def conclude(self) -> BatchReport:
         """Return the report of a batch that is over, or raise it if items have failed."""
+        report = self._each._report(self.batches)
         failures = report["failures"]
-        lines = [f"{len(failures)} of {report['total']} items of {self._prefix!r} have failed:"]
+        lines = [f"{len(failures)} of {report['total']} items of {self._each.prefix!r} have failed:"]
         for failure in failures[:NAMED_FAILURES]:
             lines.append(f"  {failure['item']!r}: {failure['reason']} (attempts: {failure['attempts']})")
         if len(failures) > NAMED_FAILURES:
             lines.append(f"  and {len(failures) - NAMED_FAILURES} more, which the attribute `report` names")
+        if report.get("halted"):
+            lines.append("no further item has begun, because of max_failures")
 
         cause = None
         for failure in failures:
             failure["item"] = self._item_of(failure["key"])
             cause = self._last_errors.get(failure["key"], cause)
         concluded: BatchReport = report
-        if not failures:
+        if report["done"] == report["total"]:
             return concluded
         error = ItemsFailed("\n".join(lines))
         error.report = concluded

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from datetime import datetime, timedelta, tzinfo
 from typing import Any, Generic, Literal, Optional, Protocol, TypedDict, TypeVar, Union, final, overload
 
-from typing_extensions import ParamSpec, Self, Unpack
+from typing_extensions import NotRequired, ParamSpec, Self, Unpack
 
 from ._decorators import TakesGuardFirst
 from ._each import Each
@@ -68,6 +68,19 @@ class BatchReport(TypedDict):
     done: int
     ran_here: int
     failures: list[ItemFailure]
+    halted: NotRequired[bool]
+
+class BatchSummary(TypedDict):
+    """How a batch stands. Its workers write this when they begin a new list and when they end."""
+
+    prefix: str
+    state: str
+    total: int
+    done: int
+    failed: int
+    groups: Optional[int]
+    updated_at: str
+    completed_at: Optional[str]
 
 class Owner(TypedDict):
     """A holder's description of itself."""
@@ -148,6 +161,8 @@ class OnceOptions(LockOptions, total=False):
 
 class EachOptions(LeaseOptions, total=False):
     max_attempts: Optional[int]
+    max_failures: Optional[int]
+    groups: bool
     retry_after: Optional[Seconds]
     retention: Optional[Seconds]
     record_timeout: Optional[Seconds]
@@ -402,10 +417,20 @@ class NativeEach:
     def __new__(cls: type[T], store: Store, prefix: str, **options: Any) -> T: ...
     @property
     def prefix(self) -> str: ...
-    def _start(self, items: list[str]) -> NativeBatch: ...
+    def inspect(self) -> Optional[BatchSummary]: ...
+    async def inspect_async(self) -> Optional[BatchSummary]: ...
+    def forget(self, *, force: bool, reason: Optional[str] = None, by: Optional[str] = None) -> BatchSummary: ...
+    async def forget_async(
+        self, *, force: bool, reason: Optional[str] = None, by: Optional[str] = None
+    ) -> BatchSummary: ...
+    def _start(self, items: list[str], count: int) -> list[NativeBatch]: ...
+    @staticmethod
+    def _report(batches: list[NativeBatch]) -> Any: ...
 
 @final
 class NativeBatch:
+    def interrupt(self) -> None: ...
+    def flush(self) -> Call: ...
     def next(self) -> Call: ...
 
 @final

@@ -2,16 +2,18 @@
 
 import asyncio
 import datetime
+import hashlib
 import pickle
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import PurePosixPath
 
 import pytest
 
 import leaselock
-from conftest import PATIENCE
+from conftest import PATIENCE, eventually
 
 FILES = [f"in/{number}.csv" for number in range(40)]
 
@@ -170,7 +172,8 @@ def test_cancellation_ends_the_call_and_frees_the_item(store):
             await worker
 
     asyncio.run(main())
-    assert [(info["name"], info["history"][-1]["ended"]) for info in store.list_once()] == [("job/a", "interrupted")]
+    assert store.once("job/a").inspect()["history"][-1]["ended"] == "interrupted"
+    assert store.once("job/b").inspect()["state"] == "absent"
 
 
 def test_item_of_a_killed_worker_is_taken_over(shared_url):
@@ -200,3 +203,106 @@ def test_batch_within_the_work_of_its_own_item_is_a_deadlock(store):
 
     assert store.each("job").run(["a"], work)["done"] == 1
     assert asyncio.run(store.each("job").run_async(["b"], work_async))["done"] == 1
+
+
+def test_concurrency_sets_how_many_threads_work(store):
+    all_running, threads = threading.Barrier(4), set()
+
+    def work(item):
+        threads.add(threading.get_ident())
+        all_running.wait(PATIENCE)
+
+    assert store.each("job").run(range(4), work, concurrency=4)["ran_here"] == 4
+    assert len(threads) == 4
+    for bad, error in [(0, leaselock.InvalidOptions), (True, TypeError), (2.0, TypeError)]:
+        with pytest.raises(error, match="concurrency"):
+            store.each("job").run(FILES, print, concurrency=bad)
+
+
+def test_concurrency_sets_how_many_tasks_work(store):
+    running, most = set(), []
+
+    async def main():
+        all_running = asyncio.Event()
+
+        async def work(item):
+            running.add(item)
+            most.append(len(running))
+            if len(running) == 4:
+                all_running.set()
+            await asyncio.wait_for(all_running.wait(), PATIENCE)
+            running.remove(item)
+
+        return await store.each("job").run_async(FILES, work, concurrency=4)
+
+    assert asyncio.run(main())["ran_here"] == 40 and max(most) == 4
+
+
+def test_exit_of_one_thread_ends_the_call_after_the_other_items(store):
+    both_running, ended = threading.Barrier(2), []
+
+    def work(item):
+        both_running.wait(PATIENCE)
+        if item == 0:
+            raise SystemExit
+        eventually("the other item has ended", lambda: store.once("job/0").inspect()["state"] == "failed")
+        ended.append(item)
+        both_running.abort()  # A further item would wait in vain.
+
+    with pytest.raises(SystemExit):
+        store.each("job").run(range(2), work, concurrency=2)
+    assert ended == [1] and store.once("job/1").inspect()["state"] == "done"
+
+
+def test_call_halts_at_max_failures(store, run):
+    with pytest.raises(leaselock.ItemsFailed, match="max_failures") as raised:
+        run(store.each("job", max_failures=2), FILES, int)
+    assert raised.value.report["halted"] and [it["item"] for it in raised.value.report["failures"]] == FILES[:2]
+
+
+def test_items_in_groups_have_keys_only_when_they_fail(store, run):
+    each, ran = store.each("job", groups=True, max_attempts=2), []
+
+    def work(item):
+        ran.append(item)
+        return 1 / item
+
+    for _ in range(2):
+        with pytest.raises(leaselock.ItemsFailed, match=r"'0': ZeroDivisionError \(attempts: 2\)"):
+            run(each, range(40), work)
+        assert sorted(ran) == [0, *range(40)]
+    assert [store.once(f"job/{item}").inspect()["state"] for item in (0, 1)] == ["failed", "absent"]
+    with pytest.raises(leaselock.InvalidOptions, match="has begun in groups"):
+        run(store.each("job"), range(40), work)
+
+
+def test_interruption_keeps_the_progress_of_the_group(store):
+    # These all fall into the first of 256 groups.
+    items = [text for text in map(str, range(5000)) if hashlib.sha256(text.encode()).digest()[0] == 0]
+    ran = []
+
+    def work(item, guard):
+        assert guard.key == f"job/{item}"
+        ran.append(item)
+        if len(ran) == 6:
+            raise KeyboardInterrupt
+
+    # The traceback keeps the worker alive, so nothing is saved by its collection.
+    with pytest.raises(KeyboardInterrupt) as _raised:
+        store.each("job", groups=True).run(items, work)
+    assert store.each("job", groups=True).run(items, work)["ran_here"] == len(items) - 5
+    assert len(ran) == len(items) + 1
+
+
+def test_batch_can_be_inspected_checked_and_forgotten(store):
+    each = store.each("job")
+    assert each.inspect() is None
+    each.run(FILES, str)
+
+    assert (each.inspect()["state"], each.inspect()["done"]) == ("complete", 40)
+    assert store.check("job", succeeded_within=3600)
+    history = store.history("job/", since=3600)
+    assert (history["ended"], history["batches"][0]["succeeded"]) == ([], 40)
+
+    assert each.forget(force=True)["done"] == 40
+    assert each.run(FILES, str)["ran_here"] == 40

@@ -69,7 +69,8 @@ impl Listing {
         self
     }
 
-    /// Starts the listing, and reads each record, up to 16 at a time.
+    /// Starts the listing, and reads each record, up to 96 at a time. A store with a
+    /// [bound on its requests](crate::StoreBuilder::max_requests) uses three quarters of that instead.
     ///
     /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
     ///
@@ -91,6 +92,10 @@ impl Listing {
     /// complete.
     pub fn names(self) -> impl Stream<Item = Result<ListedName>> + Send + Unpin + use<> {
         self.client.names(self.selection)
+    }
+
+    pub(crate) fn client(&self) -> Arc<Client> {
+        Arc::clone(&self.client)
     }
 
     /// The time at which the age that was given to [`since`](Self::since) begins.

@@ -26,10 +26,11 @@ use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::storage::key;
 use crate::storage::{ListedRecord, RecordStore};
 
-/// The largest number of records that are being read, or that wait for the caller. The value is a
-/// judgment call: more make a long listing faster, but cost connections, and reads that are wasted
-/// if the caller stops early.
-const READ_AHEAD: usize = 16;
+/// How many tickets of one record we read at a time.
+const CONCURRENT_TICKET_READS: usize = 16;
+
+/// The bound on requests that we assume for a store without one. It is the default on most hosts.
+const USUAL_MAX_REQUESTS: usize = 128;
 
 /// A record, or the error of the store's listing.
 type Listed = Result<ListedRecord>;
@@ -167,7 +168,7 @@ async fn deleted_tickets(
             Err(error) => Err(error),
         }
     };
-    let reads = stream::iter(unlisted).map(id_if_deleted).buffered(READ_AHEAD);
+    let reads = stream::iter(unlisted).map(id_if_deleted).buffered(CONCURRENT_TICKET_READS);
     reads.try_filter_map(|id| ready(Ok(id))).try_collect().await
 }
 
@@ -256,7 +257,10 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     let store = Arc::clone(&services.store);
     let closing = services.closing();
 
-    let messages = stream_from_task(services, READ_AHEAD, |sender| async move {
+    // This many records are being read, or wait for the caller. It is more than the share of reads in
+    // the bound, so that the next ones are ready. Renewals have a share of their own.
+    let read_ahead = store.max_requests().unwrap_or(USUAL_MAX_REQUESTS) / 4 * 3;
+    let messages = stream_from_task(services, read_ahead, |sender| async move {
         send_all(select(&store, selection), to_item, sender).await;
     });
 
@@ -307,7 +311,7 @@ async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'sta
     listed
         .then(move |listed| reserving.clone().reserve_owned().map(|permit| (permit, listed)))
         .map(move |(permit, listed)| to_item(listed).map(|item| (permit, item)))
-        .buffered(READ_AHEAD)
+        .buffered(sender.max_capacity())
         .for_each(|(permit, item)| {
             // There is no permit if the caller has dropped the stream.
             if let Ok(permit) = permit {

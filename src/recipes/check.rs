@@ -11,6 +11,7 @@ use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastH
 use leaselock::{Error, ErrorKind, Result, Store};
 use serde::Serialize;
 
+use crate::recipes::each::{BatchState, Each, Summary};
 use crate::recipes::json::{ms, rfc3339_or_null};
 use crate::recipes::readable::inspect_readable;
 
@@ -64,6 +65,10 @@ pub struct Verdict {
     pub holders: Vec<HolderInfo>,
     /// A sentence about the host of that success, if its clock was wrong.
     pub warning: Option<String>,
+    /// How the job stands, if it is a batch of [`each`](crate::each). It succeeds when its list becomes
+    /// complete, and has neither holders nor a history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub batch: Option<Summary>,
 }
 
 impl Check {
@@ -71,8 +76,8 @@ impl Check {
         Self { store, name }
     }
 
-    /// Finds out whether the job has succeeded within the last `within`. It reads one record, and
-    /// writes nothing.
+    /// Finds out whether the job has succeeded within the last `within`. It reads one record, or
+    /// two if there is no lock or key of that name, and writes nothing.
     ///
     /// # Errors
     /// A job that is late is no error: look at [`Verdict::is_ok`].
@@ -89,7 +94,36 @@ impl Check {
         }
         let info = inspect_readable(&self.store.lock(&self.name)).await?;
         let now = self.store.time_of_read(&info).await?;
-        Ok(judge(&info, within, now.into()))
+        let mut verdict = judge(&info, within, now.into());
+        if info.state == LockState::Absent
+            && let Some(batch) = self.batch().await?
+        {
+            verdict.judge_batch(batch, now);
+        }
+        Ok(verdict)
+    }
+
+    async fn batch(&self) -> Result<Option<Summary>> {
+        match Each::new(self.store.clone(), self.name.clone()).inspect().await {
+            // The name is too long to be a prefix.
+            Err(error) if error.kind() == ErrorKind::InvalidName => Ok(None),
+            outcome => outcome,
+        }
+    }
+}
+
+impl Verdict {
+    fn judge_batch(&mut self, batch: Summary, now: SystemTime) {
+        self.kind = Some(Kind::Once);
+        self.state = match batch.state {
+            BatchState::Complete => LockState::Done,
+            BatchState::Failed => LockState::Failed,
+            BatchState::Unfinished => LockState::Free,
+        };
+        self.succeeded_at = batch.completed_at;
+        self.age = batch.completed_at.map(|at| now.duration_since(at).unwrap_or_default());
+        self.is_ok = self.age.is_some_and(|age| age <= self.within);
+        self.batch = Some(batch);
     }
 }
 
@@ -118,6 +152,7 @@ fn judge(info: &LockInfo, within: Duration, now: WallTime) -> Verdict {
         last_failure: info.last_failure().cloned(),
         holders: info.holders.clone(),
         warning: success.and_then(describe_wrong_clock),
+        batch: None,
     }
 }
 

@@ -1,14 +1,20 @@
 //! What ran and what failed across many locks: the result of
 //! [`Listing::history`](crate::Listing::history).
 
+use std::collections::{BTreeMap, HashMap};
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
-use leaselock::Result;
-use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use leaselock::{Result, Store};
 use serde::Serialize;
 
+use crate::recipes::each::{Each, Part, Summary, summary_in};
 use crate::recipes::json::rfc3339_or_null;
+
+/// With more keys than this in one folder, we ask whether it is a batch. One that is still running may
+/// have written its own record before the time that we list.
+const FEW_KEYS: usize = 16;
 
 /// The histories of many locks and keys, merged into one.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -24,6 +30,27 @@ pub struct History {
     pub current: Vec<CurrentHold>,
     /// The records that may lack holds of that time, sorted by name.
     pub incomplete: Vec<Gap>,
+    /// The batches of [`each`](crate::each), sorted by prefix. The other lists have neither the successes
+    /// of their items nor their own records.
+    pub batches: Vec<BatchHistory>,
+}
+
+/// What a batch has done in the time that was asked for.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct BatchHistory {
+    /// How it stands now.
+    pub summary: Summary,
+    /// The start of its first hold in that time.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub from: SystemTime,
+    /// The end of its last one.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub to: SystemTime,
+    /// How many of its items have succeeded in that time. Those in groups leave no trace, and are missing.
+    pub succeeded: usize,
+    /// How many of its groups are held now.
+    pub running_groups: usize,
 }
 
 /// A line of the history of one lock or key.
@@ -36,6 +63,9 @@ pub struct EndedHold {
     pub kind: Kind,
     /// Who held it, and how that ended.
     pub hold: PastHolder,
+    /// If the key is that of an item of a batch: the item, as it was in the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
 }
 
 /// A present holder of one lock or key.
@@ -50,6 +80,9 @@ pub struct CurrentHold {
     pub state: LockState,
     /// Who holds it.
     pub holder: HolderInfo,
+    /// If the key is that of an item of a batch: the item, as it was in the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
 }
 
 /// A record whose history does not reach back far enough, or that is unreadable.
@@ -68,13 +101,38 @@ pub struct Gap {
 
 /// Merges what the `records` say about the time from `since` on.
 pub(crate) async fn collect(
+    store: Store,
     mut records: impl Stream<Item = Result<LockInfo>> + Unpin,
     since: Option<SystemTime>,
 ) -> Result<History> {
     let mut history = History { since, ..History::default() };
+    let mut summaries = BTreeMap::new();
+    let mut keys_in: HashMap<String, usize> = HashMap::new();
     while let Some(info) = records.try_next().await? {
+        match Part::of(&info.name) {
+            Some((prefix, Part::Batch)) => {
+                summaries.insert(prefix.to_owned(), summary_in(prefix, &info));
+            }
+            // Only a batch has groups.
+            Some((prefix, Part::Group)) => {
+                *keys_in.entry(prefix.to_owned()).or_default() += FEW_KEYS + 1
+            }
+            Some((prefix, Part::Item(_))) if info.kind == Some(Kind::Once) => {
+                *keys_in.entry(prefix.to_owned()).or_default() += 1;
+            }
+            _ => {}
+        }
         history.add(info);
     }
+
+    for (prefix, keys) in keys_in {
+        if keys > FEW_KEYS && !summaries.contains_key(&prefix) {
+            // If we may not read it, the keys are shown as they are.
+            let summary = Each::new(store.clone(), prefix.clone()).inspect().await.ok().flatten();
+            summaries.insert(prefix, summary);
+        }
+    }
+    history.fold_batches(summaries.into_values().flatten());
 
     history.ended.sort_by(|a, b| (a.hold.from, &a.name).cmp(&(b.hold.from, &b.name)));
     history.current.sort_by_key(|current| current.holder.acquired_at);
@@ -101,10 +159,72 @@ impl History {
         }
 
         for hold in recent {
-            self.ended.push(EndedHold { name: name.clone(), kind, hold: hold.clone() });
+            self.ended.push(EndedHold { name: name.clone(), kind, hold: hold.clone(), item: None });
         }
         for holder in info.holders {
-            self.current.push(CurrentHold { name: name.clone(), kind, state: info.state, holder });
+            let state = info.state;
+            self.current.push(CurrentHold { name: name.clone(), kind, state, holder, item: None });
         }
+    }
+
+    /// Replaces the successes of each batch, and the holds of its own records, by one entry.
+    fn fold_batches(&mut self, summaries: impl Iterator<Item = Summary>) {
+        let mut batches = BTreeMap::new();
+        for summary in summaries {
+            let (from, to) = (summary.updated_at, summary.updated_at);
+            let batch = BatchHistory { summary, from, to, succeeded: 0, running_groups: 0 };
+            batches.insert(batch.summary.prefix.clone(), batch);
+        }
+
+        for mut ended in std::mem::take(&mut self.ended) {
+            let mut is_folded = is_internal(&ended.name);
+            if let Some(batch) = batches.get_mut(folder_of(&ended.name, ended.kind)) {
+                batch.from = batch.from.min(ended.hold.from);
+                batch.to = batch.to.max(ended.hold.to);
+                ended.item = item_of(&ended.name);
+                if !is_folded && ended.hold.ended.is_success_of(ended.kind) {
+                    batch.succeeded += 1;
+                    is_folded = true;
+                }
+                // A worker that takes over from a crash often leaves the attempt to another.
+                is_folded |= ended.hold.ended == EndReason::Abandoned;
+            }
+            if !is_folded {
+                self.ended.push(ended);
+            }
+        }
+
+        for mut current in std::mem::take(&mut self.current) {
+            if let Some(batch) = batches.get_mut(folder_of(&current.name, current.kind)) {
+                current.item = item_of(&current.name);
+                let is_group = matches!(Part::of(&current.name), Some((_, Part::Group)));
+                batch.running_groups += usize::from(is_group && current.state == LockState::Held);
+            }
+            if !is_internal(&current.name) {
+                self.current.push(current);
+            }
+        }
+
+        self.incomplete.retain(|gap| gap.problem.is_some() || !is_internal(&gap.name));
+        self.batches = batches.into_values().collect();
+    }
+}
+
+/// The prefix that a batch would have if this record were one of its keys, or else an empty text.
+fn folder_of(name: &str, kind: Kind) -> &str {
+    match name.rsplit_once('/') {
+        Some((folder, _)) if kind == Kind::Once => folder,
+        _ => "",
+    }
+}
+
+fn is_internal(name: &str) -> bool {
+    matches!(Part::of(name), Some((_, Part::Batch | Part::Group)))
+}
+
+fn item_of(name: &str) -> Option<String> {
+    match Part::of(name)? {
+        (_, Part::Item(item)) => Some(item),
+        _ => None,
     }
 }

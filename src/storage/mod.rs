@@ -372,6 +372,11 @@ impl RecordStore {
         outcome
     }
 
+    /// How many requests may be in flight. `None` if there is no bound.
+    pub(crate) fn max_requests(&self) -> Option<usize> {
+        self.transport.max_requests()
+    }
+
     // Tickets, which make up the queue of a lock.
 
     /// Deletes the ticket at `key`, which ends the entries under it. An absent one is no error.

@@ -293,8 +293,8 @@ class DaskEach(Batch):
         self.expect_loopback_only()
 
         # Dask replaces the process, and starts its three tasks again.
-        shown = self.second.run("leaselock", "show", "--json", f"orders/{self.runs()[0]}")
-        psutil.Process(json.loads(shown)["holders"][0]["owner"]["pid"]).kill()
+        group = self.second.run("leaselock", "ls", "--json", "orders/").splitlines()[0]
+        psutil.Process(json.loads(group)["holders"][0]["owner"]["pid"]).kill()
         (self.folder / "hold").unlink()
 
         expect(job.code(), 0, "the exit code of the driver")

@@ -4,6 +4,7 @@
 //! Only this folder uses the library, and only through its public API, so that it also builds with
 //! the library of an older commit. `run.sh` keeps a baseline's results until this folder changes.
 
+pub(crate) mod batch;
 mod clock;
 mod cloud;
 mod create_delete;

@@ -13,6 +13,7 @@ use leaselock::{LockGuard, Store};
 use leaselock_benches::bucket::{Bucket, Counts};
 use serde::{Deserialize, Serialize};
 
+use super::batch::{self, Batch};
 use super::clock::{self, now, sleep};
 use super::cloud::{self, StoreModel};
 use super::{create_delete, heap};
@@ -58,6 +59,8 @@ pub(crate) enum Traffic {
     Standby,
     /// The bytes of heap for each held lease.
     HeldLeases,
+    /// A figure of a [batch](super::batch) of 100,000 items.
+    Batch(Batch),
 }
 
 /// The range of the time for which a holder works. Its logarithm is evenly distributed.
@@ -100,6 +103,9 @@ pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
     }
 
     fastrand::seed(experiment.seed);
+    if let Traffic::Batch(scene) = experiment.traffic {
+        return Ok(clock::block_on(batch::measure(scene)));
+    }
     clock::block_on(async {
         let world = World {
             experiment,
@@ -156,7 +162,9 @@ impl World {
                 self.duplicates(keys, duplicates, holds, rng).await
             }
             Traffic::Standby => return self.standbys().await,
-            Traffic::HeldLeases => unreachable!("this scene runs in real time"),
+            Traffic::HeldLeases | Traffic::Batch(_) => {
+                unreachable!("these have worlds of their own")
+            }
         };
         Measurement { figure, ..self.costs(self.calls.get()) }
     }

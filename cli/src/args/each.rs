@@ -12,7 +12,8 @@ use super::values::{DEFAULT_TTL, duration};
 pub(crate) struct EachArgs {
     /// Work on N items at a time
     ///
-    /// N is 1 to 1000, and counts only this call.
+    /// N is 1 to 1000, and counts only this call. With more than 1, CMD writes to pipes, and its
+    /// output is passed on in whole lines.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
@@ -23,10 +24,28 @@ pub(crate) struct EachArgs {
 
     /// Give an item up after N attempts, over all calls
     ///
-    /// Attempts count if they fail, crash or are interrupted, on any host. Without a limit, each
-    /// call tries a failed item once more.
+    /// Attempts count if they fail, crash or are interrupted, on any host. A worker whose attempts
+    /// fail leaves the last one to others. Without a limit, a failed item gets one more attempt
+    /// from another worker, and then waits for the next call.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
+
+    /// Start no further item after N failed attempts here
+    ///
+    /// Running items go on, and so do other hosts. It is `--halt soon,fail=N` of GNU parallel.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    pub(crate) max_failures: Option<u32>,
+
+    /// Print the commands that would run, and record nothing
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) dry_run: bool,
+
+    /// Claim items in groups, for a long list of short items
+    ///
+    /// This costs a small part of the requests, but a crash repeats some seconds of finished items.
+    /// Every call of a batch has to pass it, or none.
+    #[arg(long, conflicts_with = "max_hold")]
+    pub(crate) groups: bool,
 
     /// Wait this long before trying a failed item again
     #[arg(long, value_name = "DUR", value_parser = duration)]

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use clap::Command;
 
+use crate::args::values::quoted;
+
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
@@ -237,15 +239,6 @@ fn name_of(file: &str) -> String {
     let parts = parts.map(|part| part.trim_end_matches(".lock").trim_matches('.'));
     let name = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
     if name.is_empty() { "NAME".to_owned() } else { name }
-}
-
-/// `word` as one has to type it in a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=@,+".contains(character);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

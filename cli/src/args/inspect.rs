@@ -143,7 +143,7 @@ pub(crate) struct BreakArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
 pub(crate) struct ForgetArgs {
-    /// A key of `run --once` or `hold --once`
+    /// A key of `run --once` or `hold --once`, or a batch of `each`
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
     /// Erase only the run with this token, from `show`

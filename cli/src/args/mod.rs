@@ -35,6 +35,8 @@ pub(crate) use inspect::{
     ManualArgs, ResizeArgs, ShowArgs,
 };
 pub(crate) use prune::{Also, PruneArgs};
+#[cfg(unix)]
+pub(crate) use values::quoted;
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
 /// Parses the arguments of this process. The matches tell which options the user has really typed.
@@ -313,6 +315,7 @@ pub(crate) enum Command {
     /// Show one lock: its holders, waiters, payload and history
     ///
     /// Of a key of `run --once`, it also shows the result, the failed attempts and the period.
+    /// Of the prefix of `each`, it shows how the batch stands.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -322,7 +325,7 @@ pub(crate) enum Command {
     ///
     /// The check only reads, so any host can run it. With --metrics, it also writes the time of the
     /// last success, which is dated by the store's clock. For a key of --once or --once-per, a
-    /// plain `run` of its name is no success.
+    /// plain `run` of its name is no success. The prefix of `each` succeeds when all items are done.
     #[command(after_help = help::short!("check"), after_long_help = help::long!("check"))]
     Check(CheckArgs),
     /// Take a lock away from its holder, such as a job that hangs
@@ -340,6 +343,8 @@ pub(crate) enum Command {
     /// The history then shows `forgotten` for a success, or `reset` for failed attempts. Work that
     /// is still running is left alone: `break` stops it. With --once-per, the period is
     /// erased too, so the next run does not warn of missed ones.
+    ///
+    /// The prefix of `each` stands for all items of that batch, and PREFIX/ITEM for one.
     ///
     /// In a terminal, `forget` asks you to confirm. A script needs --expect-token or --force.
     #[command(after_help = help::short!("forget"), after_long_help = help::long!("forget"))]

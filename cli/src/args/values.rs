@@ -51,3 +51,11 @@ pub(super) fn holder(text: &str) -> Result<HolderId, String> {
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {
     text.parse().map_err(|_| "not a fencing token: a whole number is expected".to_owned())
 }
+/// `word` as one has to type it in a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=@,+".contains(character);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

@@ -43,17 +43,21 @@ fn describe(verdict: &Verdict, store: &str) -> String {
     }
 
     let within = format::exact_duration(verdict.within);
+    let counts = verdict.batch.as_ref().map(|batch| format!("\nits latest list: {batch}"));
+    let counts = counts.unwrap_or_default();
     let mut text = match verdict.succeeded_at.zip(verdict.age) {
         None => format!("{name} has no success on record"),
         Some((at, age)) => {
             let at = humantime::format_rfc3339_seconds(at);
             let when = format!("{} ago, at {at}", format::duration(age));
             if verdict.is_ok {
-                return format!("{name} succeeded {when}");
+                return format!("{name} succeeded {when}{counts}");
             }
             format!("{name} has not succeeded within {within}: its last success was {when}")
         }
     };
+
+    text += &counts;
 
     let success_token = verdict.last_success.as_ref().map(|success| success.token);
     if let Some(failure) = &verdict.last_failure

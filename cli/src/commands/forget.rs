@@ -6,11 +6,13 @@
 //! again in the meantime, its new success stays. For a key that has failed, that token is the one of
 //! its last failure.
 
+use leaselock::each::Summary;
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::once::{Forget, Once};
-use leaselock::{ErrorKind, FencingToken};
+use leaselock::{ErrorKind, FencingToken, Store};
 
 use crate::args::{ForgetArgs, GlobalArgs};
+use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -21,7 +23,16 @@ use crate::output::stdout;
 /// Erases the success, and says whose it was. It asks first, unless `--expect-token` or `--force`
 /// has already said which success may go.
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
-    let once = open::open(global).await?.once(&args.key);
+    let store = open::open(global).await?;
+    let once = match batches::resolve(&store, &args.key).await? {
+        Named::Record(info) => store.once(info.name),
+        Named::Batch(summary) => return forget_batch(global, args, &store, &summary).await,
+        Named::ItemInGroup(summary) => {
+            let hint = format!("`leaselock forget {}` forgets all its items", summary.prefix);
+            let message = batches::no_key(&args.key, &summary);
+            return Err(CliError::new(exit::REFUSED, message).hint(hint));
+        }
+    };
     let request = match args.expect_token {
         Some(token) => Forget::expecting(token),
         None if args.force => Forget::force(),
@@ -31,12 +42,8 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
             None => return Ok(exit::REFUSED),
         },
     };
-    let mut request = request.by(format::user_at_host());
-    if let Some(reason) = &args.reason {
-        request = request.reason(reason);
-    }
 
-    let erased = match once.forget(request).await {
+    let erased = match once.forget(signed(request, args)).await {
         Ok(erased) => erased,
         // Here this kind means that there is no success to forget. Its usual hint is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
@@ -59,9 +66,48 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
             (None, 1) => "1 failed attempt is".to_owned(),
             (None, several) => format!("{several} failed attempts are"),
         };
-        stdout::print(&format!("{}: {what} forgotten; it may be run again", args.key))?;
+        let key = format::printable(&args.key);
+        stdout::print(&format!("{key}: {what} forgotten; it may be run again"))?;
     }
     Ok(0)
+}
+
+/// Erases what all items of a batch have recorded. It asks first, unless there is `--force`.
+async fn forget_batch(
+    global: &GlobalArgs,
+    args: &ForgetArgs,
+    store: &Store,
+    summary: &Summary,
+) -> Result<u8, CliError> {
+    let prefix = &summary.prefix;
+    if !args.force || args.expect_token.is_some() {
+        if args.expect_token.is_some() || question::require_terminal().is_err() {
+            let message = format!("{prefix} is a batch, so this would forget all its items");
+            return Err(CliError::new(exit::USAGE, message)
+                .hint(format!("pass --force, or name one item as {prefix}/ITEM")));
+        }
+        let question = "The next call will run all its items again.\nForget this batch?";
+        if !question::ask(&batches::lines(summary), question)? {
+            return Ok(exit::REFUSED);
+        }
+    }
+
+    let erased = store.each(prefix).forget(signed(Forget::force(), args)).await?;
+    if !global.quiet {
+        stdout::print(&format!(
+            "{prefix}: the batch ({erased}) is forgotten; it may be run again"
+        ))?;
+    }
+    Ok(0)
+}
+
+/// Adds who forgets, and why.
+fn signed(request: Forget, args: &ForgetArgs) -> Forget {
+    let request = request.by(format::user_at_host());
+    match &args.reason {
+        Some(reason) => request.reason(reason),
+        None => request,
+    }
 }
 
 /// Shows the key on the terminal and asks. Returns the token after a yes, and `None` after any

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
 use crate::clock;
+use crate::commands::batches::{self, Named};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -22,10 +23,18 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
     let store = open::open(global).await?;
     let name = args.lock.as_deref().unwrap_or_default();
     if let Some(age) = args.since {
-        return print_merged(global, args, &store, name, age).await;
+        return print_merged(global, args, &store, name, Some(age)).await;
     }
 
-    let info = store.lock(name).inspect().await?;
+    let info = match batches::resolve(&store, name).await? {
+        Named::Record(info) => info,
+        Named::Batch(_) => {
+            return print_merged(global, args, &store, &format!("{name}/"), None).await;
+        }
+        Named::ItemInGroup(summary) => {
+            return Err(CliError::new(exit::REFUSED, batches::no_key(name, &summary)));
+        }
+    };
     let name = format::printable(&info.name);
 
     // An unreadable record must not look like a lock that nobody has ever held.
@@ -44,7 +53,7 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         table(&info)
     };
     stdout::print(&text)?;
-    // The name may be that of a batch, whose keys are below it.
+    // The name may be that of a folder.
     if info.state == LockState::Absent && !args.json && !global.quiet {
         format::print_status("hint: --since 12h lists the runs of all names that begin like this");
     }
@@ -73,21 +82,26 @@ fn table(info: &LockInfo) -> String {
     lines.join("\n")
 }
 
-/// Prints what has run within `age` under the names that begin with `prefix`.
+/// Prints what has run within `age`, or ever, under the names that begin with `prefix`.
 async fn print_merged(
     global: &GlobalArgs,
     args: &HistoryArgs,
     store: &Store,
     prefix: &str,
-    age: Duration,
+    age: Option<Duration>,
 ) -> Result<u8, CliError> {
-    let history = store.listing(prefix).since(age).history().await?;
+    let mut listing = store.listing(prefix);
+    if let Some(age) = age {
+        listing = listing.since(age);
+    }
+    let history = listing.history().await?;
     if args.json {
         stdout::print_json_line(&history)?;
         return Ok(0);
     }
 
-    let is_empty = history.ended.is_empty() && history.current.is_empty();
+    let is_empty =
+        history.ended.is_empty() && history.current.is_empty() && history.batches.is_empty();
     if !is_empty {
         stdout::print(&merged_table(&history))?;
     }
@@ -96,7 +110,9 @@ async fn print_merged(
     for gap in &history.incomplete {
         format::print_status(&format::printable(&describe_gap(gap)));
     }
-    if !global.quiet {
+    if let Some(age) = age
+        && !global.quiet
+    {
         let age = format::exact_duration(age);
         format::print_status(&match (is_empty, prefix) {
             (false, _) => format!("within {age}: {}", totals(&history)),
@@ -112,7 +128,7 @@ async fn print_merged(
     Ok(0)
 }
 
-/// The holds that have ended, and then the current ones.
+/// The holds that have ended, then the current ones, and then a row for each batch.
 fn merged_table(history: &History) -> String {
     let start = |time| humantime::format_rfc3339_seconds(time).to_string();
     let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER"].map(str::to_owned)];
@@ -120,15 +136,37 @@ fn merged_table(history: &History) -> String {
         let past = &ended.hold;
         let held = format::duration(past.to.duration_since(past.from).unwrap_or_default());
         let end = past.ended.to_string();
-        rows.push([start(past.from), held, end, ended.name.clone(), past_holder(past, ended.kind)]);
+        let name = shown_name(&ended.name, ended.item.as_deref());
+        rows.push([start(past.from), held, end, name, past_holder(past, ended.kind)]);
     }
     for current in &history.current {
         let from = current.holder.acquired_at;
         let held = format::duration(clock::age(from));
         let holder = current_holder(&current.holder, current.kind);
-        rows.push([start(from), held, current.state.to_string(), current.name.clone(), holder]);
+        let name = shown_name(&current.name, current.item.as_deref());
+        rows.push([start(from), held, current.state.to_string(), name, holder]);
+    }
+    for batch in &history.batches {
+        let summary = &batch.summary;
+        let held = format::duration(batch.to.duration_since(batch.from).unwrap_or_default());
+        let counts = format!("(a batch: {summary})");
+        rows.push([
+            start(batch.from),
+            held,
+            summary.state.to_string(),
+            summary.prefix.clone(),
+            counts,
+        ]);
     }
     format::table(&rows)
+}
+
+/// The name of a key, with its `item` as it was in the list if it has one.
+fn shown_name(key: &str, item: Option<&str>) -> String {
+    match (key.rsplit_once('/'), item) {
+        (Some((prefix, _)), Some(item)) => format::printable(&format!("{prefix}/{item}")),
+        _ => key.to_owned(),
+    }
 }
 
 /// Such as `41 succeeded, 3 went wrong, 1 running`. A holder that has expired has gone wrong, even
@@ -138,10 +176,12 @@ fn totals(history: &History) -> String {
     let ended = || history.ended.iter().filter(|it| it.hold.counts_for(it.kind));
     let current = || history.current.iter().filter(|it| it.holder.counts_for(it.kind));
 
-    let well = ended().filter(|it| it.hold.ended.is_success_of(it.kind)).count();
+    let well = ended().filter(|it| it.hold.ended.is_success_of(it.kind)).count()
+        + history.batches.iter().map(|batch| batch.succeeded).sum::<usize>();
     let expired = current().filter(|it| it.state == LockState::Expired).count();
     let wrong = ended().filter(|it| it.hold.ended.may_be_half_done()).count() + expired;
-    let running = current().count() - expired;
+    let running = current().count() - expired
+        + history.batches.iter().map(|batch| batch.running_groups).sum::<usize>();
     format!("{well} succeeded, {wrong} went wrong, {running} running")
 }
 

@@ -1,8 +1,10 @@
-//! One module for each subcommand. `main` calls exactly one of them, which returns the exit code.
+//! One module for each subcommand, and [`batches`] for what several of them know about `each`.
+//! `main` calls exactly one of them, which returns the exit code.
 //!
 //! All of them run in the process that the user started. When `run` and `elect` fork, that process
 //! becomes the supervisor, and its copy the watchdog. `each` first forks its workers.
 
+mod batches;
 pub(crate) mod break_lock;
 pub(crate) mod check;
 pub(crate) mod config;

@@ -9,6 +9,7 @@ use leaselock::inspect::{
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::clock;
+use crate::commands::batches::{self, Named};
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
@@ -18,10 +19,27 @@ use crate::output::stdout;
 /// still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let info = store.lock(&args.lock).inspect().await?;
+    let mut info = match batches::resolve(&store, &args.lock).await? {
+        Named::Record(info) => *info,
+        Named::Batch(summary) => {
+            if args.json {
+                stdout::print_json(&summary)?;
+            } else {
+                stdout::print(&batches::lines(&summary).join("\n"))?;
+            }
+            return Ok(0);
+        }
+        Named::ItemInGroup(summary) => {
+            format::print_status(&batches::no_key(&args.lock, &summary));
+            let mut absent = LockInfo::default();
+            absent.name.clone_from(&args.lock);
+            absent
+        }
+    };
     if args.json {
         stdout::print_json(&info)?;
     } else {
+        info.name = batches::shown_name(&store, &info.name).await;
         stdout::print(&lines(&info).join("\n"))?;
     }
     Ok(0)

@@ -5,6 +5,8 @@
 //! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
 //! of the two survives the other uses it to free the lock.
 
+use std::slice;
+
 use futures::future::join_all;
 use leaselock::{HolderId, LeaseStatus, Store};
 
@@ -44,7 +46,7 @@ pub(crate) struct Job<'a> {
     pub(crate) args: &'a RunArgs,
     /// The names of the locks, sorted and without duplicates.
     pub(crate) locks: Vec<String>,
-    /// The same as one text, for messages.
+    /// The same as one text, for messages. For an item of `each` it is its key, also in a group.
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) status_directory: StatusDirectory,
@@ -56,7 +58,7 @@ impl Job<'_> {
     /// The `run --once` that `each` makes for `item`.
     pub(crate) fn for_item(&self, item: &Item) -> Self {
         Self {
-            locks: vec![item.key.clone()],
+            locks: vec![item.lock.clone()],
             name: item.key.clone(),
             status_directory: self.status_directory.numbered(item.number),
             item: Some(item.text.clone()),
@@ -75,6 +77,26 @@ impl Job<'_> {
         let does_item_name_program =
             program.is_some_and(|word| word.contains(PLACEHOLDER) && !word.contains(' '));
         !(does_item_name_program && matches!(error.code, exit::NOT_FOUND | exit::NOT_EXECUTABLE))
+    }
+
+    /// Adds advice to the `error` of a child that has not started, if its program is more likely a
+    /// whole line for a shell than the name of a file.
+    pub(crate) fn advise_on_start(&self, mut error: CliError) -> CliError {
+        let program = self.args.command.first().map(|word| word.to_string_lossy());
+        let is_line =
+            program.is_some_and(|word| word.contains([' ', '&', '|', ';', '<', '>', '$']));
+        if error.code == exit::NOT_FOUND && is_line {
+            // Inside a script, the shell would execute what an item contains.
+            let line = if self.item.is_some() { r#"'… "$LEASELOCK_ITEM"'"# } else { "'LINE'" };
+            error.message +=
+                &format!("; no shell runs the command: use sh -c {line} after the `--`");
+        }
+        error
+    }
+
+    /// The fencing tokens of `guard`, by the names of its locks.
+    pub(crate) fn tokens(&self, guard: &AnyGuard) -> Tokens {
+        guard.tokens(&self.locks.join(", "))
     }
 
     /// The first step of a supervisor: it begins to handle signals, and to count.
@@ -136,7 +158,7 @@ impl Job<'_> {
             return Err(watchdog::lost_before_start());
         }
 
-        let tokens = guard.tokens(&self.name);
+        let tokens = self.tokens(guard);
         let status_file = self.create_status_file(&tokens, &status, deadlines);
         let environment = self.environment(stores, permits, guard, &tokens, status_file.as_ref());
         let config = SupervisorConfig {
@@ -189,7 +211,9 @@ impl Job<'_> {
         status_file: Option<&StatusFile>,
     ) -> Environment {
         let mut environment = ChildEnvironment::default();
-        environment.set_locks(&self.locks, tokens);
+        // Work may use this name to recognise a repetition, so the items of a group must not share it.
+        let names = if self.item.is_some() { slice::from_ref(&self.name) } else { &self.locks };
+        environment.set_locks(names, tokens);
         environment.set_stores(self.global, stores);
         environment.set_settings(self.global);
         environment.set_status_file(status_file.map(StatusFile::path));

@@ -3,7 +3,8 @@
 //!
 //! `run` and `elect` get here once in each term of their campaign, and `each` once for each item.
 
-use leaselock::once::{Recording, Run};
+use leaselock::each::ItemRun;
+use leaselock::once::Recording;
 use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
 use nix::libc::SIGINT;
 
@@ -94,7 +95,7 @@ impl Term<'_> {
     }
 
     async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
-        self.summary.report.set_tokens(&guard.tokens(&self.job.name));
+        self.summary.report.set_tokens(&self.job.tokens(&guard));
 
         let run =
             self.job.run_child(self.stores, self.permits, &guard, self.signals, self.watchdog);
@@ -125,7 +126,7 @@ impl Term<'_> {
                         self.release(guard, WorkEnd::Failed(reason)).await;
                     }
                 }
-                Err(error)
+                Err(self.job.advise_on_start(error))
             }
         }
     }
@@ -241,7 +242,15 @@ impl Term<'_> {
     ///
     /// # Errors
     /// We do not know whether the success was recorded, so the work may run again.
-    async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
+    async fn record_success(&mut self, run: ItemRun) -> Result<Option<String>, CliError> {
+        let run = match run {
+            ItemRun::Key(run) => run,
+            // The batch saves this success later, together with others.
+            ItemRun::Group(run) => {
+                return Ok(run.finish().err().map(|loss| redact::redact(&loss.to_string())));
+            }
+        };
+
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
         let result = serde_json::json!({ "exit_code": 0 }).to_string();

@@ -7,12 +7,15 @@
 
 use std::ffi::{CStr, CString, OsString};
 use std::io;
+use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::atomic::AtomicUsize;
 
 use nix::errno::Errno;
 use nix::libc;
+use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
 use nix::sys::signal::Signal;
 use nix::unistd::{ForkResult, Pid};
 use serde::{Deserialize, Serialize};
@@ -40,6 +43,17 @@ pub(crate) fn fork() -> nix::Result<ForkResult> {
     // calls the library), so no lock of the allocator or of anything else can be held by a thread
     // that does not exist in the new process.
     unsafe { nix::unistd::fork() }
+}
+
+/// Numbers that begin at 0, and that this process shares with all that it forks from now on.
+pub(crate) fn shared_numbers(count: NonZeroUsize) -> nix::Result<&'static [AtomicUsize]> {
+    let bytes = count.saturating_mul(const { NonZeroUsize::new(size_of::<usize>()).unwrap() });
+    let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+    // SAFETY: the kernel chooses the address, so the mapping replaces nothing.
+    let memory = unsafe { mmap_anonymous(None, bytes, protection, MapFlags::MAP_SHARED) }?;
+    // SAFETY: the memory is aligned to a page, filled with zeros and never unmapped, and every process
+    // uses it only through these atomics.
+    Ok(unsafe { std::slice::from_raw_parts(memory.as_ptr().cast(), count.get()) })
 }
 
 /// Replaces the name that `ps` and `killall` see, and the command line that `pkill -f` sees. Call

@@ -123,15 +123,7 @@ fn start_error(program: &OsStr, error: &io::Error) -> CliError {
         // the exec also ends up here.
         _ => exit::NOT_EXECUTABLE,
     };
-    let name = Path::new(program).display().to_string();
-    let mut message = format!("cannot start {name}: {error}");
-
-    // Such a name is more likely a whole line for a shell than the name of a file. The advice is a
-    // part of the message, because the watchdog does not pass hints on to the supervisor.
-    if code == exit::NOT_FOUND && name.contains([' ', '&', '|', ';', '<', '>', '$']) {
-        message.push_str("; no shell runs the command: use sh -c 'LINE' after the `--`");
-    }
-    CliError::new(code, message)
+    CliError::new(code, format!("cannot start {}: {error}", Path::new(program).display()))
 }
 
 #[cfg(test)]

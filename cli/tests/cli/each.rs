@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
 use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::groups::items_of_one_group;
 use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
@@ -349,7 +350,7 @@ fn empty_list_is_done_and_quiet_prints_nothing() {
 #[test]
 fn bad_input_is_refused_before_any_work() {
     let long = vec![b'x'; 200_000];
-    let cases: [(&[&str], &[u8], &str); 10] = [
+    let cases: [(&[&str], &[u8], &str); 12] = [
         (&["job", "--", "true"], b"a\n\xff\n", "line 2 of stdin is not UTF-8"),
         (&["job", "--", "true"], b"a\0b\0", "add -0"),
         (&["job", "--", "true"], &long, "too many for an argument"),
@@ -358,6 +359,8 @@ fn bad_input_is_refused_before_any_work() {
         (&["job/null", "--", "true"], b"a", "--trust-key"),
         (&["-j0", "job", "--", "true"], b"a", "--jobs"),
         (&["--max-attempts", "0", "job", "--", "true"], b"a", "--max-attempts"),
+        (&["job", "--", "cp", "{}", "{.}.png"], b"a", "and not {.}"),
+        (&["--groups", "--max-hold", "1m", "job", "--", "true"], b"a", "cannot be used with"),
         (&["job", "true"], b"a", "put `--` before the command"),
         (&["--store=memory://", "--store=memory://", "job", "--", "true"], b"a", "several --store"),
     ];
@@ -383,7 +386,11 @@ fn missing_program_ends_the_call_unless_it_is_the_item() {
         if program == "./missing" {
             assert_eq!(stderr(&output).matches("cannot start ./missing").count(), 1, "{output:?}");
         }
-        assert!(sandbox.stored().iter().filter(|key| key.starts_with("job/")).count() <= 2);
+        if program == "echo {}" {
+            assert!(stderr(&output).contains(r#"sh -c '… "$LEASELOCK_ITEM"'"#), "{output:?}");
+        }
+        let is_item = |key: &&String| key.starts_with("job/") && !key.contains('=');
+        assert!(sandbox.stored().iter().filter(is_item).count() <= 2);
     }
     // None of that has used up an attempt.
     assert_code(&run_each(&sandbox, &["--max-attempts", "1"], items, NOTE), 0);
@@ -416,6 +423,14 @@ fn list_within_one_of_its_own_items_is_refused() {
 fn reader_that_has_gone_stops_the_list() {
     let sandbox = Sandbox::new();
     let program = env!("CARGO_BIN_EXE_leaselock");
+    // With several jobs, the parent has to pass on that the reader has gone.
+    let line = format!("seq 9 | {{ {program} each -j2 two -- yes; echo $? > code; }} | head -n 1");
+    assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
+    assert_eq!(
+        (line_of(&sandbox.file("code")).as_str(), sandbox.state("two/9").as_str()),
+        ("141", "absent")
+    );
+
     // Each child prints until the reader has gone.
     let line = format!("seq 5 | {{ {program} each job -- yes; echo $? > code; }} | head -n 1");
     assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
@@ -423,6 +438,191 @@ fn reader_that_has_gone_stops_the_list() {
     assert_eq!(line_of(&sandbox.file("code")), "141");
     assert_eq!(endings(&sandbox, "1"), ["failed"]);
     assert_eq!(sandbox.state("job/2"), "absent");
+}
+
+#[test]
+fn broken_host_leaves_the_items_to_the_healthy_one() {
+    for groups in [&[][..], &["--groups"]] {
+        let sandbox = Sandbox::new();
+        let items: Vec<_> = (10..30).map(|number| number.to_string()).collect();
+        let start = |jobs, script| {
+            let options = [&[jobs, "--max-attempts", "3"], groups].concat();
+            Running::start(&mut each(&sandbox, &options, &items.join("\n"), script))
+        };
+        let healthy = start("-j1", WAIT);
+        wait_until("the first item", || {
+            items.iter().any(|it| sandbox.file(&format!("pid.{it}")).exists())
+        });
+        let broken = start("-j3", "echo >> failed; exit 1");
+        wait_until("failures", || fs::read(sandbox.file("failed")).is_ok_and(|it| it.len() >= 9));
+
+        go(&sandbox);
+        assert_code(&healthy.output(), 0);
+        assert_code(&broken.output(), 0);
+        assert_eq!(done(&sandbox), items);
+    }
+}
+
+#[test]
+fn item_that_kills_the_command_is_given_up_alone() {
+    let sandbox = Sandbox::new();
+    // Until their last attempts, the sound items are still running when the bad one strikes.
+    let script = r#"[ $LEASELOCK_ATTEMPT = 3 ] || touch "began.$1.$LEASELOCK_ATTEMPT"
+        if [ $1 = bad ]; then
+            until [ $LEASELOCK_ATTEMPT = 3 ] || [ $(ls began.*.$LEASELOCK_ATTEMPT | wc -l) = 4 ]; do sleep 0.1; done
+            until [ -s parent ]; do sleep 0.1; done
+            kill -9 $(cat parent)
+        fi
+        [ $1$LEASELOCK_ATTEMPT != bad3 ] && [ $LEASELOCK_ATTEMPT = 3 ] && sleep 0.5 || sleep 1000"#;
+    let options = ["-j4", "--max-attempts", "3"];
+    let mut outputs = Vec::new();
+    for _ in 0..4 {
+        let _ = fs::remove_file(sandbox.file("parent"));
+        let parent = Running::start(&mut each(&sandbox, &options, "a\nbad\nc\nd\n", script));
+        fs::write(sandbox.file("parent"), parent.pid().to_string()).unwrap();
+        outputs.push(parent.output());
+        let is_held = |item: &&str| sandbox.state(&format!("job/{item}")) == "held";
+        wait_until("the watchdogs", || !["a", "bad", "c", "d"].iter().any(is_held));
+    }
+
+    assert_code(&outputs[3], 123);
+    let report = report(&outputs[3]);
+    assert_eq!((&report["done"], &report["failures"][0]["item"]), (&json!(3), &json!("bad")));
+}
+
+#[test]
+fn max_failures_counts_over_all_jobs() {
+    let sandbox = Sandbox::new();
+    let items: String = (0..30).map(|number| format!("{number}\n")).collect();
+    let output =
+        run_each(&sandbox, &["-j3", "--max-failures", "4"], &items, r#"echo "$1" >> done; exit 1"#);
+
+    assert_code(&output, 123);
+    assert!(stderr(&output).contains("job: stopped by --max-failures"), "{output:?}");
+    // The other two jobs may have begun an item before the fourth failure.
+    assert!((4..=6).contains(&done(&sandbox).len()), "{:?}", done(&sandbox));
+    let report = report(&output);
+    Schema::read().check("batch", &report);
+    assert_eq!((&report["halted"], &report["done"]), (&json!(true), &Value::Null));
+    assert_eq!(report["failures"].as_array().unwrap().len(), done(&sandbox).len());
+}
+
+#[test]
+fn dry_run_prints_what_is_missing_and_records_nothing() {
+    let sandbox = Sandbox::new();
+    let dry_run = || {
+        let command = sandbox.leaselock(&["each", "--dry-run", "job", "--", "touch", "{}"]);
+        stdout(&finish(&mut feed(&sandbox, command, "a\nb c\n")))
+    };
+    assert_eq!(dry_run(), "touch a\ntouch 'b c'\n");
+    assert!(sandbox.stored().is_empty() && !sandbox.file("a").exists());
+
+    assert_code(&run_each(&sandbox, &[], "a\n", NOTE), 0);
+    assert_eq!(dry_run(), "touch 'b c'\n");
+}
+
+#[test]
+fn item_in_the_script_of_a_shell_gets_a_warning() {
+    let output = run_each(&Sandbox::new(), &["-q"], "a\n", "echo {}");
+    assert!(stderr(&output).contains("the shell will execute what an item contains"), "{output:?}");
+}
+
+#[test]
+fn lines_of_several_jobs_are_not_mixed_up() {
+    let sandbox = Sandbox::new();
+    // Each child writes half a line, and the rest only when all have done so.
+    let script = r#"printf "$1"; printf "$1" >&2; touch "half.$1"
+        until [ -e half.a ] && [ -e half.b ] && [ -e half.c ]; do sleep 0.1; done
+        echo "$1" >&2; printf "$1\nend""#;
+    let output = run_each(&sandbox, &["-q", "-j3"], "a\nb\nc\n", script);
+
+    assert_code(&output, 0);
+    for line in ["aa\n", "bb\n", "cc\n"] {
+        assert!(stdout(&output).contains(line) && stderr(&output).contains(line), "{output:?}");
+    }
+    assert_eq!(stdout(&output).matches("end").count(), 3);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn output_that_cannot_be_written_is_an_error() {
+    let sandbox = Sandbox::new();
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    let line = format!("seq 2 | {program} each -j2 job -- echo > /dev/full");
+    let output = sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]);
+    assert!(!output.status.success() && stderr(&output).contains("output is lost"), "{output:?}");
+}
+
+#[test]
+fn signal_keeps_the_progress_of_a_group_and_a_crash_frees_it() {
+    for (signal, repeats) in [(Signal::SIGTERM, 0..=0), (Signal::SIGKILL, 1..=20)] {
+        let sandbox = Sandbox::new();
+        let items: String = items_of_one_group(30).join("\n");
+        let script = format!(
+            r#"[ "$LEASELOCK_NAME" = "job/$1" ] || exit
+            if [ ! -e go ] && [ "$(cat done | wc -l)" = 20 ]; then set -- last; {WAIT}; fi
+            {NOTE}"#
+        );
+        // A lease of an hour shows that the group is freed, and does not have to expire.
+        let options = ["--groups", "--ttl", "1h"];
+        let parent = Running::start(&mut each(&sandbox, &options, &items, &script));
+        let last = child(&sandbox, "last");
+        parent.signal(signal);
+        parent.output();
+        wait_until("the end of the child", || !lives(last));
+
+        go(&sandbox);
+        assert_code(&run_each(&sandbox, &options, &items, &script), 0);
+        let mut done = done(&sandbox);
+        assert!(repeats.contains(&(done.len() - 30)), "{}", done.len());
+        done.dedup();
+        assert_eq!(done.len(), 30);
+    }
+}
+
+#[test]
+fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
+    for groups in [&[][..], &["--groups"]] {
+        let (sandbox, schema) = (Sandbox::new(), Schema::read());
+        let script = format!(r#"[ "$1" != "in/shop 17.csv" ] || [ -e go ] || exit 3; {NOTE}"#);
+        let call = || run_each(&sandbox, groups, "a\nb\nin/shop 17.csv\n", &script);
+        let prints = |arguments: &[&str], code, text: &str| {
+            let output = sandbox.output(arguments);
+            assert_code(&output, code);
+            let printed = stdout(&output) + &stderr(&output);
+            assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
+            printed
+        };
+        let check = ["check", "--succeeded-within", "1h", "job"];
+        assert_code(&call(), 123);
+
+        prints(&["show", "job"], 0, "2 of 3 done, 1 failed");
+        prints(&check, 1, "2 of 3 done, 1 failed");
+        prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
+        prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
+        prints(&["ls", "--all"], 0, "job/in/shop 17.csv");
+        for history in [&["history", "--since", "1h"][..], &["history", "job"]] {
+            let printed = prints(history, 0, "job/in/shop 17.csv");
+            assert!(printed.contains("2 of 3 done") && !printed.contains("job/a"), "{printed}");
+        }
+        schema.check("batch summary", &sandbox.show("job"));
+        let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
+        schema.check("histories", &json(&["history", "--json", "--since", "1h"]).unwrap());
+        schema.check("verdict", &json(&[&check[..], &["--json"]].concat()).unwrap());
+
+        prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
+        go(&sandbox);
+        assert_code(&call(), 0);
+        prints(&check, 0, "3 of 3 done");
+
+        if !groups.is_empty() {
+            prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");
+        }
+        prints(&["forget", "job"], 64, "would forget all its items");
+        prints(&["forget", "--force", "job"], 0, "is forgotten");
+        prints(&check, 1, "has never started");
+        assert_eq!(report(&call())["ran_here"], 3);
+    }
 }
 
 #[test]

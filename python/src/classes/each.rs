@@ -5,24 +5,31 @@
 
 use std::sync::Arc;
 
-use leaselock::each::{Batch, Report};
+use leaselock::each::{Batch, Each, Report};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::calls::call::Call;
 use crate::classes::declarations::Store;
 use crate::classes::leased::holding_at;
 use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
-use crate::convert::{errors, values};
+use crate::convert::{breaks, errors, values};
 use crate::interpreter::caller::Place;
 use crate::interpreter::forks::ForkLocal;
 use crate::state::shared_store::SharedStore;
 
 /// What `Store.each` takes beside the options of every lock.
-const EACH_OPTIONS: &[&str] =
-    &["max_attempts", "retry_after", "retention", "trust_key", "record_timeout"];
+const EACH_OPTIONS: &[&str] = &[
+    "max_attempts",
+    "max_failures",
+    "groups",
+    "retry_after",
+    "retention",
+    "trust_key",
+    "record_timeout",
+];
 
 /// The native part of `leaselock.Each`.
 #[pyclass(frozen, subclass, module = "leaselock")]
@@ -39,15 +46,41 @@ pub(crate) struct NativeEach {
 #[pyclass(frozen, module = "leaselock")]
 pub(crate) struct NativeBatch {
     batch: ForkLocal<Arc<Mutex<Batch>>>,
+    is_interrupted: watch::Sender<bool>,
     prefix: String,
     options: Options,
     store: Arc<SharedStore>,
 }
 
-/// What a worker does next.
-enum Next {
-    Run { key: String, run: UndeliveredRun },
-    End(Report),
+impl NativeEach {
+    fn build(&self, py: Python<'_>) -> PyResult<Each> {
+        let store = self.store.get_or_reopen(py)?;
+        // The subclass checks the prefix, also for Python's words for a missing value.
+        let mut each =
+            store.each(&self.prefix).options(self.options.for_library(py)?).trust_key(true);
+        if let Some(limit) = self.options.max_attempts {
+            each = each.max_attempts(limit);
+        }
+        if let Some(limit) = self.options.max_failures {
+            each = each.max_failures(limit);
+        }
+        if let Some(time) = self.options.retry_after {
+            each = each.retry_after(time);
+        }
+        if let Some(time) = self.options.retention {
+            each = each.retention(time);
+        }
+        if let Some(time) = self.options.record_timeout {
+            each = each.record_timeout(time);
+        }
+        Ok(each.groups(self.options.is_in_groups))
+    }
+}
+
+impl NativeBatch {
+    fn shared(&self) -> PyResult<Arc<Mutex<Batch>>> {
+        self.batch.get().cloned().ok_or_else(|| errors::forked("the batch"))
+    }
 }
 
 #[pymethods]
@@ -63,46 +96,90 @@ impl NativeEach {
         format!("<leaselock.Each {:?}>", self.prefix)
     }
 
-    /// Makes a worker for these items. It sends no request.
-    fn _start(&self, py: Python<'_>, items: Vec<String>) -> PyResult<NativeBatch> {
-        let store = self.store.get_or_reopen(py)?;
-        // The subclass has checked the prefix, also for Python's words for a missing value.
-        let mut each =
-            store.each(&self.prefix).options(self.options.for_library(py)?).trust_key(true);
-        if let Some(limit) = self.options.max_attempts {
-            each = each.max_attempts(limit);
-        }
-        if let Some(time) = self.options.retry_after {
-            each = each.retry_after(time);
-        }
-        if let Some(time) = self.options.retention {
-            each = each.retention(time);
-        }
-        if let Some(time) = self.options.record_timeout {
-            each = each.record_timeout(time);
-        }
+    /// Reads how the batch stands. Returns a dict with the fields of
+    /// `leaselock show --json` for a batch, such as "state", "total", "done"
+    /// and "failed", or None if it has never begun.
+    fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
+        let each = self.build(py)?;
+        Ok(Call::new(async move { each.inspect().await }, values::to_python))
+    }
 
-        let batch = py.detach(|| each.start(items)).map_err(errors::from_library)?;
-        Ok(NativeBatch {
+    /// Erases the successes and the failed attempts of all items, so that the
+    /// next call runs them again. Pass `force=True` to confirm that. `reason`
+    /// and `by` are as for `Once.forget`.
+    ///
+    /// Returns how the batch stood, as `inspect` does. Raises `NotHeld` if
+    /// there is no such batch, and `Timeout` if a worker is running.
+    #[pyo3(signature = (*, force, reason = None, by = None))]
+    fn forget(
+        &self,
+        py: Python<'_>,
+        force: bool,
+        reason: Option<String>,
+        by: Option<String>,
+    ) -> PyResult<Call> {
+        let each = self.build(py)?;
+        let request = breaks::to_forget(None, force, reason, by)?;
+        Ok(Call::new(async move { each.forget(request).await }, values::to_python))
+    }
+
+    /// Makes up to `count` workers for these items. It sends no request.
+    fn _start(
+        &self,
+        py: Python<'_>,
+        items: Vec<String>,
+        count: usize,
+    ) -> PyResult<Vec<NativeBatch>> {
+        let each = self.build(py)?;
+        let batches = py.detach(|| each.start_many(items, count)).map_err(errors::from_library)?;
+        let to_native = |batch| NativeBatch {
             batch: ForkLocal::new(Arc::new(Mutex::new(batch))),
+            is_interrupted: watch::Sender::new(false),
             prefix: self.prefix.clone(),
             options: self.options.clone(),
             store: Arc::clone(&self.store),
-        })
+        };
+        Ok(batches.into_iter().map(to_native).collect())
+    }
+
+    /// The report of these workers together. All must have ended.
+    #[staticmethod]
+    fn _report(py: Python<'_>, batches: Vec<PyRef<'_, NativeBatch>>) -> PyResult<Py<PyAny>> {
+        let mut reports = Vec::new();
+        for batch in batches {
+            reports.push(batch.shared()?.try_lock().expect("its last call has ended").report());
+        }
+        values::to_python(py, reports.into_iter().reduce(Report::merge))
     }
 }
 
 #[pymethods]
 impl NativeBatch {
-    /// A call that returns the `Run` of the next item, or at the end the report.
+    /// Lets every call of `next` return `None`, also one that is waiting in another thread.
+    fn interrupt(&self) {
+        self.is_interrupted.send_replace(true);
+    }
+
+    /// A call that saves and releases the worker's group, if it has one. It raises nothing, because
+    /// another exception is on its way.
+    fn flush(&self) -> PyResult<Call> {
+        let batch = self.shared()?;
+        let work = async move { batch.lock().await.flush().await };
+        Ok(Call::map_output(work, |py, _| Ok(py.None())))
+    }
+
+    /// A call that returns the `Run` of the next item, or `None` at the end.
     fn next(&self, py: Python<'_>) -> PyResult<Call> {
-        let batch = self.batch.get().cloned().ok_or_else(|| errors::forked("the batch"))?;
+        let batch = self.shared()?;
+        let mut is_interrupted = self.is_interrupted.subscribe();
         let work = async move {
             let mut batch = batch.lock().await;
-            Ok(match batch.next().await? {
-                Some(claim) => Next::Run { key: claim.key, run: UndeliveredRun::new(claim.run) },
-                None => Next::End(batch.report()),
-            })
+            let claim = tokio::select! {
+                biased;
+                _ = is_interrupted.wait_for(|is_interrupted| *is_interrupted) => None,
+                claim = batch.next() => claim?,
+            };
+            Ok(claim.map(|claim| (claim.key, UndeliveredRun::new(claim.run))))
         };
 
         // This lets the library notice a batch within work that holds one of its items.
@@ -112,8 +189,8 @@ impl NativeBatch {
         let options = self.options.clone();
         let store = Arc::clone(&self.store);
         let call = Call::new(work, move |py, next| match next {
-            Next::Run { key, run } => Run::new(py, key, options, store, run)?.into_py_any(py),
-            Next::End(report) => values::to_python(py, report),
+            Some((key, run)) => Run::new(py, key, options, store, run)?.into_py_any(py),
+            None => Ok(py.None()),
         });
         Ok(call.made_by(place.caller, holding))
     }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use leaselock::each::ItemRun;
 use leaselock::inspect::Completed;
 use leaselock::once::Start;
 use leaselock::schedule::Schedule;
@@ -148,7 +149,7 @@ impl NativeOnce {
         let holding = holding_at(py, place, |name| name == key)?;
         let work = async move {
             Ok(match once.start_timeout(timeout).await? {
-                Start::Run(run) => Started::Run(UndeliveredRun::new(run)),
+                Start::Run(run) => Started::Run(UndeliveredRun::new(ItemRun::Key(run))),
                 Start::Done(completed) => Started::Done(completed),
             })
         };

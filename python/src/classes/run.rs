@@ -12,12 +12,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use leaselock::ErrorKind;
+use leaselock::each::ItemRun;
 use leaselock::inspect::PastHolder;
 use pyo3::exceptions::{PyException, PyRuntimeWarning};
 use pyo3::prelude::*;
@@ -71,20 +73,20 @@ pub(crate) struct Run {
     store: Arc<SharedStore>,
     lease: Arc<LeaseView>,
     /// Empty once the program has ended the run, and in a forked child.
-    run: ForkLocalSlot<leaselock::once::Run>,
+    run: ForkLocalSlot<ItemRun>,
     /// Whether the work has been called, or the program has got this run from `start`.
     has_begun: AtomicBool,
 }
 
 /// A run on its way to Python, which a cancellation may drop at any point.
-pub(super) struct UndeliveredRun(Option<leaselock::once::Run>);
+pub(super) struct UndeliveredRun(Option<ItemRun>);
 
 impl UndeliveredRun {
-    pub(super) fn new(run: leaselock::once::Run) -> Self {
+    pub(super) fn new(run: ItemRun) -> Self {
         Self(Some(run))
     }
 
-    fn deliver(mut self) -> leaselock::once::Run {
+    fn deliver(mut self) -> ItemRun {
         self.0.take().expect("only this method takes the run")
     }
 }
@@ -112,7 +114,7 @@ impl Run {
             key,
             token: run.guard().token().get(),
             attempt: run.attempt(),
-            previous: run.guard().previous(),
+            previous: run.previous(),
             period: run.guard().period().cloned().map(Period::from),
             missed_periods: run.guard().missed_periods(),
             options,
@@ -125,7 +127,7 @@ impl Run {
     }
 
     /// Moves the run out in order to end it. Only the first caller gets it.
-    fn take_run(&self) -> Option<leaselock::once::Run> {
+    fn take_run(&self) -> Option<ItemRun> {
         self.lease.give_up();
         self.run.take()
     }
@@ -134,7 +136,7 @@ impl Run {
     /// history shows the run as failed for that reason. It does nothing if the run has ended.
     fn end_without_result(&self, failure: Option<String>, work: WorkOutcome) -> Call {
         if !self._has_begun() {
-            let release = self.take_run().map(leaselock::once::Run::release_unused);
+            let release = self.take_run().map(ItemRun::release_unused);
             // Only an exception ends such a run, and our error would replace it.
             return Call::map_output(OptionFuture::from(release), |py, _| Ok(py.None()));
         }
@@ -208,7 +210,11 @@ impl Run {
         // We do not return an error of the encoding yet, not even Ctrl-C. The work is done, so we
         // record the success all the same, with the reason why its result is missing.
         let encoded = once_result::encode(result, &self.options);
-        let run = self.take_run().ok_or_else(|| self.lease.not_held_error())?;
+        let run = match self.take_run().ok_or_else(|| self.lease.not_held_error())? {
+            ItemRun::Key(run) => run,
+            // The batch saves this success later, together with others.
+            ItemRun::Group(run) => return Ok(Call::returning_none(ready(run.finish()))),
+        };
         let (storable, encoding_error) = match encoded {
             Ok(value) => (Ok(value), None),
             Err(error) => {
@@ -285,7 +291,7 @@ impl Run {
     /// Notes for the history that the work has ended with `exception`, which may be `None`.
     fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
         if let Some(mark) = Mark::of_exception(exception) {
-            self.run.read(|run| mark.apply_to(run.guard()));
+            self.run.read(|run| mark.apply_to_run(run));
         }
     }
 

@@ -317,15 +317,22 @@ impl Store {
     ///
     /// - max_attempts: give an item up after this many attempts of all workers
     ///   together, crashes included. Later calls leave it alone too, unless
-    ///   they have a higher limit or you `forget` its key. Without a limit, a
-    ///   worker tries each item at most once, and not at all if it has failed
-    ///   elsewhere since the worker began. A later call tries it again.
+    ///   they have a higher limit or you `forget` its key. A worker whose
+    ///   attempts fail leaves the last one to others. Without a limit, a failed
+    ///   item gets one more attempt from another worker, and then waits for a
+    ///   later call.
+    /// - max_failures: begin no further item once this many attempts of one
+    ///   call have gone wrong. The call then raises `ItemsFailed`.
+    /// - groups: claim some hundreds of items with one lease, which is much
+    ///   cheaper and faster for a long list of short items. A crash then
+    ///   repeats some seconds of finished items. Every call of a batch has to
+    ///   pass it, or none.
     /// - `Store.once` and `Store.lock` explain the other options. `trust_key`
     ///   concerns only the prefix, because items may have any words.
     #[pyo3(
         signature = (prefix, **options),
-        text_signature = "($self, prefix, *, max_attempts=None, retry_after=None, \
-            retention=None, trust_key=False, record_timeout=None, **options)",
+        text_signature = "($self, prefix, *, max_attempts=None, max_failures=None, groups=False, \
+            retry_after=None, retention=None, trust_key=False, record_timeout=None, **options)",
     )]
     fn each(
         slf: &Bound<'_, Self>,
@@ -384,9 +391,10 @@ impl Store {
     ///     if not store.check("nightly", succeeded_within=timedelta(hours=26)):
     ///         alert()
     ///
-    /// `name` is a lock, or a key of `Store.once` or `Store.once_per`. The
-    /// result is a dict with the fields of `leaselock check --json`, such as
-    /// "ok", "succeeded_at" and "last_failure".
+    /// `name` is a lock, a key of `Store.once` or `Store.once_per`, or the
+    /// prefix of `Store.each`. The result is a dict with the fields of
+    /// `leaselock check --json`, such as "ok", "succeeded_at" and
+    /// "last_failure".
     #[pyo3(signature = (name, *, succeeded_within))]
     fn check(&self, py: Python<'_>, name: String, succeeded_within: Seconds) -> PyResult<Call> {
         let check = self.shared.get_or_reopen(py)?.check(name);
@@ -403,7 +411,8 @@ impl Store {
     /// Returns a dict with the fields of `leaselock history --since --json`:
     /// the lists "ended" and "current" have the holds. A lock remembers 16,
     /// among them its last failure and its last success, and "incomplete"
-    /// names the locks for which that does not reach back far enough.
+    /// names the locks for which that does not reach back far enough. The
+    /// successes of a batch are folded into one entry of "batches".
     #[pyo3(signature = (prefix = "", *, since = None))]
     fn history(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Call> {
         Ok(Call::new(self.listing(py, prefix, since)?.history(), values::to_python))

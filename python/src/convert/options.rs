@@ -52,6 +52,8 @@ pub(crate) struct Options {
     pub(crate) permits: Option<u32>,
     pub(crate) retention: Option<Duration>,
     pub(crate) max_attempts: Option<u32>,
+    pub(crate) max_failures: Option<u32>,
+    pub(crate) is_in_groups: bool,
     pub(crate) retry_after: Option<Duration>,
     pub(crate) trust_key: Option<bool>,
     pub(crate) record_timeout: Option<Duration>,
@@ -114,7 +116,9 @@ impl Options {
             "timeout" => self.timeout = value.extract::<Timeout>()?.duration(),
             "permits" => self.permits = value.extract()?,
             "retention" => self.retention = Some(duration()?),
-            "max_attempts" => self.max_attempts = Some(attempt_limit(value)?),
+            "max_attempts" => self.max_attempts = Some(limit(name, value)?),
+            "max_failures" => self.max_failures = Some(limit(name, value)?),
+            "groups" => self.is_in_groups = value.extract()?,
             "retry_after" => self.retry_after = Some(duration()?),
             "trust_key" => self.trust_key = value.extract()?,
             "record_timeout" => self.record_timeout = Some(duration()?),
@@ -167,15 +171,15 @@ impl Options {
     }
 }
 
-/// Converts the option `max_attempts`.
-fn attempt_limit(value: &Bound<'_, PyAny>) -> PyResult<u32> {
+/// Converts the option `name`, which is a number of attempts.
+fn limit(name: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     // A bool is a number to Python, so `max_attempts=True` would silently mean one.
     if value.is_instance_of::<PyBool>() {
-        return Err(PyTypeError::new_err("max_attempts is a number, not a bool"));
+        return Err(PyTypeError::new_err(format!("{name} is a number, not a bool")));
     }
     let limit: i64 = value.extract()?;
     u32::try_from(limit).ok().filter(|limit| *limit > 0).ok_or_else(|| {
-        let message = format!("max_attempts must be 1 to {}, or None, not {limit}", u32::MAX);
+        let message = format!("{name} must be 1 to {}, or None, not {limit}", u32::MAX);
         errors::named("InvalidOptions", &message)
     })
 }

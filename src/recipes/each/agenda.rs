@@ -9,13 +9,16 @@
 //! 2. A listing proves nothing, so the skipped items still have to be read. If they are many, one
 //!    worker does that for all, in a [survey](super::survey). What is not done returns to the queue,
 //!    and is swept in the same way. That shares out the rest, for example after a mass failure.
-//! 3. It polls the items that were busy, until they are done, given up, or free to be taken over.
+//! 3. It polls the items that were busy, or that it has [left to others](super::blame), until they are
+//!    done, given up, or free for it. Those that must run alone come last.
 //!
 //! The stages cannot alternate for ever, because each sweep tries some items, and an item that was
 //! tried is never skipped.
 
 use std::collections::VecDeque;
-use std::time::SystemTime;
+use std::num::NonZeroU32;
+
+use crate::recipes::each::items::Index;
 
 /// Up to this many items, or a sixteenth of all, a worker reads them itself and needs no survey. A
 /// survey reads all items, so it is the cheaper way from about sixteen workers on.
@@ -24,15 +27,17 @@ const FEW: usize = 16;
 /// How many names a bucket lists with one request.
 const NAMES_PER_PAGE: usize = 1000;
 
-/// What a listing shows of one write of a record: its ETag and its time, if the store lists them.
-pub(super) type ListedWrite = (Option<String>, Option<SystemTime>);
+/// A hash of what a listing shows of one write of a record. If two writes get the same, that costs a read.
+pub(super) type ListedWrite = NonZeroU32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Try to start the item with this index.
-    Try(usize),
+    Try(Index),
     List,
     Survey,
+    /// Wait until no other worker of the team is running.
+    AwaitTeam,
     End,
 }
 
@@ -45,15 +50,20 @@ pub(super) enum Finding {
     GivenUp,
     /// Another worker runs it, or its next attempt is not due yet.
     Busy,
+    /// This worker leaves its next attempt to the others.
+    Left,
+    /// Its next attempt has to run alone.
+    Postponed,
 }
 
-/// The items that are not known to be done or given up. Each is in one of the three lists, unless
+/// The items that are not known to be done or given up. Each is in one of the four lists, unless
 /// this worker is running it.
 #[derive(Debug)]
 pub(super) struct Agenda {
-    queue: VecDeque<usize>,
-    skipped: Vec<usize>,
-    busy: VecDeque<usize>,
+    queue: VecDeque<Index>,
+    skipped: Vec<Index>,
+    busy: VecDeque<Index>,
+    postponed: Vec<Index>,
 
     /// For each item, what the last listing has shown. `None` if it had no record.
     listed: Vec<Option<ListedWrite>>,
@@ -64,15 +74,23 @@ pub(super) struct Agenda {
 }
 
 impl Agenda {
+    /// An empty agenda for a list of `total` items.
     pub(super) fn new(total: usize) -> Self {
         Self {
-            queue: (0..total).collect(),
+            queue: VecDeque::new(),
             skipped: Vec::new(),
             busy: VecDeque::new(),
+            postponed: Vec::new(),
             listed: vec![None; total],
             claimed: vec![false; total],
             collisions_until_listing: Some(0),
         }
+    }
+
+    /// Adds items that are not on the agenda, such as one whose run has not succeeded. The others
+    /// come first, which gives a passing fault time to pass.
+    pub(super) fn add(&mut self, indices: impl IntoIterator<Item = Index>) {
+        self.queue.extend(indices);
     }
 
     /// The next step. It stays the same until its outcome is reported.
@@ -91,7 +109,8 @@ impl Agenda {
         }
         match self.queue.front().or(self.busy.front()) {
             Some(&index) => Step::Try(index),
-            None => Step::End,
+            None if self.postponed.is_empty() => Step::End,
+            None => Step::AwaitTeam,
         }
     }
 
@@ -102,13 +121,14 @@ impl Agenda {
 
         match finding {
             Finding::Claimed => {
-                self.claimed[index] = true;
+                self.on_claimed(index);
                 return;
             }
-            Finding::Busy => self.busy.push_back(index),
+            Finding::Busy | Finding::Left => self.busy.push_back(index),
+            Finding::Postponed => self.postponed.push(index),
             Finding::Done | Finding::GivenUp => {}
         }
-        if self.claimed[index] {
+        if self.was_claimed(index) {
             return;
         }
 
@@ -125,20 +145,21 @@ impl Agenda {
         }
     }
 
-    /// Takes back an item whose run has not succeeded. If it may run again, the other items come
-    /// first, which gives a passing fault time to pass.
-    pub(super) fn on_unfinished(&mut self, index: usize, may_run_again: bool) {
-        if may_run_again {
-            self.queue.push_back(index);
-        } else {
-            self.queue.push_front(index);
-        }
+    /// Notes that this worker makes an attempt at the item.
+    pub(super) fn on_claimed(&mut self, index: Index) {
+        self.claimed[index as usize] = true;
+    }
+
+    /// Takes the outcome of [`Step::AwaitTeam`].
+    pub(super) fn on_alone(&mut self) {
+        self.queue.extend(self.postponed.drain(..));
     }
 
     /// Takes the outcome of [`Step::List`]: the write of each item, and the number of all names.
     pub(super) fn on_listed(&mut self, listed: Vec<Option<ListedWrite>>, names: usize) {
-        let is_taken = |&index: &usize| {
-            listed[index].is_some() && listed[index] != self.listed[index] && !self.claimed[index]
+        let is_taken = |&index: &Index| {
+            let (now, before) = (listed[index as usize], self.listed[index as usize]);
+            now.is_some() && now != before && !self.was_claimed(index)
         };
         let (taken, left): (Vec<_>, Vec<_>) = self.queue.iter().copied().partition(is_taken);
         self.skipped.extend(taken);
@@ -160,7 +181,7 @@ impl Agenda {
     }
 
     /// Takes the outcome of [`Step::Survey`], and returns how many more items are now known to be done.
-    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(usize) -> bool) -> usize {
+    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(Index) -> bool) -> usize {
         let before = self.skipped.len() + self.busy.len();
         self.busy.retain(|&index| !is_done(index));
         self.skipped.retain(|&index| !is_done(index));
@@ -179,8 +200,19 @@ impl Agenda {
         self.queue.is_empty() && self.skipped.is_empty()
     }
 
-    pub(super) fn was_claimed(&self, index: usize) -> bool {
-        self.claimed[index]
+    pub(super) fn was_claimed(&self, index: Index) -> bool {
+        self.claimed[index as usize]
+    }
+
+    /// The number of items that the worker polls.
+    pub(super) fn polled(&self) -> usize {
+        self.busy.len()
+    }
+
+    /// Whether there is hope to find an item that nobody has tried, after the one that is next. It
+    /// fades with each one that was left, or a repetition would read all items before it runs one.
+    pub(super) fn may_find_new(&self) -> bool {
+        self.queue.len() > 1 && self.busy.len() < FEW
     }
 
     /// The number of items that others have begun, and that we have not read.

@@ -1,20 +1,27 @@
-//! [`Batch`]: one worker, which performs the steps that its [`Agenda`] chooses.
+//! [`Batch`]: one worker. It joins its batch, works through the [`Groups`] if there are any, performs the
+//! steps that its [`Agenda`] chooses for the items with keys, and at last publishes what it has found.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
-use std::sync::Arc;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::inspect::{EndReason, LockInfo};
-use leaselock::once::{Once, Run, Start};
-use leaselock::{Error, ErrorKind, FencingToken, LockOptions, Result, Store};
+use leaselock::clock::{BootTime, WallTime};
+use leaselock::inspect::{Completed, EndReason, ListedName, LockInfo, PastHolder};
+use leaselock::once::{Run, Start};
+use leaselock::{ErrorKind, FencingToken, Result};
 
 use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
-use crate::recipes::each::items::Items;
-use crate::recipes::each::report::{Failure, Progress, Report};
+use crate::recipes::each::blame::{Blame, Others, Past, Verdict};
+use crate::recipes::each::groups::{self, Groups};
+use crate::recipes::each::items::{Index, Items};
+use crate::recipes::each::record::{BatchRecord, summary_in};
+use crate::recipes::each::report::{BatchState, Failure, Progress, Report};
+use crate::recipes::each::run::{Ending, ItemRun, deadlock};
+use crate::recipes::each::settings::Settings;
 use crate::recipes::each::survey::Survey;
+use crate::recipes::each::team::Team;
 
 /// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
 /// waited. That is slower than a waiter of a lock, because all workers of a batch wait at once.
@@ -26,39 +33,57 @@ const SURVEY_TIME_PER_ITEM: Duration = Duration::from_micros(250);
 /// For how long a worker tries again while the store fails, as a waiter of a lock does.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-/// What an [`Each`](super::Each) was configured with, beside the options of the leases.
-#[derive(Clone)]
-pub(super) struct Settings {
-    pub(super) store: Store,
-    pub(super) max_attempts: Option<u32>,
-    pub(super) retry_after: Option<Duration>,
-    pub(super) retention: Option<Duration>,
-    pub(super) record_timeout: Option<Duration>,
-    pub(super) observer: Option<Arc<dyn Fn(Progress) + Send + Sync>>,
-}
-
 /// One worker's way through a list. Make one with [`Each::start`](super::Each::start).
 #[must_use = "`next` claims the items"]
 pub struct Batch {
     settings: Settings,
-    options: LockOptions,
-    items: Arc<Items>,
-    agenda: Agenda,
-    /// `None` until the first step, and in a short list.
-    survey: Option<Survey>,
+    items: Items,
+    record: BatchRecord,
+    /// `None` for a worker that is alone in its call, and after the end.
+    team: Option<Box<dyn Team>>,
     started_at: WallTime,
+    /// The token of the batch's record when this worker joined.
+    token_at_start: Option<FencingToken>,
 
-    /// The item that the caller has got last, until we have looked at how its run has ended.
-    running: Option<usize>,
+    stage: Stage,
+    groups: Option<Groups>,
+    agenda: Agenda,
+    survey: Option<Survey>,
+    blame: Blame,
+
+    /// The item with a key that the caller has got last, until we have looked at how its run has ended.
+    running: Option<Running>,
     /// The token of our last run of each item that is still on the agenda.
-    own_tokens: HashMap<usize, FencingToken>,
+    own_tokens: HashMap<Index, FencingToken>,
+    /// These two count only the items with keys.
     done: usize,
     ran_here: usize,
-    failures: BTreeMap<usize, Failure>,
+    given_up: BTreeMap<Index, Failure>,
+    /// The items that have failed here, and are neither done nor given up.
+    failed_here: BTreeMap<Index, Failure>,
+    failed_attempts: usize,
+    is_halted: bool,
     observed: Option<Progress>,
 
     waiting_since: Option<BootTime>,
     paused_until: Option<BootTime>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Joining,
+    Groups,
+    Keys,
+    Publishing,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    index: Index,
+    attempt: u32,
+    /// Whether its previous attempt went wrong before this call.
+    has_failed_earlier: bool,
 }
 
 /// An item that this worker is to run.
@@ -68,108 +93,100 @@ pub struct Batch {
 pub struct Claim {
     /// The item, as it was in the list.
     pub item: String,
-    /// Its key, for [`Store::once`](crate::Store::once).
+    /// Its key, for [`Store::once`](crate::Store::once). In a group, that has no record until the item fails.
     pub key: String,
     /// The lease under which its work runs. End it before you ask for the next item.
-    pub run: Run,
+    pub run: ItemRun,
+}
+
+/// What has come of a try to start an item.
+enum Tried {
+    Started(Start),
+    /// It has gone wrong before, and this worker does not take its next attempt now.
+    Refused(Verdict, Box<LockInfo>),
 }
 
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Batch")
-            .field("folder", &self.items.folder)
+            .field("prefix", &self.settings.prefix)
             .field("progress", &self.progress())
             .finish_non_exhaustive()
     }
 }
 
-impl Settings {
-    pub(super) fn new(store: Store) -> Self {
-        Self {
-            store,
-            max_attempts: None,
-            retry_after: None,
-            retention: None,
-            record_timeout: None,
-            observer: None,
-        }
-    }
-
-    /// The work of the item with this key, without a limit on attempts.
-    fn once(&self, key: &str, options: &LockOptions) -> Once {
-        // A file may well be called `None`. The prefix has been checked.
-        let mut once = self.store.once(key).options(options.clone()).trust_key(true);
-        if let Some(time) = self.retry_after {
-            once = once.retry_after(time);
-        }
-        if let Some(time) = self.retention {
-            once = once.retention(time);
-        }
-        if let Some(time) = self.record_timeout {
-            once = once.record_timeout(time);
-        }
-        once
-    }
-}
-
 impl Batch {
-    pub(super) fn new(settings: Settings, options: LockOptions, items: Items) -> Self {
+    pub(super) fn new(settings: Settings, items: Items, team: Option<Box<dyn Team>>) -> Self {
         Self {
-            agenda: Agenda::new(items.list.len()),
-            survey: None,
+            record: BatchRecord::new(&settings),
             started_at: settings.store.clock().now().wall,
+            token_at_start: None,
+            stage: Stage::Joining,
+            groups: None,
+            agenda: Agenda::new(items.len()),
+            survey: None,
+            blame: Blame::new(settings.max_attempts, team.is_some(), settings.now()),
             running: None,
             own_tokens: HashMap::new(),
             done: 0,
             ran_here: 0,
-            failures: BTreeMap::new(),
+            given_up: BTreeMap::new(),
+            failed_here: BTreeMap::new(),
+            failed_attempts: 0,
+            is_halted: false,
             observed: None,
             waiting_since: None,
             paused_until: None,
-            items: Arc::new(items),
             settings,
-            options,
+            items,
+            team,
         }
     }
 
     /// Claims an item to run. If others are running all that are left, it waits until one of those
     /// is free again, because its work has failed or its worker has died. Returns `None` when every
-    /// item is done or given up.
+    /// item is done or given up, or at the [limit on failures](super::Each::max_failures).
     ///
-    /// The batch sees for itself how you have ended the previous [`Run`].
+    /// The batch sees for itself how you have ended the previous run.
     ///
     /// # Errors
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
-    /// You can call it again afterwards. An unreadable record is only a [`Failure`] of its item.
-    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within work that holds one of its items.
+    /// You can call it again afterwards. The unreadable record of an item is only a [`Failure`].
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the list does not fit into the
+    ///   [groups](super::Each::groups) of the batch, or only one of this call and the first has groups.
+    /// - [`Deadlock`](ErrorKind::Deadlock): you call it within work that holds one of its items.
     ///
     /// # Cancel safety
     /// Cancel safe: no item gets lost. But a check of all items, which takes a read for each, starts
     /// again. So use [`on_progress`](super::Each::on_progress), and not a timeout, to show progress.
     pub async fn next(&mut self) -> Result<Option<Claim>> {
-        self.settle_running_item();
+        self.settle();
         let mut failing_since = None;
 
         loop {
             self.tell_observer();
             if let Some(until) = self.paused_until {
-                self.settings.store.sleep(until.since(self.now().boot)).await?;
+                self.settings.store.sleep(until.since(self.settings.now())).await?;
                 self.paused_until = None;
             }
 
-            let outcome = match self.agenda.next_step() {
-                Step::Try(index) => self.try_item(index).await,
-                Step::List => self.list().await.map(|()| None),
-                Step::Survey => self.poll_survey().await.map(|()| None),
-                Step::End => return Ok(None),
+            let outcome = match self.stage {
+                Stage::Joining => self.join().await.map(|()| None),
+                Stage::Groups | Stage::Keys if self.must_halt() => self.halt().await.map(|()| None),
+                Stage::Groups => self.step_in_groups().await,
+                Stage::Keys => self.step_in_keys().await,
+                Stage::Publishing => self.publish().await.map(|()| None),
+                Stage::Ended => return Ok(None),
             };
             match outcome {
                 Ok(Some(claim)) => return Ok(Some(claim)),
                 Ok(None) => failing_since = None,
                 Err(error) => {
-                    let now = self.now().boot;
+                    let now = self.settings.now();
                     let outage = now.since(*failing_since.get_or_insert(now));
-                    if !error.is_transient() || outage >= MAX_OUTAGE {
+                    // Only the batch's own record can be lost here, and we then take it again.
+                    let may_pass = error.is_transient() || error.kind() == ErrorKind::Lost;
+                    if !may_pass || outage >= MAX_OUTAGE {
                         return Err(error);
                     }
                     self.pause(SHORTEST_PAUSE);
@@ -178,192 +195,367 @@ impl Batch {
         }
     }
 
+    /// Saves the progress of the worker's [group](super::Each::groups) and releases it. Call it if you
+    /// stop before [`next`](Self::next) has returned `None`. Dropping the batch does the same in the
+    /// background, which the end of the process may cut short. Without groups it sends no request.
+    ///
+    /// # Errors
+    /// The store has failed, so the latest items of the group will run again.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn flush(&mut self) -> Result<()> {
+        self.settle();
+        if let Some(groups) = &mut self.groups {
+            groups.end_turn().await?;
+        }
+        self.tell_observer();
+        Ok(())
+    }
+
     /// How far the batch has come. It sends no request.
     pub fn progress(&self) -> Progress {
-        let done = self.done + self.agenda.skipped() + usize::from(self.has_running_succeeded());
-        Progress { total: self.items.list.len(), done, failed: self.failures.len() }
+        let (done, ran_here) = self.successes();
+        // Without a limit, most items that have failed here are given up in the end.
+        let failing = if self.settings.max_attempts.is_none() { self.failed_here.len() } else { 0 };
+        Progress {
+            total: self.items.len(),
+            done: done + self.agenda.skipped(),
+            failed: self.given_up.len() + failing,
+            ran_here,
+        }
     }
 
     /// What this worker knows for certain. It sends no request. Until [`next`](Self::next) has
     /// returned `None`, some items may be neither done nor failures.
     pub fn report(&self) -> Report {
-        let last = usize::from(self.has_running_succeeded());
-        Report {
-            total: self.items.list.len(),
-            done: self.done + last,
-            ran_here: self.ran_here + last,
-            failures: self.failures.values().cloned().collect(),
+        let (done, ran_here) = self.successes();
+        let mut failures = self.given_up.clone();
+        if self.is_halted {
+            failures.extend(self.failed_here.clone());
+        }
+        let failures = failures.into_values().collect();
+        Report { total: self.items.len(), done, ran_here, failures, is_halted: self.is_halted }
+    }
+
+    // The beginning and the end.
+
+    async fn join(&mut self) -> Result<()> {
+        let Self { settings, items, record, .. } = self;
+        let plan = record.join(items).await?;
+        let layout = plan.layout(&settings.prefix, items)?;
+
+        // This shows readers that a new list has begun. If the record is busy, they learn that at our end.
+        let info = record.read().await?;
+        let beginning = Report { total: items.len(), ..Report::default() };
+        record.try_publish(&info, items, &beginning, info.token).await?;
+        self.token_at_start = info.token;
+        if summary_in(&settings.prefix, &info).is_some_and(|it| it.state == BatchState::Failed) {
+            self.blame.on_repetition();
+        }
+
+        if let Some(layout) = layout {
+            let settings = Settings { retention: plan.retention, ..settings.clone() };
+            self.groups = Some(Groups::new(settings, items, layout));
+            // Few items have keys, and a survey would read those of all.
+            self.agenda.on_listing_refused();
+            self.stage = Stage::Groups;
+        } else {
+            self.survey = Some(Survey::new(settings, items, info.token));
+            self.agenda.add(items.indices());
+            self.stage = Stage::Keys;
+        }
+        Ok(())
+    }
+
+    fn must_halt(&self) -> bool {
+        let failures = self.team.as_ref().map_or(self.failed_attempts, |team| team.failures());
+        self.settings.max_failures.is_some_and(|limit| failures >= limit as usize)
+    }
+
+    async fn halt(&mut self) -> Result<()> {
+        self.flush().await?;
+        self.is_halted = true;
+        self.end_work();
+        Ok(())
+    }
+
+    fn end_work(&mut self) {
+        self.team = None;
+        self.waiting_since = None;
+        self.stage = Stage::Publishing;
+    }
+
+    async fn publish(&mut self) -> Result<()> {
+        let info = self.record.read().await?;
+        if self.record.try_publish(&info, &self.items, &self.report(), self.token_at_start).await? {
+            self.stage = Stage::Ended;
+        } else {
+            self.pause(SHORTEST_PAUSE);
+        }
+        Ok(())
+    }
+
+    // How the caller's items have ended.
+
+    /// Takes in how the caller's last item has ended.
+    fn settle(&mut self) {
+        if let Some((index, ending)) = self.groups.as_mut().and_then(Groups::settle) {
+            match ending {
+                Ending::Succeeded => self.blame.on_success(),
+                Ending::Unused => {}
+                Ending::Failed(reason) | Ending::Interrupted(reason) => {
+                    self.agenda.on_claimed(index);
+                    self.on_failure(
+                        Running { index, attempt: 1, has_failed_earlier: false },
+                        reason,
+                    );
+                }
+            }
+        }
+
+        let has_succeeded = self.has_running_succeeded();
+        let Some(running) = self.running.take() else { return };
+        if has_succeeded {
+            self.own_tokens.remove(&running.index);
+            self.done += 1;
+            self.ran_here += 1;
+            self.blame.on_success();
+            return;
+        }
+
+        self.agenda.add([running.index]);
+        let token = self.own_tokens.get(&running.index).copied();
+        let history = self.last_seen(running.index).unwrap_or_default().history;
+        match history.iter().rfind(|hold| Some(hold.token) == token) {
+            Some(hold) if hold.ended == EndReason::Abandoned => {}
+            Some(hold) => self.on_failure(running, describe(hold)),
+            None => self.on_failure(running, "its end is not on record".to_owned()),
         }
     }
 
-    /// Counts the caller's last item as done, or else puts it back on the agenda.
-    fn settle_running_item(&mut self) {
-        let has_succeeded = self.has_running_succeeded();
-        let Some(index) = self.running.take() else { return };
-        if has_succeeded {
-            self.own_tokens.remove(&index);
-            self.done += 1;
-            self.ran_here += 1;
-        } else {
-            self.agenda.on_unfinished(index, self.settings.max_attempts.is_some());
+    fn on_failure(&mut self, running: Running, reason: String) {
+        let failure = self.failure(running.index, running.attempt, reason);
+        self.failed_here.insert(running.index, failure);
+        self.failed_attempts += 1;
+        if let Some(team) = &self.team {
+            team.count_failure();
         }
+        self.blame.on_failure(running.has_failed_earlier, self.settings.now());
     }
 
     /// Whether the store has acknowledged the success of the caller's last item.
     fn has_running_succeeded(&self) -> bool {
-        let Some(index) = self.running else { return false };
-        let record = self.settings.store.last_seen(&self.items.list[index].key);
-        let token = record.and_then(|record| record.done).map(|done| done.token);
+        let Some(Running { index, .. }) = self.running else { return false };
+        let token = self.last_seen(index).and_then(|record| record.done).map(|done| done.token);
         token.is_some() && token == self.own_tokens.get(&index).copied()
     }
 
-    async fn try_item(&mut self, index: usize) -> Result<Option<Claim>> {
-        let items = Arc::clone(&self.items);
-        let item = &items.list[index];
-        let failure = |attempts, reason| Failure {
-            item: item.text.clone(),
-            key: item.key.clone(),
-            attempts,
-            reason,
-        };
+    /// The items that are known to be done, and how many of them this worker has run.
+    fn successes(&self) -> (usize, usize) {
+        let last = usize::from(self.has_running_succeeded());
+        let done_in_groups = self.groups.as_ref().map_or(0, Groups::done);
+        let ran_in_groups = self.groups.as_ref().map_or(0, Groups::ran_here);
+        (done_in_groups + self.done + last, ran_in_groups + self.ran_here + last)
+    }
 
-        let mut claim = None;
-        let finding = match self.try_start(index).await {
-            Ok(Start::Run(run)) => {
-                self.own_tokens.insert(index, run.guard().token());
-                self.running = Some(index);
+    // The steps.
+
+    async fn step_in_groups(&mut self) -> Result<Option<Claim>> {
+        let waited = self.waited();
+        let groups = self.groups.as_mut().expect("this stage has groups");
+        match groups.step(&mut self.blame, waited).await? {
+            groups::Step::Run(index, run) => {
+                return Ok(Some(self.claim(index, ItemRun::Group(run))));
+            }
+            groups::Step::Again => {}
+            groups::Step::Wait => self.pause(SHORTEST_PAUSE),
+            groups::Step::End(moved) => {
+                // After a lost lease, another worker may have done what had failed here.
+                let with_keys: HashSet<_> = moved.iter().collect();
+                self.failed_here.retain(|index, _| with_keys.contains(index));
+                self.agenda.add(moved);
                 self.waiting_since = None;
-                claim = Some(Claim { item: item.text.clone(), key: item.key.clone(), run });
+                self.stage = Stage::Keys;
+            }
+        }
+        Ok(None)
+    }
+
+    async fn step_in_keys(&mut self) -> Result<Option<Claim>> {
+        match self.agenda.next_step() {
+            Step::Try(index) => return self.try_item(index).await,
+            Step::List => self.list().await?,
+            Step::Survey => self.poll_survey().await?,
+            Step::AwaitTeam => {
+                if self.team.as_mut().is_none_or(|team| team.try_run_alone()) {
+                    self.blame.on_alone();
+                    self.agenda.on_alone();
+                } else {
+                    self.pause(SHORTEST_PAUSE);
+                }
+            }
+            Step::End => self.end_work(),
+        }
+        Ok(None)
+    }
+
+    async fn try_item(&mut self, index: Index) -> Result<Option<Claim>> {
+        let was_polled = self.agenda.is_waiting();
+        let mut claim = None;
+        let mut is_held = false;
+
+        let finding = match self.try_start(index).await {
+            Ok(Tried::Started(Start::Run(run))) => {
+                claim = Some(self.on_started(index, run));
                 Finding::Claimed
             }
-            Ok(Start::Done(done)) => {
-                // Our own success may have been recorded in the background.
-                if self.own_tokens.remove(&index) == Some(done.token) {
-                    self.ran_here += 1;
-                }
-                self.done += 1;
+            Ok(Tried::Started(Start::Done(done))) => {
+                self.on_found_done(index, &done, was_polled);
                 Finding::Done
             }
+            Ok(Tried::Refused(Verdict::GiveUp, info)) => {
+                let reason = info.last_failure().map_or_else(|| "failed".to_owned(), describe);
+                self.given_up.insert(index, self.failure(index, info.attempts, reason));
+                if was_polled && !self.blame.is_deserted() {
+                    self.blame.on_others_acting(Others::Working, self.settings.now());
+                }
+                Finding::GivenUp
+            }
+            Ok(Tried::Refused(Verdict::RunAlone, _)) => Finding::Postponed,
+            Ok(Tried::Refused(..)) => Finding::Left,
             Err(error) => match (error.kind(), error.lock_info()) {
                 (ErrorKind::Busy, Some(info)) if self.settings.store.is_held_by_caller(info) => {
-                    let message = format!(
-                        "{:?} is held by the work that this batch runs under, so it would wait for \
-                         itself",
-                        item.key
-                    );
-                    return Err(Error::new(ErrorKind::Deadlock, message)
-                        .with_hint("give the inner batch another prefix"));
+                    return Err(deadlock(&info.name));
                 }
-                (ErrorKind::Busy, _) => Finding::Busy,
-                (ErrorKind::GaveUp, Some(info)) => {
-                    self.failures.insert(index, failure(info.attempts, last_reason(info)));
-                    Finding::GivenUp
+                (ErrorKind::Busy, info) => {
+                    is_held = info.is_none_or(|info| info.retry_in.is_none());
+                    Finding::Busy
                 }
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
-                    self.failures.insert(index, failure(0, format!("{error:#}")));
+                    self.given_up.insert(index, self.failure(index, 0, format!("{error:#}")));
                     Finding::GivenUp
                 }
                 _ => return Err(error),
             },
         };
 
-        let was_waiting = self.agenda.is_waiting();
         self.agenda.on_tried(finding, || self.settings.store.random());
-        if finding == Finding::Busy && was_waiting {
+        if matches!(finding, Finding::Claimed | Finding::Done | Finding::GivenUp) {
+            self.failed_here.remove(&index);
+        }
+
+        let now = self.settings.now();
+        let mut must_wait = was_polled && finding == Finding::Busy;
+        if is_held {
+            self.blame.on_others_acting(Others::Working, now);
+        } else if was_polled && matches!(finding, Finding::Busy | Finding::Left) {
+            must_wait |= self.blame.on_quiet_item(self.agenda.polled(), now);
+        }
+        if must_wait {
             self.pause(SHORTEST_PAUSE);
         }
         Ok(claim)
     }
 
-    /// Starts the item without waiting, unless it is given up.
-    async fn try_start(&self, index: usize) -> Result<Start> {
-        let once = self.settings.once(&self.items.list[index].key, &self.options);
-        if let Some(limit) = self.settings.max_attempts {
-            return once.max_attempts(limit).try_start().await;
+    /// Starts the item without waiting, if this worker may take its next attempt.
+    async fn try_start(&mut self, index: Index) -> Result<Tried> {
+        let mut once = self.settings.once(&self.items.key(&self.settings.prefix, index));
+        if let Some(time) = self.settings.retry_after {
+            once = once.retry_after(time);
         }
 
-        // We have to judge each earlier attempt before we add one. So the limit is always just one
-        // above the attempts that we have seen, and `once` refuses the key if there was another.
-        let mut limit = 1;
+        // We have to judge the earlier attempts before we add one. So our limit covers only those that
+        // we have judged, and `once` refuses the key if there was another.
+        let mut limit = self.blame.free_attempts(self.settings.now());
         loop {
             let error = match once.clone().max_attempts(limit).try_start().await {
                 Err(error) if error.kind() == ErrorKind::GaveUp => error,
-                outcome => return outcome,
+                outcome => return outcome.map(Tried::Started),
             };
-            match error.lock_info() {
-                Some(info) if info.attempts < u32::MAX && self.deserves_attempt(index, info) => {
-                    limit = info.attempts + 1;
-                }
-                _ => return Err(error),
+            let Some(info) = error.lock_info() else { return Err(error) };
+            match self.judge(index, info) {
+                Verdict::Try => limit = info.attempts + 1,
+                verdict => return Ok(Tried::Refused(verdict, Box::new(info.clone()))),
             }
         }
     }
 
-    /// Whether a worker without a limit tries an item whose last attempt has gone wrong.
-    fn deserves_attempt(&self, index: usize, info: &LockInfo) -> bool {
+    /// What to do about an item of which an attempt has gone wrong. `info` is its record.
+    fn judge(&mut self, index: Index, info: &LockInfo) -> Verdict {
+        if info.attempts >= self.settings.max_attempts.unwrap_or(u32::MAX) {
+            return Verdict::GiveUp;
+        }
         // Another attempt is under way. A higher limit lets us wait for it, or find its lease expired.
         if info.run().is_some() {
-            return true;
+            return Verdict::Try;
         }
-        // This compares the clocks of two hosts. If they differ, the item gets one attempt more or
-        // less, and is still reported as what it is.
-        let has_failed_during_call = info.last_failure().is_some_and(|attempt| {
-            let ended_at = WallTime::from(attempt.to);
-            let is_recent = self.started_at < ended_at && ended_at <= self.now().wall;
-            attempt.ended == EndReason::Failed && is_recent
-        });
-        !has_failed_during_call && !self.agenda.was_claimed(index)
+
+        let failures = info.history.iter().filter(|it| it.is_run && it.ended == EndReason::Failed);
+        let past = Past {
+            attempts: info.attempts,
+            recent_failures: failures.filter(|hold| self.is_during_call(hold.to)).count(),
+            has_crashed: info.last_failure().is_some_and(|hold| hold.ended != EndReason::Failed),
+            was_tried_here: self.agenda.was_claimed(index),
+        };
+        if past.recent_failures > 0 && !past.was_tried_here {
+            self.blame.on_trace_of(Others::Working);
+        }
+        self.blame.verdict(past, self.agenda.may_find_new(), self.settings.now())
+    }
+
+    fn on_started(&mut self, index: Index, run: Run) -> Claim {
+        let attempt = run.attempt();
+        let is_old = |hold: PastHolder| !self.is_during_call(hold.to);
+        let has_failed_earlier = attempt > 1 && run.guard().previous().is_some_and(is_old);
+        self.running = Some(Running { index, attempt, has_failed_earlier });
+        self.own_tokens.insert(index, run.guard().token());
+        self.claim(index, ItemRun::Key(run))
+    }
+
+    fn on_found_done(&mut self, index: Index, done: &Completed, was_polled: bool) {
+        self.done += 1;
+        if self.own_tokens.remove(&index) == Some(done.token) {
+            // Our own success was recorded in the background.
+            self.ran_here += 1;
+            self.blame.on_success();
+        } else if was_polled {
+            self.blame.on_others_acting(Others::Succeeding, self.settings.now());
+        } else if self.is_during_call(done.at) {
+            self.blame.on_trace_of(Others::Succeeding);
+        }
     }
 
     async fn list(&mut self) -> Result<()> {
-        match self.listed_writes().await {
-            Ok(mut writes) => {
-                let names = writes.len();
-                let listed = self.items.list.iter().map(|item| writes.remove(&item.key)).collect();
-                self.agenda.on_listed(listed, names);
-            }
+        let prefix = &self.settings.prefix;
+        match listed_writes(&self.settings, &self.items).await {
+            Ok((writes, names)) => self.agenda.on_listed(writes, names),
             // If the store is down, the next item shows that. We list again later.
             Err(error) if error.is_transient() => self.agenda.on_listing_failed(),
             Err(error) if error.kind() == ErrorKind::ShutDown => return Err(error),
             Err(error) => {
                 let message = "the keys of a batch cannot be listed, so this worker reads each one";
-                tracing::warn!(folder = self.items.folder, %error, "{message}");
+                tracing::warn!(prefix, %error, "{message}");
                 self.agenda.on_listing_refused();
             }
         }
         Ok(())
     }
 
-    async fn listed_writes(&mut self) -> Result<HashMap<String, ListedWrite>> {
-        let store = &self.settings.store;
-        // Only a listing skips items, and only skipped items need a survey. The first listing is
-        // the first step, so this is early enough to share the survey of the other workers.
-        if self.survey.is_none() {
-            let items = Arc::clone(&self.items);
-            self.survey = Some(Survey::begin(store, &self.options, items).await?);
-        }
-
-        let mut names = store.listing(&self.items.folder).names();
-        let mut writes = HashMap::new();
-        while let Some(listed) = names.try_next().await? {
-            writes.insert(listed.name, (listed.etag, listed.last_modified));
-        }
-        Ok(writes)
-    }
-
     async fn poll_survey(&mut self) -> Result<()> {
-        let now = self.now().boot;
-        let waited = now.since(self.waiting_since.unwrap_or(now));
-        let survey = self.survey.as_mut().expect("it has begun before the first listing");
+        let waited = self.waited();
+        let survey = self.survey.as_mut().expect("only a worker without groups skips items");
 
-        match survey.poll(waited).await {
+        match survey.poll(&self.record, waited).await {
             Ok(Some(done)) => {
-                self.done += self.agenda.on_surveyed(|index| survey.is_among(&done, index));
+                let is_done = |index| done.contains(self.items.rank(index));
+                self.done += self.agenda.on_surveyed(is_done);
+                self.failed_here.retain(|&index, _| !is_done(index));
                 self.waiting_since = None;
             }
             Ok(None) => {
-                let total = u32::try_from(self.items.list.len()).unwrap_or(u32::MAX);
+                let total = u32::try_from(self.items.len()).unwrap_or(u32::MAX);
                 self.pause(SHORTEST_PAUSE.max(SURVEY_TIME_PER_ITEM * total));
             }
             Err(error) if error.is_transient() || error.kind() == ErrorKind::ShutDown => {
@@ -371,7 +563,7 @@ impl Batch {
             }
             Err(error) => {
                 let message = "the survey of a batch has failed, so this worker reads each key";
-                tracing::warn!(folder = self.items.folder, %error, "{message}");
+                tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
                 self.agenda.on_listing_refused();
                 self.agenda.on_surveyed(|_| false);
             }
@@ -379,12 +571,41 @@ impl Batch {
         Ok(())
     }
 
+    // What the steps share.
+
+    fn claim(&mut self, index: Index, run: ItemRun) -> Claim {
+        self.waiting_since = None;
+        let key = self.items.key(&self.settings.prefix, index);
+        Claim { item: self.items.text(index).to_owned(), key, run }
+    }
+
+    fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
+        let key = self.items.key(&self.settings.prefix, index);
+        Failure { item: self.items.text(index).to_owned(), key, attempts, reason }
+    }
+
+    fn last_seen(&self, index: Index) -> Option<LockInfo> {
+        self.settings.store.last_seen(&self.items.key(&self.settings.prefix, index))
+    }
+
+    /// This compares the clocks of two hosts. If they differ, an item gets one attempt more or less,
+    /// and is still reported as what it is.
+    fn is_during_call(&self, time: impl Into<WallTime>) -> bool {
+        let time = time.into();
+        self.started_at < time && time <= self.settings.store.clock().now().wall
+    }
+
+    /// For how long this worker has had nothing to do.
+    fn waited(&self) -> Duration {
+        self.waiting_since.map_or(Duration::ZERO, |since| self.settings.now().since(since))
+    }
+
     /// Delays the next step, the more the longer this worker has had nothing to do.
     fn pause(&mut self, at_least: Duration) {
-        let now = self.now().boot;
-        let waited = now.since(*self.waiting_since.get_or_insert(now));
-        let (shortest, longest) = self.options.polling.bounds();
-        let pause = (waited / 4).max(at_least).max(shortest).min(longest);
+        let now = self.settings.now();
+        self.waiting_since.get_or_insert(now);
+        let (shortest, longest) = self.settings.options.polling.bounds();
+        let pause = (self.waited() / 4).max(at_least).max(shortest).min(longest);
         self.paused_until = Some(now.plus(pause));
     }
 
@@ -396,15 +617,31 @@ impl Batch {
             self.observed = Some(progress);
         }
     }
-
-    fn now(&self) -> ClockReading {
-        self.settings.store.clock().now()
-    }
 }
 
-/// How the last attempt at a given-up item has ended.
-fn last_reason(info: &LockInfo) -> String {
-    let Some(attempt) = info.last_failure() else { return EndReason::Failed.to_string() };
+/// What a listing shows of each item, and the number of all names in it.
+async fn listed_writes(
+    settings: &Settings,
+    items: &Items,
+) -> Result<(Vec<Option<ListedWrite>>, usize)> {
+    let folder = format!("{}/", settings.prefix);
+    let mut listing = settings.store.listing(&folder).names();
+    let mut writes = vec![None; items.len()];
+    let mut names = 0;
+    while let Some(ListedName { name, etag, last_modified, .. }) = listing.try_next().await? {
+        names += 1;
+        if let Some(index) = name.strip_prefix(&folder).and_then(|escaped| items.find(escaped)) {
+            let mut hasher = DefaultHasher::new();
+            (etag, last_modified).hash(&mut hasher);
+            let hash = ListedWrite::new(hasher.finish() as u32);
+            writes[index as usize] = Some(hash.unwrap_or(ListedWrite::MIN));
+        }
+    }
+    Ok((writes, names))
+}
+
+/// How an attempt has gone wrong, such as `exit 3` or `expired`.
+fn describe(attempt: &PastHolder) -> String {
     match (&attempt.ended, &attempt.reason) {
         (EndReason::Failed, Some(reason)) => reason.clone(),
         (ended, Some(reason)) => format!("{ended}: {reason}"),

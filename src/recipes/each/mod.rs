@@ -1,27 +1,44 @@
 //! A list of items that any number of workers share, so that each item succeeds once.
 //!
-//! Every item is a key of [`once`](crate::once), and that alone decides who runs it. The workers know
-//! nothing of each other, so they can start, stop and die at any time. All that this module adds is
-//! the order in which a worker tries the keys, and the knowledge of when it may stop.
+//! Every item is a key of [`once`](crate::once), or belongs to a [group](Each::groups) that is a lock, and
+//! that alone decides who runs it. The workers know nothing of each other, so they can start, stop and
+//! die at any time. What this module adds is the order in which a worker tries the items, the knowledge
+//! of when it may stop, and one record that says how the batch stands.
 
+mod admin;
 mod agenda;
 mod batch;
+mod blame;
+mod groups;
 mod items;
+mod names;
+mod record;
 mod report;
+mod run;
+mod settings;
 mod survey;
+mod team;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::once::{Outcome, check_key};
-use leaselock::{ErrorKind, LockGuard, LockOptions, Result, Store};
+use futures::future::join_all;
+use leaselock::inspect::Kind;
+use leaselock::once::{Forget, Outcome, check_key};
+use leaselock::{Error, ErrorKind, FencingToken, LockGuard, LockOptions, Result, Store, escape};
 
-use crate::recipes::each::batch::Settings;
 pub use crate::recipes::each::batch::{Batch, Claim};
-use crate::recipes::each::items::Items;
-pub use crate::recipes::each::report::{Failure, Progress, Report};
+pub use crate::recipes::each::items::Items;
+pub use crate::recipes::each::names::Part;
+use crate::recipes::each::record::BatchRecord;
+pub(super) use crate::recipes::each::record::summary_in;
+pub use crate::recipes::each::report::{BatchState, Failure, Progress, Report, Summary};
+pub use crate::recipes::each::run::{GroupRun, ItemRun};
+use crate::recipes::each::settings::Settings;
+use crate::recipes::each::team::Member;
+pub use crate::recipes::each::team::Team;
 
 /// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
 ///
@@ -49,16 +66,14 @@ pub use crate::recipes::each::report::{Failure, Progress, Report};
 /// ```
 #[derive(Clone)]
 pub struct Each {
-    prefix: String,
     is_key_trusted: bool,
-    options: LockOptions,
     settings: Settings,
 }
 
 impl fmt::Debug for Each {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Each")
-            .field("prefix", &self.prefix)
+            .field("prefix", &self.settings.prefix)
             .field("store", &self.settings.store.url())
             .finish_non_exhaustive()
     }
@@ -66,41 +81,40 @@ impl fmt::Debug for Each {
 
 impl Each {
     pub(crate) fn new(store: Store, prefix: String) -> Self {
-        let settings = Settings::new(store);
-        Self { prefix, is_key_trusted: false, options: LockOptions::default(), settings }
+        Self { is_key_trusted: false, settings: Settings::new(store, prefix) }
     }
 
     /// What the keys of the items begin with, before their last slash.
     pub fn prefix(&self) -> &str {
-        &self.prefix
+        &self.settings.prefix
     }
 
     /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
     /// which of them work here.
     #[must_use = "it returns the changed value"]
     pub fn options(mut self, options: LockOptions) -> Self {
-        self.options = options;
+        self.settings.options = options;
         self
     }
 
     /// How long the lease of an item lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
     #[must_use = "it returns the changed value"]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.options = self.options.ttl(ttl);
+        self.settings.options = self.settings.options.ttl(ttl);
         self
     }
 
     /// A label that shows others who this is: see [`LockOptions::owner()`].
     #[must_use = "it returns the changed value"]
     pub fn owner(mut self, label: impl Into<String>) -> Self {
-        self.options = self.options.owner(label);
+        self.settings.options = self.settings.options.owner(label);
         self
     }
 
     /// Free text for the record: see [`LockOptions::note()`].
     #[must_use = "it returns the changed value"]
     pub fn note(mut self, text: impl Into<String>) -> Self {
-        self.options = self.options.note(text);
+        self.settings.options = self.settings.options.note(text);
         self
     }
 
@@ -108,7 +122,7 @@ impl Each {
     /// [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
-        self.options = self.options.store_clock(on);
+        self.settings.options = self.settings.options.store_clock(on);
         self
     }
 
@@ -116,12 +130,43 @@ impl Each {
     /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls leave it alone too, unless
     /// they have a higher limit or you [forget](crate::once::Once::forget) its key.
     ///
-    /// Without a limit, a worker tries each item at most once, and not at all if its work has failed
-    /// elsewhere since this worker began. It still takes over after a crash or an interruption, and
-    /// a later call tries the failed items again.
+    /// While others take part, a worker whose attempts fail leaves the last one of each item to them.
+    /// If it sees nobody, it takes that attempt after about 5 s. An item that has crashed makes its
+    /// last attempt while no other item of [its call](Self::run_concurrently) is running.
+    ///
+    /// Without a limit, a worker tries each item at most once. An item that has failed gets one more
+    /// attempt from another worker, if there is one whose work succeeds. Workers still take over after
+    /// a crash or an interruption, and a later call tries the failed items again.
     #[must_use = "it returns the changed value"]
     pub fn max_attempts(mut self, limit: u32) -> Self {
         self.settings.max_attempts = Some(limit);
+        self
+    }
+
+    /// Starts no further item once this many attempts of this call have gone wrong, as GNU parallel
+    /// does with `--halt soon,fail=N`. Running items go on, and so do other calls. The report then
+    /// [says so](Report::is_halted).
+    #[must_use = "it returns the changed value"]
+    pub fn max_failures(mut self, limit: u32) -> Self {
+        self.settings.max_failures = Some(limit);
+        self
+    }
+
+    /// Claims some hundreds of items with one lease, and saves their progress every 7.5 s, or each
+    /// quarter of a shorter TTL. For a long list of short items, that takes a fortieth of the money and
+    /// hardly any time. Default: no.
+    ///
+    /// - **A crash or a lost lease repeats the items since the last save.** The first crash of a group
+    ///   counts as no attempt.
+    /// - Only an item that has gone wrong gets a key. So you can only [forget](Self::forget) the others
+    ///   all together, and the [retention](Self::retention) counts from the first call.
+    /// - The guard is that of the group, and its [token](LockGuard::token) does not compare with those
+    ///   of an item's later attempts. There is no [`max_hold`](LockOptions::max_hold()).
+    /// - All calls of a batch must agree on this option. The first one chooses the number of groups.
+    ///   They have room for twice its items, and for at least 200,000, and a longer list is refused.
+    #[must_use = "it returns the changed value"]
+    pub fn groups(mut self, on: bool) -> Self {
+        self.settings.is_in_groups = on;
         self
     }
 
@@ -182,38 +227,43 @@ impl Each {
     pub async fn run<E: fmt::Display>(
         &self,
         items: impl IntoIterator<Item = impl Into<String>>,
-        mut work: impl AsyncFnMut(&str, &LockGuard) -> Result<(), E>,
+        work: impl AsyncFnMut(&str, &LockGuard) -> Result<(), E>,
     ) -> Result<Report> {
-        let mut batch = self.start(items)?;
-        // For each item, the number and the error of the last attempt that has failed here.
-        let mut own_errors = HashMap::new();
+        work_through(self.start(items)?, work).await
+    }
 
-        while let Some(Claim { item, key, run }) = batch.next().await? {
-            let attempt = run.attempt();
-            let attempted = async |guard: &LockGuard| work(&item, guard).await;
-            match run.with(attempted).await {
-                Ok(Outcome::Failed(error)) => {
-                    tracing::warn!(key, attempt, %error, "the work of an item has failed");
-                    own_errors.insert(item, (attempt, error.to_string()));
-                }
-                Ok(_) => {}
-                // The batch finds out what has become of the item.
-                Err(error) if error.kind() == ErrorKind::Lost => {
-                    tracing::warn!(key, attempt, %error, "the lease of an item was lost");
-                }
-                Err(error) => return Err(error),
-            }
+    /// As [`run`](Self::run), but works on up to `concurrency` items at a time, all in the caller's task.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn fetch(_url: &str) -> std::io::Result<()> { Ok(()) }
+    /// let urls = ["https://example.com/a", "https://example.com/b"];
+    /// let each = store.each("fetch");
+    /// let report = each.run_concurrently(urls, 8, async |url, _| fetch(url).await).await?;
+    /// assert!(report.is_success());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`run`](Self::run) and [`start_many`](Self::start_many). It returns when no work is running any more.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_concurrently<E: fmt::Display>(
+        &self,
+        items: impl IntoIterator<Item = impl Into<String>>,
+        concurrency: usize,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E>,
+    ) -> Result<Report> {
+        let mut workers = Vec::new();
+        for batch in self.start_many(items, concurrency)? {
+            workers.push(work_through(batch, &work));
         }
-
-        let mut report = batch.report();
-        for failure in &mut report.failures {
-            if let Some((attempt, text)) = own_errors.remove(&failure.item)
-                && attempt == failure.attempts
-            {
-                failure.reason = text;
-            }
-        }
-        Ok(report)
+        let reports = join_all(workers).await.into_iter().collect::<Result<Vec<_>>>()?;
+        Ok(reports.into_iter().reduce(Report::merge).unwrap_or_default())
     }
 
     /// Makes a worker for work that is not a closure. It sends no request. An item is any text that
@@ -221,7 +271,8 @@ impl Each {
     ///
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is no valid name, is
-    /// too long, or seems to be made from a missing value.
+    /// too long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
+    /// limit is 0, or there is a maximum hold in groups.
     ///
     /// # Examples
     /// ```
@@ -230,11 +281,11 @@ impl Each {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn load(_file: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn load(_file: &str) -> std::io::Result<()> { Ok(()) }
     /// let mut batch = store.each("import/2026-12-29").start(["a.csv", "b.csv"])?;
     /// while let Some(Claim { item, run, .. }) = batch.next().await? {
     ///     match run.guard().run(load(&item)).await? {
-    ///         Ok(rows) => run.finish(&rows).await?,
+    ///         Ok(()) => run.finish().await?,
     ///         Err(error) => {
     ///             run.fail(error.to_string()).await?;
     ///         }
@@ -245,11 +296,154 @@ impl Each {
     /// # }
     /// ```
     pub fn start(&self, items: impl IntoIterator<Item = impl Into<String>>) -> Result<Batch> {
-        if !self.is_key_trusted {
-            check_key(&self.prefix, &[])?;
-        }
-        let texts = items.into_iter().map(Into::into);
-        let items = Items::new(&self.settings.store, &self.prefix, texts)?;
-        Ok(Batch::new(self.settings.clone(), self.options.clone(), items))
+        let items = Items::new(items.into_iter().map(Into::<String>::into))?;
+        self.validate(&items)?;
+        Ok(Batch::new(self.settings.clone(), items, None))
     }
+
+    /// As [`start`](Self::start), for `count` workers in this process, or one for each item if those are
+    /// fewer. They share the list, and are a [`Team`]. Drive or drop all of them, since one may wait
+    /// for the end of the others, and [merge](Report::merge) their reports.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start), also if `count` is 0.
+    pub fn start_many(
+        &self,
+        items: impl IntoIterator<Item = impl Into<String>>,
+        count: usize,
+    ) -> Result<Vec<Batch>> {
+        if count == 0 {
+            return Err(invalid_options("a batch needs at least one worker, not 0"));
+        }
+        let items = Items::new(items.into_iter().map(Into::<String>::into))?;
+        self.validate(&items)?;
+
+        let start = |team| Batch::new(self.settings.clone(), items.clone(), team);
+        Ok(match count.min(items.len()) {
+            0 | 1 => vec![start(None)],
+            size => Member::team_of(size).into_iter().map(|it| start(Some(Box::new(it)))).collect(),
+        })
+    }
+
+    /// As [`start`](Self::start), for a list that was prepared before, and for a worker that may be one
+    /// of a `team` of processes.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_in(&self, items: &Items, team: Option<Box<dyn Team>>) -> Result<Batch> {
+        self.validate(items)?;
+        Ok(Batch::new(self.settings.clone(), items.clone(), team))
+    }
+
+    /// A dry run: the items that are neither done nor given up, in the order of the list. It reads the
+    /// record of each item or group, and writes nothing.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start) and [`Batch::next`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn pending<'a>(&self, items: &'a Items) -> Result<Vec<&'a str>> {
+        self.validate(items)?;
+        let pending = admin::pending(&self.settings, items).await?;
+        Ok(pending.into_iter().map(|index| items.text(index)).collect())
+    }
+
+    /// Reads how the batch stands. `None` if it has never begun, or was forgotten.
+    ///
+    /// # Errors
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an
+    /// error of the store.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<Option<Summary>> {
+        Ok(summary_in(self.prefix(), &BatchRecord::new(&self.settings).read().await?))
+    }
+
+    /// Erases the successes and the failed attempts of all items, so that the next call runs them again,
+    /// and returns how the batch stood. Begin `order` with [`Forget::force`], since no one token stands
+    /// for all items. It lists the keys below the prefix, and writes each one.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): there is no such batch.
+    /// - [`Busy`](ErrorKind::Busy): a worker is running. Nothing was changed.
+    /// - Others as [`Once::forget`](crate::once::Once::forget).
+    ///
+    /// # Cancel safety
+    /// If it is dropped or fails, only some items may be forgotten. Call it again for the rest.
+    pub async fn forget(&self, order: Forget) -> Result<Summary> {
+        admin::forget(&self.settings, order).await
+    }
+
+    /// Checks all that can be checked now, so that a bad item does not end the batch after hours of work.
+    fn validate(&self, items: &Items) -> Result<()> {
+        let Settings { store, prefix, options, .. } = &self.settings;
+        if !self.is_key_trusted {
+            check_key(prefix, &[])?;
+        }
+        store.validate_name(Kind::Once, prefix)?;
+        let last_group = names::group_key(prefix, FencingToken::MAX, u32::MAX as usize);
+        store.validate_name(Kind::Once, &last_group)?;
+        // An escaped item can only be too long, which under most prefixes not even the longest is.
+        let longest = format!("{prefix}/{}", escape([0xFF; 200])?);
+        if store.validate_name(Kind::Once, &longest).is_err() {
+            for index in items.indices() {
+                store.validate_name(Kind::Once, &items.key(prefix, index))?;
+            }
+        }
+
+        if self.settings.max_attempts == Some(0) {
+            return Err(invalid_options("the limit on attempts must be at least 1, not 0"));
+        }
+        if self.settings.max_failures == Some(0) {
+            return Err(invalid_options("the limit on failures must be at least 1, not 0"));
+        }
+        if self.settings.is_in_groups && options.max_hold.is_some() {
+            let message =
+                "items in groups cannot have a maximum hold, because they share one lease";
+            return Err(invalid_options(message).with_hint("give the work a time limit of its own"));
+        }
+        Ok(())
+    }
+}
+
+/// Runs `work` for each item that `batch` claims.
+async fn work_through<E: fmt::Display>(
+    mut batch: Batch,
+    mut work: impl AsyncFnMut(&str, &LockGuard) -> Result<(), E>,
+) -> Result<Report> {
+    // For each item, the number and the error of the last attempt that has failed here.
+    let mut own_errors = HashMap::new();
+
+    while let Some(Claim { item, key, run }) = batch.next().await? {
+        let attempt = run.attempt();
+        let attempted = async |guard: &LockGuard| work(&item, guard).await;
+        match run.with(attempted).await {
+            Ok(Outcome::Failed(error)) => {
+                tracing::warn!(key, attempt, %error, "the work of an item has failed");
+                own_errors.insert(item, (attempt, error.to_string()));
+            }
+            Ok(_) => {}
+            // The batch finds out what has become of the item.
+            Err(error) if error.kind() == ErrorKind::Lost => {
+                tracing::warn!(key, attempt, %error, "the lease of an item was lost");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+
+    let mut report = batch.report();
+    for failure in &mut report.failures {
+        if let Some((attempt, text)) = own_errors.remove(&failure.item)
+            && attempt == failure.attempts
+        {
+            failure.reason = text;
+        }
+    }
+    Ok(report)
+}
+
+fn invalid_options(message: &str) -> Error {
+    Error::new(ErrorKind::InvalidOptions, message)
 }

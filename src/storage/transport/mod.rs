@@ -689,6 +689,10 @@ impl Transport {
             .await
     }
 
+    pub(super) fn max_requests(&self) -> Option<usize> {
+        self.queue.as_ref().map(|queue| queue.slots)
+    }
+
     fn hedge_delay(&self, class: Class) -> Duration {
         let rtt = match class {
             Class::Read => &self.read_rtt,

@@ -82,6 +82,7 @@ pub(super) enum Access {
 /// The slots of one store, and the requests that wait for them.
 #[derive(Debug)]
 pub(in crate::storage) struct RequestQueue {
+    pub(super) slots: usize,
     /// The shares of reads, of all ordinary requests, and of all requests.
     shares: [Semaphore; 3],
     finished: Mutex<Finished>,
@@ -103,7 +104,7 @@ pub(super) struct Slot<'a> {
 impl RequestQueue {
     pub(in crate::storage) fn new(slots: usize) -> Self {
         let shares = [slots / 2, slots / 4 * 3, slots].map(Semaphore::new);
-        Self { shares, finished: Mutex::default() }
+        Self { slots, shares, finished: Mutex::default() }
     }
 
     /// Waits for a slot, for as long as the requests ahead of us are answered.

@@ -1,19 +1,18 @@
-//! The items of `each`: how they are read, and how one gets into the user's command.
+//! Reads the items of `each`.
 
-use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+use leaselock::each::Items;
 
 use crate::output::exit::{self, CliError};
 use crate::output::format;
-use crate::supervisor::job::PLACEHOLDER;
 
 /// Linux refuses to start a program with an argument or a variable of 128 KiB. The difference
 /// leaves room for the text around the placeholder.
 const MAX_ITEM_BYTES: usize = 100_000;
 
 /// Reads stdin to its end. Items end with NUL if `is_null_separated`, and are lines otherwise.
-pub(super) fn read(is_null_separated: bool) -> Result<Vec<String>, CliError> {
+pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
     // The user may have forgotten the pipe, and would take our silence for a slow store.
     if io::stdin().is_terminal() {
         format::print_status("reading the items from the terminal: end them with Ctrl-D");
@@ -22,40 +21,12 @@ pub(super) fn read(is_null_separated: bool) -> Result<Vec<String>, CliError> {
     io::stdin().read_to_end(&mut input).map_err(|error| {
         CliError::new(exit::USAGE, format!("cannot read the items from stdin: {error}"))
     })?;
-    parse(&input, is_null_separated)
-}
-
-/// The words of the command for `item`. Without a placeholder, the item is the last argument.
-pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
-    if !template.iter().any(has_placeholder) {
-        return [template, &[item.into()]].concat();
-    }
-    template.iter().map(|word| fill_in(item, word)).collect()
-}
-
-fn has_placeholder(word: &OsString) -> bool {
-    word.to_string_lossy().contains(PLACEHOLDER)
-}
-
-/// A word need not be UTF-8, so we cannot use `str::replace`.
-fn fill_in(item: &str, word: &OsString) -> OsString {
-    let mut filled = Vec::new();
-    let mut rest = word.as_bytes();
-    while let [first, after_first @ ..] = rest {
-        if let Some(after_placeholder) = rest.strip_prefix(PLACEHOLDER.as_bytes()) {
-            filled.extend_from_slice(item.as_bytes());
-            rest = after_placeholder;
-        } else {
-            filled.push(*first);
-            rest = after_first;
-        }
-    }
-    OsString::from_vec(filled)
+    Ok(Items::new(parse(&input, is_null_separated)?)?)
 }
 
 /// Skips empty items, and refuses the whole list if one cannot be passed to a command. We would
 /// rather do that before any work than leave a list that no repetition can finish.
-fn parse(input: &[u8], is_null_separated: bool) -> Result<Vec<String>, CliError> {
+fn parse(input: &[u8], is_null_separated: bool) -> Result<Vec<&str>, CliError> {
     let (separator, noun) = if is_null_separated { (b'\0', "item") } else { (b'\n', "line") };
 
     let mut items = Vec::new();
@@ -81,7 +52,7 @@ fn parse(input: &[u8], is_null_separated: bool) -> Result<Vec<String>, CliError>
             return Err(refusal(&problem, "rename it, or convert the list with iconv"));
         };
         if !item.is_empty() {
-            items.push(item.to_owned());
+            items.push(item);
         }
     }
     Ok(items)
@@ -91,19 +62,9 @@ fn parse(input: &[u8], is_null_separated: bool) -> Result<Vec<String>, CliError>
 mod tests {
     use super::*;
 
-    fn command(item: &str, template: &[&str]) -> Vec<OsString> {
-        command_for(item, &template.iter().map(OsString::from).collect::<Vec<_>>())
-    }
-
     #[test]
     fn lines_keep_their_spaces_and_lose_their_endings() {
         assert_eq!(parse(b" a b \r\n\n\r\nlast", false).unwrap(), [" a b ", "last"]);
         assert_eq!(parse(b"a\nb\r\0\0c\0", true).unwrap(), ["a\nb\r", "c"]);
-    }
-
-    #[test]
-    fn every_placeholder_is_replaced_once() {
-        assert_eq!(command("{}x", &["cp", "{}", "{{}}/{}"]), ["cp", "{}x", "{{}x}/{}x"]);
-        assert_eq!(command("a b", &["gzip", "-9"]), ["gzip", "-9", "a b"]);
     }
 }

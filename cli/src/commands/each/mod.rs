@@ -11,28 +11,34 @@
 //!          └── worker ── watchdog ── child
 //! ```
 //!
-//! The parent passes signals on, shows the [`progress`], and [sums up](tally) what the workers
-//! report. They stay in its process group, so that a shell stops and continues them together.
+//! The parent passes signals on, [relays](relay) the output, shows the [`progress`], and
+//! [sums up](tally) what the workers report. They stay in its process group, so that a shell stops and continues them together.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter};
 
 use futures::StreamExt;
-use futures::stream::{select_all, unfold};
+use futures::stream::{once, select_all, unfold};
+use leaselock::each::Items;
 use nix::libc::SIGINT;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, Pid, dup2_stdin};
 
-use crate::args::{EachArgs, GlobalArgs, RunArgs};
+use crate::args::{EachArgs, GlobalArgs, RunArgs, quoted};
 use crate::clock;
-use crate::commands::each::progress::{Display, Relay};
+use crate::commands::each::progress::Display;
+use crate::commands::each::relay::Relay;
 use crate::commands::each::tally::Tally;
-use crate::commands::each::worker::{FromWorker, Parent};
+use crate::commands::each::team::Board;
+use crate::commands::each::worker::{BatchOptions, FromWorker, Parent};
 use crate::commands::run;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::spinner::TICK;
+use crate::output::format;
+use crate::output::spinner::{Spinner, TICK};
+use crate::output::stdout::{self, Delivery};
 use crate::supervisor::job::{Job, JobKind};
 use crate::sys::process;
 use crate::sys::runtime::block_on;
@@ -42,7 +48,10 @@ use crate::watchdog::protocol::Receiver;
 
 mod items;
 mod progress;
+mod relay;
 mod tally;
+mod team;
+mod template;
 mod worker;
 
 /// Works on the items from stdin until each is done or given up, and returns the exit code. Call it
@@ -52,6 +61,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     // Otherwise each worker would repeat the warning or the error about the choice of the store.
     global.store = vec![open::only_url(&global)?];
 
+    let options = BatchOptions { is_in_groups: args.groups, max_failures: args.max_failures };
     let run_args = RunArgs {
         once: true,
         trust_key: args.trust_key,
@@ -68,19 +78,39 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         ..RunArgs::default()
     };
     let job = run::plan_job(JobKind::Run, &global, &run_args)?;
+    template::check_placeholders(&run_args.command)?;
+    if template::puts_item_into_script(&run_args.command) {
+        job.alert("the shell will execute what an item contains, because its script has {}");
+        format::print_status("hint: write \"$LEASELOCK_ITEM\" there instead");
+    }
     let items = items::read(args.null)?;
+    if args.dry_run {
+        return block_on(dry_run(&job, options, &items));
+    }
 
-    let relay = if global.quiet { None } else { Relay::for_terminal().map_err(start_error)? };
     let count = usize::from(args.jobs).min(items.len()).max(1);
-    match fork_workers(count).map_err(start_error)? {
-        Role::Parent(workers) => run_parent(&job, workers, relay, items.len()),
-        Role::Worker(parent) => {
-            if let Some(relay) = relay {
-                relay.redirect_output().map_err(start_error)?;
-            }
-            worker::run(job, items, &parent)
+    let has_bar = !global.quiet && Spinner::is_possible();
+    let relay = (has_bar || count > 1).then(|| Relay::new(count));
+    match fork_workers(count, relay).map_err(start_error)? {
+        Role::Parent(workers) => run_parent(&job, workers, has_bar, items.len()),
+        Role::Worker(parent) => worker::run(job, options, &items, &parent),
+    }
+}
+
+/// Prints the command for each item that is neither done nor given up.
+async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<u8, CliError> {
+    let store = open::open(job.global).await?;
+    let pending = options.each(job, &store).pending(items).await?;
+    for item in &pending {
+        let command = template::command_for(item, &job.args.command);
+        let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
+        if stdout::print(&words.join(" "))? == Delivery::NoReader {
+            break;
         }
     }
+    let total = format::counted(items.len(), "item", "items");
+    job.inform(&format!("{} of {total} would run; nothing was recorded", pending.len()));
+    Ok(0)
 }
 
 /// Which process the caller of [`fork_workers`] has become.
@@ -95,25 +125,42 @@ struct Workers {
     /// One for each worker. Its watchdog inherits the other end, so the pipe closes only when that
     /// has cleaned up after a crash.
     pipes: Vec<PipeReader>,
+    relay: Option<Relay>,
+    board: Board,
     /// Nothing is written to it. When it closes, the workers know that the parent has died.
     _lifeline: PipeWriter,
 }
 
-fn fork_workers(count: usize) -> io::Result<Role> {
+fn fork_workers(count: usize, relay: Option<Relay>) -> io::Result<Role> {
     // If the items were typed, stdin is a terminal, and several children would fight over it.
     dup2_stdin(File::open("/dev/null")?)?;
 
+    // We keep three pipes for each worker. If we may not have more files, opening one says so.
+    let (open_files, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let needed = open_files.saturating_add(3 * count as u64).min(most_files);
+    let _ = setrlimit(Resource::RLIMIT_NOFILE, needed, most_files);
+
     let (lifeline, kept_open) = io::pipe()?;
-    let mut workers = Workers { pids: Vec::new(), pipes: Vec::new(), _lifeline: kept_open };
-    for _ in 0..count {
+    let board = Board::new(count)?;
+    let mut workers =
+        Workers { pids: Vec::new(), pipes: Vec::new(), relay, board, _lifeline: kept_open };
+    for number in 0..count {
         let (from_worker, to_parent) = io::pipe()?;
+        let output = workers.relay.as_mut().map(Relay::add_worker).transpose()?;
         match process::fork()? {
             ForkResult::Parent { child } => {
                 workers.pids.push(child);
                 workers.pipes.push(from_worker);
             }
-            // This drops `workers`, whose end of the lifeline would otherwise keep it open.
-            ForkResult::Child => return Ok(Role::Worker(Parent { to_parent, lifeline })),
+            ForkResult::Child => {
+                if let Some(output) = output {
+                    output.redirect()?;
+                }
+                // Its end of the lifeline would otherwise keep that open.
+                drop(workers);
+                setrlimit(Resource::RLIMIT_NOFILE, open_files, most_files)?;
+                return Ok(Role::Worker(Parent { to_parent, lifeline, board, number }));
+            }
         }
     }
     Ok(Role::Parent(workers))
@@ -123,11 +170,11 @@ fn fork_workers(count: usize) -> io::Result<Role> {
 fn run_parent(
     job: &Job<'_>,
     mut workers: Workers,
-    relay: Option<Relay>,
+    has_bar: bool,
     item_count: usize,
 ) -> Result<u8, CliError> {
     let mut tally = Tally::new(item_count);
-    let display = block_on(follow(job, &mut workers, relay, &mut tally))?;
+    let display = block_on(follow(job, &mut workers, has_bar, &mut tally))?;
     for pid in workers.pids {
         // Its pipe has closed, so it has ended, and it has reported all that we want to know.
         let _ = waitpid(pid, None);
@@ -137,7 +184,9 @@ fn run_parent(
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         process::restore_default_action(signal);
     }
-    display.finish();
+    if let Some(error) = display.finish() {
+        tally.on_output_lost(error);
+    }
     let exit_code = tally.print(job);
 
     // A shell ends its loop or script after ^C only if the command has died of the signal.
@@ -151,20 +200,22 @@ fn run_parent(
 async fn follow(
     job: &Job<'_>,
     workers: &mut Workers,
-    relay: Option<Relay>,
+    has_bar: bool,
     tally: &mut Tally,
 ) -> Result<Display, CliError> {
     // We listen before the display starts its thread, in which an early signal could be lost.
     let mut signals = Signals::listen()?;
-    let mut display = Display::start(relay).map_err(start_error)?;
+    let mut display = Display::start(workers.relay.take(), has_bar).map_err(start_error)?;
 
     let mut streams = Vec::new();
     for (worker, pipe) in workers.pipes.drain(..).enumerate() {
         let receiver = Receiver::<FromWorker>::new(&pipe).map_err(start_error)?;
-        streams.push(Box::pin(unfold(receiver, move |mut receiver| async move {
+        let messages = unfold(receiver, move |mut receiver| async move {
             let message = receiver.next().await?;
-            Some(((worker, message), receiver))
-        })));
+            Some(((worker, Some(message)), receiver))
+        });
+        // `None` says that its pipe has closed.
+        streams.push(Box::pin(messages.chain(once(async move { (worker, None) }))));
     }
     let mut messages = select_all(streams);
 
@@ -180,7 +231,8 @@ async fn follow(
                 }
             }
             message = messages.next() => match message {
-                Some((worker, message)) => tally.on_message(worker, message),
+                Some((worker, Some(message))) => tally.on_message(worker, message),
+                Some((worker, None)) => workers.board.on_ended(worker),
                 None => return Ok(display),
             },
             () = clock::sleep(TICK) => {}

@@ -1,10 +1,11 @@
 //! Sums up what the workers of `each` report, for the last message, `--json` and the exit code.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use leaselock::each::{Progress, Report};
 use serde_json::json;
 
-use crate::commands::each::worker::{Failure, FromWorker, Progress};
+use crate::commands::each::worker::FromWorker;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stderr};
 use crate::supervisor::job::Job;
@@ -16,18 +17,17 @@ pub(super) struct Tally {
     total: usize,
     /// The latest estimate of each worker.
     estimates: BTreeMap<usize, Progress>,
-    /// How many successes our workers have recorded.
-    ran_here: usize,
-    /// The items that are not done, once a worker has seen the list to its end. One such worker is
-    /// enough, because it has waited for the items of all others.
-    failures: Option<Vec<Failure>>,
+    /// What the workers that have come to an end have found. One such worker is enough, because it has
+    /// waited for the items of all others.
+    report: Option<Report>,
     /// The first signal that the parent or a worker has got.
     signal: Option<i32>,
     errors: Vec<CliError>,
+    /// The exit code for output that we could not pass on.
+    output_lost: Option<u8>,
 }
 
 impl Tally {
-    /// `total` may still count duplicates, which the first report of a worker corrects.
     pub(super) fn new(total: usize) -> Self {
         Self { total, ..Self::default() }
     }
@@ -35,30 +35,32 @@ impl Tally {
     /// The estimate of the worker that has seen most.
     pub(super) fn progress(&self) -> Progress {
         let best = self.estimates.values().max_by_key(|known| known.done + known.failed);
-        let Progress { done, failed, .. } = best.copied().unwrap_or_default();
+        let mut progress = best.copied().unwrap_or_default();
+        progress.total = self.total;
         // A worker learns of the other workers' successes later than we do.
-        let done = done.max(self.ran_here).min(self.total - failed);
-        Progress { total: self.total, done, failed }
+        progress.done = progress.done.max(self.ran_here()).min(self.total - progress.failed);
+        progress
     }
 
     pub(super) fn on_signal(&mut self, signal: i32) {
         self.signal.get_or_insert(signal);
     }
 
+    pub(super) fn on_output_lost(&mut self, error: CliError) {
+        self.output_lost = Some(error.code);
+        self.errors.push(error.hint("some items may count as done although their output is lost"));
+    }
+
     pub(super) fn on_message(&mut self, worker: usize, message: FromWorker) {
         match message {
             FromWorker::Progress(progress) => {
-                self.total = progress.total;
                 self.estimates.insert(worker, progress);
             }
-            FromWorker::Succeeded => self.ran_here += 1,
-            FromWorker::Finished(mut failures) => {
-                // One worker may succeed with an item after another has given it up.
-                if let Some(earlier) = &self.failures {
-                    let earlier: BTreeSet<_> = earlier.iter().map(|failed| &failed.item).collect();
-                    failures.retain(|failure| earlier.contains(&failure.item));
-                }
-                self.failures = Some(failures);
+            FromWorker::Finished(report) => {
+                self.report = Some(match self.report.take() {
+                    Some(earlier) => earlier.merge(report),
+                    None => report,
+                });
             }
             FromWorker::Interrupted(signal) => self.on_signal(signal),
             FromWorker::Error(error) => {
@@ -85,28 +87,38 @@ impl Tally {
             }
         }
         if job.args.json {
-            let failures = self.failures.iter().flatten().map(|failure| &failure.json);
-            let report = json!({
+            let mut json = json!({
                 "total": self.total,
                 "done": self.done(),
-                "ran_here": self.ran_here,
-                "failures": failures.collect::<Vec<_>>(),
+                "ran_here": self.ran_here(),
+                "failures": self.report.as_ref().map_or(&[][..], |report| &report.failures),
                 "exit_code": exit_code,
             });
-            text.push_str(&format!("{report}\n"));
+            if self.report.as_ref().is_some_and(|report| report.is_halted) {
+                json["halted"] = true.into();
+            }
+            text.push_str(&format!("{json}\n"));
         }
         stderr::write_all(text.as_bytes());
         exit_code
     }
 
+    /// This includes the successes of workers that have not come to an end.
+    fn ran_here(&self) -> usize {
+        self.estimates.values().map(|known| known.ran_here).sum()
+    }
+
     /// How many items are done, which is only certain once the list has been seen to its end.
     fn done(&self) -> Option<usize> {
-        Some(self.total - self.failures.as_ref()?.len())
+        self.report.as_ref().filter(|report| !report.is_halted).map(|report| report.done)
     }
 
     fn exit_code(&self) -> u8 {
-        match (&self.failures, self.signal, self.errors.first()) {
-            (Some(failures), ..) if failures.is_empty() => 0,
+        if let Some(code) = self.output_lost {
+            return code;
+        }
+        match (&self.report, self.signal, self.errors.first()) {
+            (Some(report), ..) if report.is_success() => 0,
             (Some(_), ..) => exit::GAVE_UP,
             (None, Some(signal), _) => exit::for_signal(signal),
             (None, None, Some(error)) => error.code,
@@ -117,24 +129,27 @@ impl Tally {
 
     fn lines(&self, job: &Job<'_>) -> Vec<String> {
         let prefix = &job.name;
-        let Self { ran_here, .. } = self;
+        let ran_here = self.ran_here();
         let total = format::counted(self.total, "item", "items");
+        let failures = self.report.as_ref().map_or(&[][..], |report| &report.failures);
 
-        let (Some(failures), Some(done)) = (&self.failures, self.done()) else {
+        let Some(done) = self.done() else {
             let cause = match self.signal {
+                _ if self.report.is_some() => "stopped by --max-failures".to_owned(),
                 Some(signal) => format!("stopped by {}", signals::name(signal)),
                 None if self.errors.is_empty() => "every worker was killed".to_owned(),
                 // The error has said it all.
                 None => return Vec::new(),
             };
-            return vec![
-                format!("{prefix}: {cause}, with {ran_here} of {total} done here"),
-                "hint: repeat the command to go on".to_owned(),
-            ];
+            let mut lines: Vec<_> =
+                failures.iter().map(|failure| format!("{prefix}: left {failure}")).collect();
+            lines.push(format!("{prefix}: {cause}, with {ran_here} of {total} done here"));
+            lines.push("hint: repeat the command to go on".to_owned());
+            return lines;
         };
 
         let mut lines: Vec<_> =
-            failures.iter().map(|failure| format!("{prefix}: gave up {}", failure.text)).collect();
+            failures.iter().map(|failure| format!("{prefix}: gave up {failure}")).collect();
         let mut summary = format!("{prefix}: {done} of {total} done, {ran_here} of them here");
         if !failures.is_empty() {
             summary.push_str(&format!(", {} failed", failures.len()));
@@ -142,8 +157,7 @@ impl Tally {
         lines.push(summary);
         if !failures.is_empty() && job.args.max_attempts.is_some() {
             lines.push(format!(
-                "hint: to try again, raise --max-attempts, or `forget` the keys that \
-                 `leaselock ls --failed {prefix}/` shows"
+                "hint: to try again, raise --max-attempts, or use `leaselock forget {prefix}/ITEM`"
             ));
         }
         lines
@@ -155,12 +169,12 @@ mod tests {
     use super::*;
 
     fn finished(items: &[&str]) -> FromWorker {
-        let failure = |item: &&str| Failure {
-            item: item.to_string(),
-            text: String::new(),
-            json: json!(item),
-        };
-        FromWorker::Finished(items.iter().map(failure).collect())
+        let failure =
+            |item: &&str| json!({ "item": item, "key": item, "attempts": 1, "reason": "" });
+        let failures: Vec<_> = items.iter().map(failure).collect();
+        let report =
+            json!({ "total": 5, "done": 5 - items.len(), "ran_here": 0, "failures": failures });
+        FromWorker::Finished(serde_json::from_value(report).unwrap())
     }
 
     #[test]
@@ -175,8 +189,10 @@ mod tests {
 
     #[test]
     fn only_a_worker_that_has_finished_makes_a_success() {
-        let mut tally = Tally::new(1);
-        tally.on_message(0, FromWorker::Succeeded);
+        let mut tally = Tally::new(5);
+        let mut progress = Progress::default();
+        progress.ran_here = 5;
+        tally.on_message(0, FromWorker::Progress(progress));
         assert_eq!(tally.exit_code(), exit::LOST);
 
         tally.on_message(0, FromWorker::Error(CliError::new(exit::UNAVAILABLE, "no answer")));

@@ -6,16 +6,16 @@
 use std::io::{self, PipeReader, PipeWriter};
 use std::slice;
 
-use leaselock::each::{Batch, Claim};
+use leaselock::each::{Batch, Claim, Each, Items, Progress, Report};
 use leaselock::{Holding, Store};
 use nix::libc::{SIGINT, SIGPIPE};
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::{nested, request, wait};
-use crate::commands::each::items;
+use crate::commands::each::team::Board;
+use crate::commands::each::template;
 use crate::commands::run;
 use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
@@ -31,44 +31,50 @@ use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::{self, Item, Receiver, ToWatchdog};
 use crate::watchdog::{self, Role};
 
-/// The worker's ends of its pipes to the parent.
+/// What a worker has from the parent.
 pub(super) struct Parent {
     pub(super) to_parent: PipeWriter,
     /// Closes when the parent dies.
     pub(super) lifeline: PipeReader,
+    pub(super) board: Board,
+    /// The place of this worker on the board.
+    pub(super) number: usize,
+}
+
+/// The options of `each` that `run` does not have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchOptions {
+    pub(super) is_in_groups: bool,
+    pub(super) max_failures: Option<u32>,
 }
 
 /// What a worker tells the parent. One of the last three is its last message, unless it is killed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromWorker {
     Progress(Progress),
-    /// This worker has recorded the success of an item.
-    Succeeded,
-    /// Every item is done, except for these.
-    Finished(Vec<Failure>),
+    Finished(Report),
     Interrupted(i32),
     Error(CliError),
 }
 
-/// The library's `Progress`, in a form that goes through a pipe. It is an estimate for all hosts.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Progress {
-    pub(super) total: usize,
-    pub(super) done: usize,
-    pub(super) failed: usize,
-}
-
-/// Likewise for the library's `Failure`, as we print it for people and for `--json`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Failure {
-    pub(super) item: String,
-    pub(super) text: String,
-    pub(super) json: Value,
+impl BatchOptions {
+    pub(super) fn each(self, job: &Job<'_>, store: &Store) -> Each {
+        let each = request::each(job.args, &job.name, store).groups(self.is_in_groups);
+        match self.max_failures {
+            Some(limit) => each.max_failures(limit),
+            None => each,
+        }
+    }
 }
 
 /// The main function of a worker. It forks the watchdog, and returns in both processes. Their exit
 /// codes mean nothing, since the parent goes by the messages.
-pub(super) fn run(mut job: Job<'_>, items: Vec<String>, parent: &Parent) -> Result<u8, CliError> {
+pub(super) fn run(
+    mut job: Job<'_>,
+    options: BatchOptions,
+    items: &Items,
+    parent: &Parent,
+) -> Result<u8, CliError> {
     // The directory that the parent has chosen is the same for all workers.
     job.status_directory = StatusDirectory::choose();
 
@@ -80,7 +86,7 @@ pub(super) fn run(mut job: Job<'_>, items: Vec<String>, parent: &Parent) -> Resu
                 tokio::select! {
                     biased;
                     error = parent.follow_into_death() => Err(run::watchdog_error(error)),
-                    end = work(&job, items, &watchdog, parent, &mut ctrl_c) => end,
+                    end = work(&job, options, items, &watchdog, parent, &mut ctrl_c) => end,
                 }
             });
             watchdog.kill_and_reap();
@@ -126,7 +132,8 @@ impl Parent {
 /// Opens the store, works on the items, and cleans up. Returns the last message for the parent.
 async fn work(
     job: &Job<'_>,
-    items: Vec<String>,
+    options: BatchOptions,
+    items: &Items,
     watchdog: &WatchdogHandle,
     parent: &Parent,
     ctrl_c: &mut Option<CtrlC>,
@@ -142,17 +149,17 @@ async fn work(
     };
 
     let to_parent = parent.to_parent.try_clone().map_err(run::watchdog_error)?;
-    let each = request::each(job.args, &job.name, &store).on_progress(move |known| {
-        let progress = Progress { total: known.total, done: known.done, failed: known.failed };
+    let each = options.each(job, &store).on_progress(move |progress| {
         protocol::send(&to_parent, &FromWorker::Progress(progress));
     });
-    let batch = each.start(items)?;
+    let batch = each.start_in(items, parent.board.team_of(parent.number))?;
 
-    let mut worker = Worker { job, store, batch, signals, watchdog, parent, ctrl_c: None };
+    let mut worker = Worker { job, store, batch, signals, watchdog, ctrl_c: None };
     // The library reads `LEASELOCK_HELD` too, but would not learn of an outer command through `sudo`.
     let outer_locks = Holding::new().inherited(nested::outer_locks());
     let end = outer_locks.scope(Box::pin(worker.run_items())).await;
     *ctrl_c = worker.ctrl_c;
+    worker.save_progress().await;
 
     // Without a watchdog, processes of the child may have survived, so the lease has to expire.
     // Otherwise a claim that is still in flight would keep its item from others until it expires.
@@ -169,7 +176,6 @@ struct Worker<'a> {
     batch: Batch,
     signals: Signals,
     watchdog: &'a WatchdogHandle,
-    parent: &'a Parent,
     /// Set if a typed ^C has killed the child.
     ctrl_c: Option<CtrlC>,
 }
@@ -200,12 +206,19 @@ impl Worker<'_> {
             self.run_item(claim, runs).await?;
         }
 
-        let failures = self.batch.report().failures.into_iter().map(|failure| Failure {
-            text: failure.to_string(),
-            json: json!(failure),
-            item: failure.item,
-        });
-        Ok(FromWorker::Finished(failures.collect()))
+        Ok(FromWorker::Finished(self.batch.report()))
+    }
+
+    /// Saves what is finished in our group, so that it does not run again after an interruption.
+    async fn save_progress(&mut self) {
+        tokio::select! {
+            biased;
+            saved = self.batch.flush() => if let Err(error) = saved {
+                let cause = CliError::from(error).message;
+                self.job.inform(&format!("the latest items may run again: {cause}"));
+            },
+            _ = self.signals.repeated_termination_signal() => {}
+        }
     }
 
     /// Runs the child for one item, and records how it has ended. `number` counts our runs.
@@ -218,7 +231,8 @@ impl Worker<'_> {
         let attempt = run.attempt();
         let item = Item {
             key,
-            command: items::command_for(&item, &self.job.args.command),
+            lock: run.guard().name().to_owned(),
+            command: template::command_for(&item, &self.job.args.command),
             text: item,
             number,
         };
@@ -236,9 +250,6 @@ impl Worker<'_> {
         };
         let end = term.run(AnyGuard::Run(run)).await;
         self.ctrl_c = summary.ctrl_c;
-        if summary.report.is_recorded() {
-            self.parent.send(&FromWorker::Succeeded);
-        }
 
         match end {
             Ok(TermEnd::WatchdogDied) => {

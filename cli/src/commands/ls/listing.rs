@@ -14,11 +14,13 @@ use std::collections::BTreeMap;
 use futures::StreamExt;
 use futures::stream::{BoxStream, Fuse};
 use leaselock::Store;
+use leaselock::each::Part;
 use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use super::table::Row;
 use crate::args::{GlobalArgs, LsArgs};
 use crate::clock::{self, Timestamp};
+use crate::commands::batches;
 use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
@@ -47,6 +49,7 @@ pub(super) struct Listing<'a> {
     /// How many records we have read, including those that we have left out.
     records_read: u64,
     hidden: Hidden,
+    last_folder: Option<Folder>,
     /// How many keys of `--once` we have read in each state, by the name of the state.
     keys_by_state: BTreeMap<&'static str, usize>,
     /// Whether any record was to be shown.
@@ -58,6 +61,12 @@ pub(super) struct Listing<'a> {
     next_frame: Timestamp,
 }
 
+/// A folder with keys, and whether it is a batch of `each`.
+struct Folder {
+    prefix: String,
+    is_batch: bool,
+}
+
 impl<'a> Listing<'a> {
     pub(super) fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
         Self {
@@ -66,6 +75,7 @@ impl<'a> Listing<'a> {
             records: selection(args, store).records().boxed().fuse(),
             records_read: 0,
             hidden: Hidden::default(),
+            last_folder: None,
             keys_by_state: BTreeMap::new(),
             has_found: false,
             last_error: None,
@@ -93,7 +103,8 @@ impl<'a> Listing<'a> {
         let mut rows = Vec::new();
         for _ in 0..RECORDS_PER_BATCH {
             let Some(info) = self.next_record().await else { break };
-            if let Some(shown) = self.show_or_count(info) {
+            if let Some(mut shown) = self.show_or_count(info) {
+                self.unescape_item(&mut shown).await;
                 let row = Row::new(&shown);
                 rows.push(match self.args.since {
                     Some(age) => row.with_outcomes(&shown, age),
@@ -102,6 +113,22 @@ impl<'a> Listing<'a> {
             }
         }
         Some(rows)
+    }
+
+    /// Gives the key of an item of `each` the name that it had in its list.
+    async fn unescape_item(&mut self, info: &mut LockInfo) {
+        let Some((prefix, item)) = batches::escaped_item(&info.name) else { return };
+        if info.kind != Some(Kind::Once) {
+            return;
+        }
+        // The keys of one folder come together, so we ask once for each.
+        if self.last_folder.as_ref().is_none_or(|folder| folder.prefix != prefix) {
+            let is_batch = batches::summary_of(self.store, prefix).await.is_some();
+            self.last_folder = Some(Folder { prefix: prefix.to_owned(), is_batch });
+        }
+        if self.last_folder.as_ref().is_some_and(|folder| folder.is_batch) {
+            info.name = format!("{prefix}/{item}");
+        }
     }
 
     /// The next record that could be read. `None` at the end.
@@ -153,6 +180,10 @@ impl<'a> Listing<'a> {
 
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
+        // The own records of a batch only matter while they keep a worker waiting.
+        if is_idle(&info) && matches!(Part::of(&info.name), Some((_, Part::Batch | Part::Group))) {
+            return None;
+        }
         if self.args.once || self.args.failed {
             // An unreadable record has no kind, and may be a key.
             if info.kind.is_some_and(|kind| kind != Kind::Once) {

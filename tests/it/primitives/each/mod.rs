@@ -1,14 +1,19 @@
 //! Workers that share a list of items, in simulated time.
 
-use std::cell::RefCell;
+mod blame;
+mod groups;
+mod record;
+
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::join_all;
 use leaselock::clock::Clock as _;
-use leaselock::each::{Each, Report};
+use leaselock::each::{BatchState, Each, Report};
 use leaselock::inspect::LockState;
 use leaselock::once::Forget;
 use leaselock::{ErrorKind, Store};
@@ -233,8 +238,9 @@ async fn one_worker_keeps_the_order_and_needs_three_requests_for_an_item() {
 
     assert_eq!((reports[0].done, reports[0].ran_here), (100, 100));
     assert!(world.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
+    // The batch has eleven more, for its own record and one listing.
     let requests = world.take_requests_for_each(&items);
-    assert!(requests <= 3.02, "{requests}");
+    assert!(requests <= 3.11, "{requests}");
 }
 
 #[tokio::test]
@@ -349,16 +355,18 @@ async fn failing_item_is_given_up_until_the_limit_is_higher() {
 }
 
 #[tokio::test]
-async fn without_a_limit_a_call_tries_a_failing_item_once() {
+async fn without_a_limit_a_failing_item_gets_one_more_attempt_from_another_worker() {
     let world = World::new();
     let items = files(60);
-    for (call, expected) in [(1, &[1][..]), (2, &[1, 2])] {
+    for (attempts, expected) in [(2, &[1, 2][..]), (4, &[1, 2, 3, 4])] {
         let reports = world.workers(6, |each| each, &items, ends_if("f0003", End::Fails)).await;
-        assert!(reports.iter().all(|report| failures(report) == [("f0003", call)]), "{reports:?}");
+        assert!(reports.iter().all(|report| report.failures.len() == 1), "{reports:?}");
         assert_eq!(world.attempts_of("f0003"), expected);
 
-        // Only the worker that has run it knows the text of the error.
-        let knows_text = |report: &&Report| report.failures[0].reason == "bad input";
+        // Only the worker that has run it last knows the text of the last error.
+        let knows_text = |report: &&Report| {
+            report.failures[0].attempts == attempts && report.failures[0].reason == "bad input"
+        };
         assert_eq!(reports.iter().filter(knows_text).count(), 1);
         world.clock.pass(SECOND).await;
     }
@@ -437,9 +445,10 @@ async fn repetition_after_a_mass_failure_is_shared() {
         "{reports:?}"
     );
     assert_eq!(world.take_attempts(), items);
-    // Beside the three of a run, there is a survey before and one after.
+    // Beside the three of a run, there is a survey before and one after. Each worker also looks at
+    // some items in the hope of a new one, and reads the batch's record.
     let requests = world.take_requests_for_each(&items);
-    assert!(requests <= 6.0, "{requests}");
+    assert!(requests <= 6.3, "{requests}");
 }
 
 #[tokio::test]
@@ -493,7 +502,7 @@ async fn survey_of_a_killed_worker_is_made_again() {
     let killed = world.run(batch.next()).await.expect_err("is cut off");
     assert_eq!(killed.kind(), ErrorKind::Unavailable);
 
-    let lock = world.process().await.store.lock("job/=survey");
+    let lock = world.process().await.store.lock("job/=batch");
     assert_eq!(world.run(lock.inspect()).await.expect("reads").holders.len(), 1);
     assert_eq!(world.complete(2, &items).await, [""; 0]);
 }
@@ -502,9 +511,7 @@ async fn survey_of_a_killed_worker_is_made_again() {
 async fn unreadable_records_cost_only_their_own_item() {
     let world = World::new();
     let items = files(60);
-    for key in ["job/f0003.lock", "job/=survey.lock"] {
-        world.bucket.put(&key.into(), "garbage".into()).await.expect("writes");
-    }
+    world.bucket.put(&"job/f0003.lock".into(), "garbage".into()).await.expect("writes");
     for report in world.workers(3, |each| each, &items, |_| End::Succeeds).await {
         assert_eq!((report.done, failures(&report)), (59, vec![("f0003", 0)]));
     }
@@ -529,7 +536,7 @@ async fn short_outage_ends_no_worker() {
 async fn any_text_is_an_item_and_counts_once() {
     let world = World::new();
     let long = "é/".repeat(2000);
-    let odd = ["None", "..", "/", "a/b", " ", "a.lock", "=survey", "-n", "x\ny", "A", "a", &long];
+    let odd = ["None", "..", "/", "a/b", " ", "a.lock", "=batch", "-n", "x\ny", "A", "a", &long];
     let mut items: Vec<_> = odd.map(str::to_owned).into_iter().chain(files(10)).collect();
     items.push(format!("{long}x"));
 
@@ -544,7 +551,7 @@ async fn any_text_is_an_item_and_counts_once() {
 async fn bad_input_is_refused_before_any_work() {
     let store = World::new().process().await.store;
     let empty = store.each("job").start(["a", ""]).expect_err("has an empty item");
-    assert_eq!(empty.to_string(), "item 2 of the batch \"job\" is empty");
+    assert_eq!(empty.to_string(), "item 2 of the batch is empty");
 
     for prefix in ["", "/", "import/", "import/None", "a//b", "job.lock"] {
         let error = store.each(prefix).start(["a"]).expect_err(prefix);
@@ -568,7 +575,7 @@ async fn cancelled_calls_of_next_lose_no_item() {
             tokio::select! {
                 biased;
                 claim = batch.next() => match claim.expect("the store works") {
-                    Some(claim) => claim.run.finish(&()).await.expect("is recorded"),
+                    Some(claim) => claim.run.finish().await.expect("is recorded"),
                     None => break,
                 },
                 () = world.sleep(limit) => cancellations += 1,
@@ -608,6 +615,6 @@ async fn batch_within_the_work_of_its_own_item_is_a_deadlock() {
     let nested = claim.run.guard().run(inner.next()).await.expect("is held");
     assert_eq!(nested.expect_err("would wait for itself").kind(), ErrorKind::Deadlock);
 
-    claim.run.finish(&()).await.expect("records");
+    claim.run.finish().await.expect("records");
     assert!(inner.next().await.expect("the store works").is_none());
 }

@@ -1,0 +1,68 @@
+//! What the workers of one `each` know of each other: the library's [`Team`], in shared memory.
+
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use leaselock::each::Team;
+
+use crate::sys::process;
+
+/// The states of a worker, which it only passes in this order.
+const WORKING: usize = 0;
+const WANTS_TO_RUN_ALONE: usize = 1;
+const ENDED: usize = 2;
+
+#[derive(Clone, Copy)]
+pub(super) struct Board {
+    failures: &'static AtomicUsize,
+    states: &'static [AtomicUsize],
+}
+
+struct Member {
+    board: Board,
+    worker: usize,
+}
+
+impl Board {
+    /// Call it before the workers are forked.
+    pub(super) fn new(workers: usize) -> io::Result<Self> {
+        let numbers = process::shared_numbers(NonZeroUsize::MIN.saturating_add(workers))?;
+        Ok(Self { failures: &numbers[0], states: &numbers[1..] })
+    }
+
+    /// The team of a worker. `None` if it is the only one.
+    pub(super) fn team_of(self, worker: usize) -> Option<Box<dyn Team>> {
+        if self.states.len() > 1 { Some(Box::new(Member { board: self, worker })) } else { None }
+    }
+
+    /// The parent calls this too, because a worker that is killed cannot.
+    pub(super) fn on_ended(self, worker: usize) {
+        self.states[worker].store(ENDED, SeqCst);
+    }
+}
+
+impl Team for Member {
+    fn count_failure(&self) {
+        self.board.failures.fetch_add(1, SeqCst);
+    }
+
+    fn failures(&self) -> usize {
+        self.board.failures.load(SeqCst)
+    }
+
+    /// Of the workers that want to run alone, the first one goes first.
+    fn try_run_alone(&mut self) -> bool {
+        let (earlier, rest) = self.board.states.split_at(self.worker);
+        rest[0].store(WANTS_TO_RUN_ALONE, SeqCst);
+        earlier.iter().all(|state| state.load(SeqCst) == ENDED)
+            && rest.iter().all(|state| state.load(SeqCst) != WORKING)
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.board.on_ended(self.worker);
+    }
+}

@@ -1,0 +1,64 @@
+//! [`Settings`]: what an [`Each`](super::Each) was configured with, for all parts of a worker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leaselock::clock::BootTime;
+use leaselock::once::Once;
+use leaselock::{LockOptions, Store};
+
+use crate::recipes::each::report::Progress;
+
+/// How many records a worker reads at a time, when it has to read many.
+pub(super) const CONCURRENT_READS: usize = 64;
+
+/// That of every lease, unless its options have another.
+pub(super) const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) store: Store,
+    pub(super) prefix: String,
+    pub(super) options: LockOptions,
+    pub(super) is_in_groups: bool,
+    pub(super) max_attempts: Option<u32>,
+    pub(super) max_failures: Option<u32>,
+    pub(super) retry_after: Option<Duration>,
+    pub(super) retention: Option<Duration>,
+    pub(super) record_timeout: Option<Duration>,
+    pub(super) observer: Option<Arc<dyn Fn(Progress) + Send + Sync>>,
+}
+
+impl Settings {
+    pub(super) fn new(store: Store, prefix: String) -> Self {
+        Self {
+            store,
+            prefix,
+            options: LockOptions::default(),
+            is_in_groups: false,
+            max_attempts: None,
+            max_failures: None,
+            retry_after: None,
+            retention: None,
+            record_timeout: None,
+            observer: None,
+        }
+    }
+
+    /// The key with this name, without limits on its attempts.
+    pub(super) fn once(&self, key: &str) -> Once {
+        // A file may well be called `None`. The prefix has been checked.
+        let mut once = self.store.once(key).options(self.options.clone()).trust_key(true);
+        if let Some(time) = self.retention {
+            once = once.retention(time);
+        }
+        if let Some(time) = self.record_timeout {
+            once = once.record_timeout(time);
+        }
+        once
+    }
+
+    pub(super) fn now(&self) -> BootTime {
+        self.store.clock().now().boot
+    }
+}

@@ -1,0 +1,71 @@
+//! [`Team`]: the workers of one call, which live and die together.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+/// One worker's link to the others of its call.
+///
+/// Workers share their items through the store, and need a team for only two things: to count their
+/// [failures](super::Each::max_failures) together, and to find out which item has killed them all.
+/// [`Each::start_many`](super::Each::start_many) makes one for workers in this process. Implement it
+/// for workers that are processes of their own. A worker drops it when it ends.
+pub trait Team: Send + Sync {
+    /// Notes that an attempt of this worker has gone wrong.
+    fn count_failure(&self);
+
+    /// How many attempts of the whole team have gone wrong.
+    fn failures(&self) -> usize;
+
+    /// Says that this worker has only items left that must run alone, and asks whether it may go on.
+    /// It may once every other worker has ended or is waiting here too. Those then have to wait
+    /// until this one has ended. It must not block, and is called again after a pause.
+    fn try_run_alone(&mut self) -> bool;
+}
+
+/// A member of a team whose workers are all in this process.
+pub(super) struct Member {
+    counts: Arc<Counts>,
+    is_working: bool,
+}
+
+struct Counts {
+    failures: AtomicUsize,
+    /// The workers that have neither ended nor are waiting to run alone.
+    working: AtomicUsize,
+}
+
+impl Member {
+    pub(super) fn team_of(size: usize) -> Vec<Self> {
+        let counts = Arc::new(Counts { failures: 0.into(), working: size.into() });
+        (0..size).map(|_| Self { counts: Arc::clone(&counts), is_working: true }).collect()
+    }
+
+    fn stop_working(&mut self) {
+        if self.is_working {
+            self.is_working = false;
+            self.counts.working.fetch_sub(1, SeqCst);
+        }
+    }
+}
+
+impl Team for Member {
+    fn count_failure(&self) {
+        self.counts.failures.fetch_add(1, SeqCst);
+    }
+
+    fn failures(&self) -> usize {
+        self.counts.failures.load(SeqCst)
+    }
+
+    fn try_run_alone(&mut self) -> bool {
+        self.stop_working();
+        self.is_working = self.counts.working.compare_exchange(0, 1, SeqCst, SeqCst).is_ok();
+        self.is_working
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.stop_working();
+    }
+}
