@@ -523,10 +523,13 @@ impl LeaseState {
         let inner = self.inner.lock();
         let now = self.clock.now();
 
-        // An overdue lease has no time left, so a timer for its deadline would fire without pause.
-        // We look again after a second instead, to notice the other deadlines.
+        // An overdue lease has no time left, so a timer for its validity would fire without pause.
+        // We look again after a second instead, or when its maximum hold ends, if that is sooner.
         let mut delay = if inner.phase == LeasePhase::Overdue {
-            CLOCK_CHECK_INTERVAL
+            match inner.hold_time.max_hold_deadline(&self.config) {
+                Some(max_hold) => max_hold.remaining(now).min(CLOCK_CHECK_INTERVAL),
+                None => CLOCK_CHECK_INTERVAL,
+            }
         } else {
             self.time_left(&inner, now)
         };
@@ -1010,6 +1013,7 @@ mod tests {
     use tracing::span;
 
     use super::*;
+    use crate::lease::options::LockOptions;
     use crate::lease::state::testing::{ManualClock, at, clocks, id, seconds};
 
     const BROKEN: LossReason = LossReason::Broken { by: None, reason: None };
@@ -1173,6 +1177,22 @@ mod tests {
 
         assert!(lease.extend(at(5000)));
         assert!(lease.is_held());
+    }
+
+    #[test]
+    fn overdue_lease_is_refreshed_when_its_maximum_hold_ends() {
+        let clock = ManualClock::new(at(100));
+        let max_hold = Duration::from_millis(60_500);
+        let options = LockOptions { max_hold: Some(max_hold), ..LockOptions::default() };
+        let config = Arc::new(options.check().unwrap());
+        let token = FencingToken::ZERO.next();
+        let lease = LeaseState::new("lock", id(1), token, at(100), &config, clock.clone())
+            .with_late_renewals();
+
+        clock.set(at(160));
+
+        assert_eq!(lease.phase(), LeasePhase::Overdue);
+        assert_eq!(lease.next_event(), at(100).boot.plus(max_hold));
     }
 
     #[test]
