@@ -27,8 +27,12 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// if a person deletes the record. 69,114,543: and that a forced break empties the queue even if a waiter gets
 /// the free lock before its write. 6: `forget` hid from a plain holder of a key how the hold before had ended.
 /// 74,001,510: the checker overlooked the sign of a call that had waited for the work of a key, and was still
-/// removing that.
+/// removing that. 75,103,969 and 75,112,787: `lost()` of an overdue lease completed up to a second after its
+/// maximum hold. 75,104,993: a process that only wrote a key judged its retention by an old time of the store.
 const REGRESSIONS: &[u64] = &[
+    75_103_969,
+    75_104_993,
+    75_112_787,
     6,
     74_001_510,
     12,

@@ -165,7 +165,7 @@ impl Decider<'_> {
             // wait, such as a cron job, could never replace a holder that has crashed.
             _ if self.needs_store_time(cx) => self.query(Query::StoreTime),
 
-            AcquireDecision::Done => self.report_result(),
+            AcquireDecision::Done => self.report_result(cx),
             AcquireDecision::BusyUntil(until) if is_last_attempt => self.report_busy(until),
             // The batch may be what is in our way. We decide how to wait once its outcome is known.
             AcquireDecision::BusyUntil(_) if !self.batch.is_empty() => Next::Sleep,
@@ -455,12 +455,21 @@ impl Decider<'_> {
     }
 
     /// The work that was to run once has a result, so the caller gets that in place of a lease.
-    fn report_result(&self) -> Next {
-        match self.batch.current(self.view.snapshot).and_then(|record| record.done.clone()) {
-            Some(result) => self.finish_if_fresh(Ok(Reply::Done(result))),
-            // Merely defensive: the protocol has just found the result in this same record.
-            None => self.read(),
+    fn report_result(&self, cx: &Context<'_>) -> Next {
+        let snapshot = self.view.snapshot;
+        // Merely defensive: the protocol has just found the result in this same record.
+        let Some(result) = self.batch.current(snapshot).and_then(|record| record.done.clone())
+        else {
+            return self.read();
+        };
+
+        // The response to a write does not tell the store's time. A process that keeps holding the key
+        // as a plain lock never reads, and would go on judging the retention by a time long past.
+        let may_have_expired = result.retention.is_some_and(|it| cx.now.wall.since(result.at) > it);
+        if may_have_expired && snapshot.is_written_by_us() {
+            return Next::Read(ReadMode::Full);
         }
+        self.finish_if_fresh(Ok(Reply::Done(result)))
     }
 
     /// The wait is over, and the lock is busy until `until`.
