@@ -1,7 +1,8 @@
 //! The side of the bucket that all connections share: its objects, its clock and its profile.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -30,6 +31,8 @@ pub(super) struct State {
     pub(super) listed_after_deletion: usize,
     limiter: Limiter,
     labels: HashMap<Path, Label>,
+    /// Every key that was written or listed, including those that have been deleted since.
+    known_keys: BTreeSet<Path>,
     /// The number of applied writes, which is the latest generation.
     writes: u64,
     /// The version of each object at its last read, for `has_racy_deletes`.
@@ -138,6 +141,7 @@ impl Server {
         result.e_tag = label.digest.clone().or(result.e_tag);
         result.version = label.generation.clone().or(result.version);
         self.state().labels.insert(key.clone(), label);
+        self.state().known_keys.insert(key.clone());
         self.on_changed().await?;
         Ok(result)
     }
@@ -196,10 +200,13 @@ impl Server {
 
     pub(super) async fn list(&self, folder: &Path, after: Option<&Path>) -> Result<Page> {
         let profile = self.profile();
-        let mut objects = if profile.listing_age.is_zero() {
-            self.current_objects(folder).await?
-        } else {
+        let mut objects = if !profile.listing_age.is_zero() {
             self.state().old_objects(folder)
+        } else if let (Some(after), Some(size)) = (after, profile.page_size) {
+            // One more than a page shows whether another page follows.
+            self.next_objects(folder, after, size + 1).await?
+        } else {
+            self.current_objects(folder).await?
         };
         objects.retain(|object| after.is_none_or(|after| object.location > *after));
 
@@ -243,10 +250,37 @@ impl Server {
 
     async fn current_objects(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
         let listing = self.objects.list(Some(folder)).map_ok(|mut object| {
-            self.state().relabel_listed(&mut object);
+            let mut state = self.state();
+            state.relabel_listed(&mut object);
+            state.known_keys.insert(object.location.clone());
             object
         });
         listing.try_collect().await
+    }
+
+    /// Up to `count` objects of `folder` that follow the key `after`. A store in memory can only list
+    /// a whole folder. If we did that for each page, a batch of 100,000 items would take hours.
+    async fn next_objects(
+        &self,
+        folder: &Path,
+        after: &Path,
+        count: usize,
+    ) -> Result<Vec<ObjectMeta>> {
+        let mut objects = Vec::new();
+        let mut last = after.clone();
+        while objects.len() < count {
+            let Some(key) = self.state().key_after(folder, &last) else { break };
+            match self.objects.head(&key).await {
+                Ok(mut object) => {
+                    self.state().relabel_listed(&mut object);
+                    objects.push(object);
+                }
+                Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+            }
+            last = key;
+        }
+        Ok(objects)
     }
 
     /// The version that clients see, and have to name in a condition.
@@ -313,6 +347,12 @@ impl State {
     /// The part of a version that the condition of a write or a deletion compares.
     fn compared(&self, version: UpdateVersion) -> Option<String> {
         if self.profile.has_generations { version.version } else { version.e_tag }
+    }
+
+    /// The first known key in `folder` that follows `after`.
+    fn key_after(&self, folder: &Path, after: &Path) -> Option<Path> {
+        let mut later = self.known_keys.range((Bound::Excluded(after), Bound::Unbounded));
+        later.find(|key| key.prefix_matches(folder)).cloned()
     }
 
     /// The objects in `folder` as they were `listing_age` ago.
