@@ -133,6 +133,9 @@ impl fmt::Debug for DeadIf {
 }
 
 impl LockOptions {
+    /// The TTL of a lease whose options have none: 30 s.
+    pub const DEFAULT_TTL: Duration = DEFAULT_TTL;
+
     /// The defaults.
     pub fn new() -> Self {
         Self::default()

@@ -1,7 +1,8 @@
 //! What ran and what failed across many locks: the result of
 //! [`Listing::history`](crate::Listing::history).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
@@ -108,6 +109,7 @@ pub(crate) async fn collect(
     let mut history = History { since, ..History::default() };
     let mut summaries = BTreeMap::new();
     let mut keys_in: HashMap<String, usize> = HashMap::new();
+    let mut likely_batches = BTreeSet::new();
     while let Some(info) = records.try_next().await? {
         match Part::of(&info.name) {
             Some((prefix, Part::Batch)) => {
@@ -115,21 +117,25 @@ pub(crate) async fn collect(
             }
             // Only a batch has groups.
             Some((prefix, Part::Group)) => {
-                *keys_in.entry(prefix.to_owned()).or_default() += FEW_KEYS + 1
+                likely_batches.insert(prefix.to_owned());
             }
             Some((prefix, Part::Item(_))) if info.kind == Some(Kind::Once) => {
-                *keys_in.entry(prefix.to_owned()).or_default() += 1;
+                let keys = keys_in.entry(prefix.to_owned()).or_default();
+                *keys += 1;
+                if *keys > FEW_KEYS {
+                    likely_batches.insert(prefix.to_owned());
+                }
             }
             _ => {}
         }
         history.add(info);
     }
 
-    for (prefix, keys) in keys_in {
-        if keys > FEW_KEYS && !summaries.contains_key(&prefix) {
+    for prefix in likely_batches {
+        if let Entry::Vacant(entry) = summaries.entry(prefix) {
             // If we may not read it, the keys are shown as they are.
-            let summary = Each::new(store.clone(), prefix.clone()).inspect().await.ok().flatten();
-            summaries.insert(prefix, summary);
+            let batch = Each::new(store.clone(), entry.key().clone());
+            entry.insert(batch.inspect().await.ok().flatten());
         }
     }
     history.fold_batches(summaries.into_values().flatten());
@@ -177,7 +183,7 @@ impl History {
         }
 
         for mut ended in std::mem::take(&mut self.ended) {
-            let mut is_folded = is_internal(&ended.name);
+            let mut is_folded = Part::is_internal(&ended.name);
             if let Some(batch) = batches.get_mut(folder_of(&ended.name, ended.kind)) {
                 batch.from = batch.from.min(ended.hold.from);
                 batch.to = batch.to.max(ended.hold.to);
@@ -200,12 +206,12 @@ impl History {
                 let is_group = matches!(Part::of(&current.name), Some((_, Part::Group)));
                 batch.running_groups += usize::from(is_group && current.state == LockState::Held);
             }
-            if !is_internal(&current.name) {
+            if !Part::is_internal(&current.name) {
                 self.current.push(current);
             }
         }
 
-        self.incomplete.retain(|gap| gap.problem.is_some() || !is_internal(&gap.name));
+        self.incomplete.retain(|gap| gap.problem.is_some() || !Part::is_internal(&gap.name));
         self.batches = batches.into_values().collect();
     }
 }
@@ -216,10 +222,6 @@ fn folder_of(name: &str, kind: Kind) -> &str {
         Some((folder, _)) if kind == Kind::Once => folder,
         _ => "",
     }
-}
-
-fn is_internal(name: &str) -> bool {
-    matches!(Part::of(name), Some((_, Part::Batch | Part::Group)))
 }
 
 fn item_of(name: &str) -> Option<String> {

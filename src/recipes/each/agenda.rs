@@ -176,7 +176,7 @@ impl Agenda {
     }
 
     /// Goes on without listings, which only costs requests.
-    pub(super) fn on_listing_refused(&mut self) {
+    pub(super) fn stop_listing(&mut self) {
         self.collisions_until_listing = None;
     }
 

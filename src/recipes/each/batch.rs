@@ -258,7 +258,7 @@ impl Batch {
             let settings = Settings { retention: plan.retention, ..settings.clone() };
             self.groups = Some(Groups::new(settings, items, layout));
             // Few items have keys, and a survey would read those of all.
-            self.agenda.on_listing_refused();
+            self.agenda.stop_listing();
             self.stage = Stage::Groups;
         } else {
             self.survey = Some(Survey::new(settings, items, info.token));
@@ -537,7 +537,7 @@ impl Batch {
             Err(error) => {
                 let message = "the keys of a batch cannot be listed, so this worker reads each one";
                 tracing::warn!(prefix, %error, "{message}");
-                self.agenda.on_listing_refused();
+                self.agenda.stop_listing();
             }
         }
         Ok(())
@@ -564,7 +564,7 @@ impl Batch {
             Err(error) => {
                 let message = "the survey of a batch has failed, so this worker reads each key";
                 tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
-                self.agenda.on_listing_refused();
+                self.agenda.stop_listing();
                 self.agenda.on_surveyed(|_| false);
             }
         }

@@ -10,14 +10,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::inspect::{Completed, LockInfo};
 use leaselock::once::{Forget, Once, Start};
-use leaselock::{Error, ErrorKind, FencingToken, Lock, LockGuard, Payload, Result};
+use leaselock::{Error, ErrorKind, FencingToken, Lock, LockGuard, LockOptions, Payload, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::each::groups::{Layout, group_count};
 use crate::recipes::each::items::Items;
 use crate::recipes::each::names::batch_key;
 use crate::recipes::each::report::{BatchState, Report, Summary};
-use crate::recipes::each::settings::{DEFAULT_TTL, Settings};
+use crate::recipes::each::settings::Settings;
 use crate::recipes::readable::inspect_readable;
 
 pub(super) struct BatchRecord {
@@ -75,7 +75,7 @@ impl BatchRecord {
     pub(super) fn new(settings: &Settings) -> Self {
         // The caller's times are about the work of an item. A holder that dies here blocks all workers.
         let mut options = settings.options.clone().local_handoff(false);
-        options.ttl = options.ttl.map(|ttl| ttl.min(DEFAULT_TTL));
+        options.ttl = options.ttl.map(|ttl| ttl.min(LockOptions::DEFAULT_TTL));
         options.max_hold = None;
         options.renew_every = None;
 

@@ -12,9 +12,6 @@ use crate::recipes::each::report::Progress;
 /// How many records a worker reads at a time, when it has to read many.
 pub(super) const CONCURRENT_READS: usize = 64;
 
-/// That of every lease, unless its options have another.
-pub(super) const DEFAULT_TTL: Duration = Duration::from_secs(30);
-
 #[derive(Clone)]
 pub(super) struct Settings {
     pub(super) store: Store,

@@ -181,7 +181,7 @@ impl<'a> Listing<'a> {
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
         // The own records of a batch only matter while they keep a worker waiting.
-        if is_idle(&info) && matches!(Part::of(&info.name), Some((_, Part::Batch | Part::Group))) {
+        if is_idle(&info) && Part::is_internal(&info.name) {
             return None;
         }
         if self.args.once || self.args.failed {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::clock::BootTime;
 use leaselock::once::{Forget, Once, Run, Start};
-use leaselock::{ErrorKind, LockGuard, Result};
+use leaselock::{ErrorKind, LockGuard, LockOptions, Result};
 
 use crate::recipes::each::groups::layout::{Checkpoint, Layout};
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::run::{Ending, GroupRun, SharedEnding};
-use crate::recipes::each::settings::{DEFAULT_TTL, Settings};
+use crate::recipes::each::settings::Settings;
 
 pub(super) struct Turn {
     pub(super) group: usize,
@@ -52,8 +52,8 @@ impl Turn {
         mut checkpoint: Checkpoint,
     ) -> Self {
         // A save is a renewal too. It comes before the library would renew, and so replaces that write.
-        let ttl = settings.options.ttl.unwrap_or(DEFAULT_TTL);
-        let save_interval = ttl.min(DEFAULT_TTL) / 4;
+        let ttl = settings.options.ttl.unwrap_or(LockOptions::DEFAULT_TTL);
+        let save_interval = ttl.min(LockOptions::DEFAULT_TTL) / 4;
 
         // The last holder has died within one interval after its last save, perhaps of an item.
         let has_crashed = guard.previous().is_some_and(|hold| hold.ended.may_be_half_done());

@@ -158,14 +158,19 @@ impl World {
         self.attempts.borrow().iter().filter(|(it, _)| it == item).map(|(_, it)| *it).collect()
     }
 
-    /// The requests of all processes since the last call, for each of `items`.
-    fn take_requests_for_each(&self, items: &[String]) -> f64 {
+    /// The requests of all processes since the last call.
+    fn take_requests(&self) -> u64 {
         let mut total = 0;
         for connection in &*self.connections.borrow() {
             total += connection.counts().total();
             connection.reset();
         }
-        total as f64 / items.len() as f64
+        total
+    }
+
+    /// The same, for each of `items`.
+    fn take_requests_for_each(&self, items: &[String]) -> f64 {
+        self.take_requests() as f64 / items.len() as f64
     }
 }
 
@@ -238,9 +243,13 @@ async fn one_worker_keeps_the_order_and_needs_three_requests_for_an_item() {
 
     assert_eq!((reports[0].done, reports[0].ran_here), (100, 100));
     assert!(world.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
-    // The batch has eleven more, for its own record and one listing.
-    let requests = world.take_requests_for_each(&items);
-    assert!(requests <= 3.11, "{requests}");
+    let requests = world.take_requests();
+    // The batch's own record and one listing cost the same for a list of any length.
+    assert!(requests <= 3 * 100 + 11, "{requests}");
+
+    let world = World::new();
+    world.complete(1, &files(200)).await;
+    assert_eq!(world.take_requests(), requests + 3 * 100);
 }
 
 #[tokio::test]
