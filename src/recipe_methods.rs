@@ -12,6 +12,7 @@ use crate::recipes::check::Check;
 use crate::recipes::each::Each;
 use crate::recipes::election::Election;
 use crate::recipes::history::{self, History};
+use crate::recipes::output::Output;
 use crate::store::Store;
 
 impl Store {
@@ -51,6 +52,35 @@ impl Store {
     /// ```
     pub fn check(&self, name: impl Into<String>) -> Check {
         Check::new(self.clone(), name.into())
+    }
+
+    /// The text that says why an attempt under the lock or key `name` has failed, such as the message of its
+    /// error. `leaselock show` prints it below the last failure, on any host.
+    ///
+    /// Nothing is kept unless you ask for it, because everybody who can read the store can read the text.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn report() -> std::io::Result<()> { Err(std::io::Error::other("the disk is full")) }
+    /// let (once, output) = (store.once("report"), store.output("report"));
+    /// let work = async |guard: &leaselock::LockGuard| {
+    ///     let result = report().await;
+    ///     if let Err(error) = &result {
+    ///         output.keep(guard.token(), error.to_string()).await.ok();
+    ///     }
+    ///     result
+    /// };
+    /// let _failed = once.run(work).await?;
+    ///
+    /// let token = once.inspect().await?.last_failure().expect("it has failed").token;
+    /// assert_eq!(output.read(token).await?.as_deref(), Some("the disk is full"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn output(&self, name: impl Into<String>) -> Output {
+        Output::new(self.clone(), name.into())
     }
 }
 

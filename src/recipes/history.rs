@@ -11,6 +11,7 @@ use leaselock::{Result, Store};
 use serde::Serialize;
 
 use crate::recipes::each::{Each, Part, Summary, summary_in};
+use crate::recipes::internal::is_internal_name;
 use crate::recipes::json::rfc3339_or_null;
 
 /// With more keys than this in one folder, we ask whether it is a batch. One that is still running may
@@ -183,7 +184,7 @@ impl History {
         }
 
         for mut ended in std::mem::take(&mut self.ended) {
-            let mut is_folded = Part::is_internal(&ended.name);
+            let mut is_folded = is_internal_name(&ended.name);
             if let Some(batch) = batches.get_mut(folder_of(&ended.name, ended.kind)) {
                 batch.from = batch.from.min(ended.hold.from);
                 batch.to = batch.to.max(ended.hold.to);
@@ -206,12 +207,12 @@ impl History {
                 let is_group = matches!(Part::of(&current.name), Some((_, Part::Group)));
                 batch.running_groups += usize::from(is_group && current.state == LockState::Held);
             }
-            if !Part::is_internal(&current.name) {
+            if !is_internal_name(&current.name) {
                 self.current.push(current);
             }
         }
 
-        self.incomplete.retain(|gap| gap.problem.is_some() || !Part::is_internal(&gap.name));
+        self.incomplete.retain(|gap| gap.problem.is_some() || !is_internal_name(&gap.name));
         self.batches = batches.into_values().collect();
     }
 }

@@ -3,6 +3,7 @@
 //! - [`election`] is a lock whose holder leads.
 //! - [`each`] shares a list of keys of `once` among workers.
 //! - [`check`] judges the history of one record, and [`history`] merges those of many.
+//! - [`output`] keeps the text that says why an attempt has failed.
 //!
 //! **Invariant.** These files say `use leaselock::…` for all that is outside this folder, and use
 //! nothing that is private or hidden. `tests/recipes_wall.rs` compiles them again outside the library
@@ -14,5 +15,7 @@ pub mod check;
 pub mod each;
 pub mod election;
 pub mod history;
+pub(crate) mod internal;
 mod json;
+pub mod output;
 mod readable;

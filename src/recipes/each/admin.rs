@@ -1,7 +1,7 @@
 //! What can be done with a batch without working on it: a dry run, and `forget`.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use leaselock::inspect::{Kind, LockInfo, LockState};
+use leaselock::inspect::{Kind, LockState};
 use leaselock::once::Forget;
 use leaselock::{Error, ErrorKind, Result};
 
@@ -12,6 +12,7 @@ use crate::recipes::each::record::{BatchRecord, summary_in};
 use crate::recipes::each::report::Summary;
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{is_certainly_done, read_keys};
+use crate::recipes::output::{self, Output};
 use crate::recipes::readable::inspect_readable;
 
 /// The items that are neither done nor given up, in the order of the list.
@@ -73,29 +74,48 @@ pub(super) async fn forget(settings: &Settings, order: Forget) -> Result<Summary
         let (once, order) = (store.once(key), erasing.clone());
         async move { once.forget(order).await.map(drop) }
     };
-    let keys = stream::iter(keys_to_forget(settings).await?);
+    let Recorded { keys, keys_with_output } = list_recorded(settings).await?;
+    let keys = stream::iter(keys);
     keys.map(forget_key).buffer_unordered(CONCURRENT_READS).boxed().try_collect::<()>().await?;
+
+    let store = settings.store.clone();
+    let erase_output = move |key: String| {
+        let output = Output::new(store.clone(), key);
+        async move { output.erase().await.map(drop) }
+    };
+    let keys = stream::iter(keys_with_output);
+    keys.map(erase_output).buffer_unordered(CONCURRENT_READS).boxed().try_collect::<()>().await?;
 
     // This comes last, so that a call that has failed half-way can be repeated.
     record.forget(order).await?;
     Ok(summary)
 }
 
-/// The items and groups that have a result or failed attempts.
+/// What there is to erase.
+#[derive(Default)]
+struct Recorded {
+    /// The items and groups that have a result or failed attempts.
+    keys: Vec<String>,
+    keys_with_output: Vec<String>,
+}
+
+/// Finds all that the items and groups have recorded.
 ///
 /// # Errors
 /// [`Busy`](ErrorKind::Busy) if a worker is running.
-async fn keys_to_forget(settings: &Settings) -> Result<Vec<String>> {
+async fn list_recorded(settings: &Settings) -> Result<Recorded> {
     let prefix = &settings.prefix;
-    let is_ours = |info: &LockInfo| {
-        let is_below = info.name.rsplit_once('/').is_some_and(|(parent, _)| parent == prefix);
-        is_below && info.kind == Some(Kind::Once)
-    };
+    let is_below = |name: &str| name.rsplit_once('/').is_some_and(|(parent, _)| parent == prefix);
 
     let mut records = settings.store.listing(format!("{prefix}/")).records();
-    let mut keys = Vec::new();
+    let mut recorded = Recorded::default();
     while let Some(info) = records.try_next().await? {
-        if !is_ours(&info) {
+        if let Some(key) = info.name.strip_suffix(output::SUFFIX)
+            && is_below(key)
+        {
+            recorded.keys_with_output.push(key.to_owned());
+        }
+        if !is_below(&info.name) || info.kind != Some(Kind::Once) {
             continue;
         }
         if let (LockState::Held, Some(holder)) = (info.state, info.holders.first()) {
@@ -106,8 +126,8 @@ async fn keys_to_forget(settings: &Settings) -> Result<Vec<String>> {
         // A run that has crashed cannot be forgotten, but the next worker takes it over.
         let is_recorded = (info.done.is_some() || info.attempts > 0) && info.run().is_none();
         if is_recorded && !matches!(Part::of(&info.name), Some((_, Part::Batch))) {
-            keys.push(info.name);
+            recorded.keys.push(info.name);
         }
     }
-    Ok(keys)
+    Ok(recorded)
 }

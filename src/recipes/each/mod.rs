@@ -361,7 +361,7 @@ impl Each {
         Ok(summary_in(self.prefix(), &BatchRecord::new(&self.settings).read().await?))
     }
 
-    /// Erases the successes and the failed attempts of all items, so that the next call runs them again,
+    /// Erases the successes, the failed attempts and the kept output of all items, so that they run again,
     /// and returns how the batch stood. Begin `order` with [`Forget::force`], since no one token stands
     /// for all items. It lists the keys below the prefix, and writes each one.
     ///

@@ -44,11 +44,6 @@ impl Part {
         };
         Some((prefix, part))
     }
-
-    /// Whether `name` is a record that a batch keeps for itself, and that means nothing to its user.
-    pub fn is_internal(name: &str) -> bool {
-        matches!(Self::of(name), Some((_, Self::Batch | Self::Group)))
-    }
 }
 
 pub(super) fn batch_key(prefix: &str) -> String {

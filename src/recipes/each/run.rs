@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leaselock::inspect::PastHolder;
 use leaselock::once::{Outcome, Run};
-use leaselock::{Error, ErrorKind, LockGuard, ReleaseOutcome, Result};
+use leaselock::{Error, ErrorKind, LockGuard, ReleaseOutcome, Result, Store};
+
+use crate::recipes::output::Output;
 
 /// One attempt at an item. End it with [`finish`](Self::finish) or [`fail`](Self::fail). If you drop
 /// it, the attempt counts as interrupted.
@@ -36,7 +38,13 @@ pub(super) enum Ending {
 
 /// Carries the [`Ending`] from a [`GroupRun`] to its batch.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedEnding(Arc<Mutex<Option<Ending>>>);
+pub(super) struct SharedEnding(Arc<Mutex<Notes>>);
+
+#[derive(Debug, Default)]
+struct Notes {
+    ending: Option<Ending>,
+    output: Option<String>,
+}
 
 impl ItemRun {
     /// The guard of the lease. In a group it has the group's name and token, and its payload is
@@ -124,6 +132,26 @@ impl ItemRun {
         }
     }
 
+    /// As [`abandon`](Self::abandon), and then [keeps](Output::keep) `text` for this attempt in `store`, which
+    /// is that of the run. If the text cannot be stored, that is only logged.
+    ///
+    /// # Errors
+    /// As [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release, but may lose the text.
+    pub async fn abandon_with_output(self, store: &Store, text: &str) -> Result<ReleaseOutcome> {
+        if let Self::Group(run) = &self {
+            run.keep_output(text);
+            return self.abandon().await;
+        }
+        let output = Output::new(store.clone(), self.guard().name().to_owned());
+        let token = self.guard().token();
+        let released = self.abandon().await;
+        output.keep_or_warn(token, text).await;
+        released
+    }
+
     /// Gives back an item whose work has not begun, which counts as no attempt: see
     /// [`Run::release_unused`].
     ///
@@ -182,6 +210,12 @@ impl GroupRun {
         self.ending.set(Ending::Succeeded);
         self.guard.check()
     }
+
+    /// Lets the batch [keep](Output::keep) `text` if this attempt goes wrong. You cannot do that yourself,
+    /// because the failure gets its token only later, when the batch writes it to the key of the item.
+    pub fn keep_output(&self, text: impl Into<String>) {
+        self.ending.lock().output = Some(text.into());
+    }
 }
 
 impl SharedEnding {
@@ -191,14 +225,18 @@ impl SharedEnding {
             return None;
         }
         let unmarked = || Ending::Interrupted("the work did not finish".to_owned());
-        Some(self.lock().clone().unwrap_or_else(unmarked))
+        Some(self.lock().ending.clone().unwrap_or_else(unmarked))
+    }
+
+    pub(super) fn take_output(&self) -> Option<String> {
+        self.lock().output.take()
     }
 
     fn set(&self, ending: Ending) {
-        *self.lock() = Some(ending);
+        self.lock().ending = Some(ending);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Ending>> {
+    fn lock(&self) -> MutexGuard<'_, Notes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -180,8 +180,9 @@ impl<'a> Listing<'a> {
 
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
-        // The own records of a batch only matter while they keep a worker waiting.
-        if is_idle(&info) && Part::is_internal(&info.name) {
+        // Of our own records, only those of a batch matter, and only while they keep a worker waiting.
+        let is_in_the_way = Part::of(&info.name).is_some() && !is_idle(&info);
+        if leaselock::is_internal_name(&info.name) && !is_in_the_way {
             return None;
         }
         if self.args.once || self.args.failed {

@@ -130,17 +130,21 @@ impl Groups {
     /// Saves and releases our group, if we have one.
     pub(super) async fn end_turn(&mut self) -> Result<()> {
         let Some(turn) = &mut self.turn else { return Ok(()) };
-        turn.book_failure(&self.settings).await?;
+        let output = turn.book_failure(&self.settings).await?;
         if turn.prepare_end(self.settings.now()) {
             self.save().await?;
         }
 
         // The save may have found the lease lost.
-        let Some(turn) = self.turn.take() else { return Ok(()) };
-        if !self.note(turn.group, turn.checkpoint()) {
-            self.queue.push_back(turn.group);
+        if let Some(turn) = self.turn.take() {
+            if !self.note(turn.group, turn.checkpoint()) {
+                self.queue.push_back(turn.group);
+            }
+            turn.release().await;
         }
-        turn.release().await;
+        if let Some(output) = output {
+            output.keep().await;
+        }
         Ok(())
     }
 
@@ -151,7 +155,9 @@ impl Groups {
             return Err(Error::new(ErrorKind::InvalidOptions, message)
                 .with_hint("start several workers to run several items at a time"));
         }
-        turn.book_failure(&self.settings).await?;
+        if let Some(output) = turn.book_failure(&self.settings).await? {
+            output.keep().await;
+        }
 
         let now = self.settings.now();
         // A broken worker would move each item to a key, which costs what the groups are to save.

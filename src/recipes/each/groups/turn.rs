@@ -7,12 +7,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::clock::BootTime;
 use leaselock::once::{Forget, Once, Run, Start};
-use leaselock::{ErrorKind, LockGuard, LockOptions, Result};
+use leaselock::{ErrorKind, FencingToken, LockGuard, LockOptions, Result};
 
 use crate::recipes::each::groups::layout::{Checkpoint, Layout};
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::run::{Ending, GroupRun, SharedEnding};
 use crate::recipes::each::settings::Settings;
+use crate::recipes::output::Output;
 
 pub(super) struct Turn {
     pub(super) group: usize,
@@ -24,7 +25,7 @@ pub(super) struct Turn {
     open: VecDeque<Index>,
     running: Option<Running>,
     /// An item whose attempt has gone wrong, until its key says so.
-    unbooked: Option<(Index, Ending)>,
+    unbooked: Option<Unbooked>,
 
     /// When the checkpoint has to be saved. `None` if the store has it.
     save_at: Option<BootTime>,
@@ -39,6 +40,26 @@ struct Running {
     index: Index,
     ending: SharedEnding,
     since: BootTime,
+}
+
+#[derive(Clone)]
+struct Unbooked {
+    index: Index,
+    ending: Ending,
+    output: Option<String>,
+}
+
+/// The text of a failure that has been written to the key of its item.
+pub(super) struct UnkeptOutput {
+    output: Output,
+    token: FencingToken,
+    text: String,
+}
+
+impl UnkeptOutput {
+    pub(super) async fn keep(self) {
+        self.output.keep_or_warn(self.token, &self.text).await;
+    }
 }
 
 impl Turn {
@@ -73,7 +94,7 @@ impl Turn {
             checkpoint,
             open,
             running: None,
-            unbooked: suspect.map(|index| (index, crash)),
+            unbooked: suspect.map(|index| Unbooked { index, ending: crash, output: None }),
             save_at: None,
             unsaved: 0,
             save_interval,
@@ -97,7 +118,7 @@ impl Turn {
     /// Takes in how the caller's item has ended, if it has, and returns that.
     pub(super) fn settle(&mut self, now: BootTime) -> Option<(Index, Ending)> {
         let ending = self.running.as_ref()?.ending.get()?;
-        let Running { index, since, .. } = self.running.take()?;
+        let Running { index, since, ending: shared } = self.running.take()?;
         self.careful_for = self.careful_for.saturating_sub(now.since(since));
 
         match ending {
@@ -107,14 +128,23 @@ impl Turn {
                 self.save_within_interval(since);
             }
             Ending::Unused => self.open.push_front(index),
-            _ => self.unbooked = Some((index, ending.clone())),
+            _ => {
+                let output = shared.take_output();
+                self.unbooked = Some(Unbooked { index, ending: ending.clone(), output });
+            }
         }
         Some((index, ending))
     }
 
-    /// Writes an attempt that has gone wrong to the key of its item, under which all further ones run.
-    pub(super) async fn book_failure(&mut self, settings: &Settings) -> Result<()> {
-        let Some((index, ending)) = self.unbooked.clone() else { return Ok(()) };
+    /// Writes an attempt that has gone wrong to the key of its item, under which all further ones run. Its
+    /// output is left to the caller, who may have to release the group first.
+    pub(super) async fn book_failure(
+        &mut self,
+        settings: &Settings,
+    ) -> Result<Option<UnkeptOutput>> {
+        let Some(Unbooked { index, ending, output: text }) = self.unbooked.clone() else {
+            return Ok(None);
+        };
         let once = settings.once(&self.items.key(&settings.prefix, index));
         let run = match start_afresh(&once).await {
             Ok(run) => Some(run),
@@ -129,7 +159,8 @@ impl Turn {
         self.checkpoint.moved.insert(self.items.digest(index));
         self.save_within_interval(settings.now());
 
-        let Some(run) = run else { return Ok(()) };
+        let Some(run) = run else { return Ok(None) };
+        let token = run.guard().token();
         match ending {
             Ending::Failed(reason) => run.guard().mark_failed(reason),
             Ending::Interrupted(reason) => run.guard().mark_interrupted(reason),
@@ -137,7 +168,9 @@ impl Turn {
         }
         // If the release fails, the lease expires, which counts as an attempt too.
         let _ = run.abandon().await;
-        Ok(())
+
+        let output = Output::new(settings.store.clone(), once.key().to_owned());
+        Ok(text.map(|text| UnkeptOutput { output, token, text }))
     }
 
     /// Prepares the checkpoint for the next item, and says whether it has to be saved before that runs.
