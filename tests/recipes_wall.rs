@@ -13,11 +13,12 @@ mod recipes;
 
 /// Calls of public methods that have the name of a hidden one. The text does not show the type of a
 /// receiver, so add a call here once you have checked that.
-const NAMESAKES: [&str; 5] = [
+const NAMESAKES: [&str; 6] = [
     "guard.check()",      // `LockGuard::check`
     "batch.next()",       // `Batch::next`
     "into_iter().next()", // `Iterator::next`
     "pieces.next()",      // `Iterator::next`
+    "rest.next()",        // `Iterator::next`
     "now.plus(",          // `BootTime::plus`
 ];
 

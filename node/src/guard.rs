@@ -1,5 +1,6 @@
 //! [`Guard`]: one class for all of the library's guards. `ts/lease.ts` adds the signal.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::slice;
 
@@ -11,6 +12,7 @@ use leaselock::{ErrorKind, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, Re
 use napi_derive::napi;
 
 use crate::call::Call;
+use crate::store::Store;
 use crate::thread::Owned;
 use crate::{errors, options};
 
@@ -126,6 +128,8 @@ pub struct Guard {
     watch: LeaseWatch,
     tokens: Vec<Token>,
     previous: Option<PastHolder>,
+    /// The text that the release of an attempt stores, and where.
+    output: Cell<Option<(Rc<leaselock::Store>, String)>>,
 }
 
 impl Guard {
@@ -139,6 +143,7 @@ impl Guard {
             watch: hold.watch(),
             tokens: hold.guards().iter().map(token_of).collect(),
             previous: hold.previous(),
+            output: Cell::new(None),
             unreleased: Owned::new(Unreleased {
                 on_drop: MarkOnDrop(Some(Rc::clone(&hold))),
                 hold,
@@ -273,6 +278,12 @@ impl Guard {
         self.mark(|hold| hold.mark_interrupted(&reason));
     }
 
+    /// Lets the release of an attempt store why it has failed.
+    #[napi(catch_unwind)]
+    pub fn keep_output(&self, store: &Store, text: String) {
+        self.output.set(Some((Rc::clone(&store.inner), text)));
+    }
+
     /// Lets the end of the thread be an ordinary release, because the program has run to its end.
     #[napi(catch_unwind)]
     pub fn mark_finished(&self) {
@@ -287,8 +298,15 @@ impl Guard {
         let early_end = was_shut_down.then(|| self.not_held_error());
 
         let hold = self.take()?;
+        let output = self.output.take();
         Ok(Call::new(async move {
-            hold.release().await.map_err(errors::from_library)?;
+            let released = match (hold, output) {
+                (Hold::Run(run), Some((store, text))) => {
+                    run.abandon_with_output(&store, &text).await
+                }
+                (hold, _) => hold.release().await,
+            };
+            released.map_err(errors::from_library)?;
             early_end.map_or(Ok(()), Err)
         }))
     }

@@ -60,6 +60,11 @@ export interface AttemptOptions extends LeaseOptions {
    * "InvalidName", because it was probably made from a missing value, so that unrelated calls would share one result.
    */
   trustKey?: boolean | undefined;
+  /**
+   * If the work throws, store the error's message, which `leaselock show` then prints on any host. By default only its
+   * name is stored, because a message can contain secrets.
+   */
+  keepOutput?: boolean | undefined;
 }
 
 /** @internal */
@@ -70,25 +75,37 @@ export const ATTEMPT_OPTIONS = {
   retryAfterMs: checkDuration,
   recordTimeoutMs: checkDuration,
   trustKey: checkBoolean,
+  keepOutput: checkBoolean,
 };
 
 /** @internal */
 export class Attempt {
+  readonly #store: NativeStore;
   readonly #target: Target;
   readonly #lease: Lease;
   readonly #run: Run;
 
   constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined) {
     const members = fromJson<Omit<Run, keyof Guard>>(details);
+    this.#store = store;
     this.#target = { kind: "key", names: new Set([members.key]), stores: [store] };
     this.#lease = new Lease(guard, members.key, [store], signal);
     this.#run = Object.assign(guardOf(this.#lease), members);
   }
 
   /** As `Lease.perform`. If it returns, the caller has to record the success. */
-  async perform<T>(work: (run: Run) => T | PromiseLike<T>): Promise<T> {
+  async perform<T>(work: (run: Run) => T | PromiseLike<T>, keepsOutput: boolean): Promise<T> {
     const finish = () => finishAttempt(work(this.#run));
-    return await this.#lease.perform(() => runAsHolder(this.#target, this.#lease, finish));
+    const onError = keepsOutput ? (error: unknown) => this.#keepOutput(error) : undefined;
+    return await this.#lease.perform(() => runAsHolder(this.#target, this.#lease, finish), onError);
+  }
+
+  #keepOutput(error: unknown): void {
+    try {
+      this.#lease.native.keepOutput(this.#store, String(error));
+    } catch {
+      // Not everything that can be thrown has a text, and the key must be released all the same.
+    }
   }
 
   /** Records the success with this JSON text. */

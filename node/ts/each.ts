@@ -108,11 +108,13 @@ export class Each {
   readonly prefix: string;
   readonly #store: NativeStore;
   readonly #native: NativeEach;
+  readonly #keepsOutput: boolean;
 
   /** @internal */
   constructor(store: NativeStore, prefix: string, options: Checked<typeof EACH_OPTIONS>) {
     this.prefix = prefix;
     this.#store = store;
+    this.#keepsOutput = options.keepOutput ?? false;
     this.#native = attempt(() => new native.Each(store, prefix, optionsJson(options)));
   }
 
@@ -152,7 +154,8 @@ export class Each {
     const keys = new Set(texts.map((text) => `${this.prefix}/${escapeItem(text)}`));
     const target: Target = { kind: "key", names: keys, stores: [this.#store] };
 
-    const team = new Team(this.#store, target, (text, run) => work(byText.get(text) as T, run), signal);
+    const workOn = (text: string, run: Run) => work(byText.get(text) as T, run);
+    const team = new Team(this.#store, target, workOn, signal, this.#keepsOutput);
     const { failures, ...counts } = await team.run(batches);
     const report = {
       ...counts,
@@ -207,6 +210,7 @@ class Team {
   readonly #target: Target;
   readonly #work: (item: string, run: Run) => unknown;
   readonly #signal: AbortSignal | undefined;
+  readonly #keepsOutput: boolean;
   /** Aborted by the caller, or by an error of the store. That ends the claims, but only the caller stops the work. */
   readonly #claiming = new AbortController();
   /** What the work of each item has thrown last. */
@@ -217,11 +221,13 @@ class Team {
     target: Target,
     work: (item: string, run: Run) => unknown,
     signal: AbortSignal | undefined,
+    keepsOutput: boolean,
   ) {
     this.#store = store;
     this.#target = target;
     this.#work = work;
     this.#signal = signal;
+    this.#keepsOutput = keepsOutput;
   }
 
   /** Settles only when no work is running any more. */
@@ -262,7 +268,7 @@ class Team {
 
       const current = new Attempt(claim.attempt, this.#store, this.#signal);
       try {
-        await current.perform((run) => this.#work(claim.item, run));
+        await current.perform((run) => this.#work(claim.item, run), this.#keepsOutput);
       } catch (error) {
         this.#errors.set(claim.item, error);
         continue;

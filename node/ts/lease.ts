@@ -158,9 +158,10 @@ export class Lease {
   /**
    * Runs `work` and returns its result, after which the caller ends the lease. If the work throws, this releases it.
    *
-   * It waits for the work even after a loss or an abort, because nothing can stop a promise from outside.
+   * It waits for the work even after a loss or an abort, because nothing can stop a promise from outside. `onError` learns
+   * what the work has thrown before the release, and must not throw itself.
    */
-  async perform<T>(work: () => T | PromiseLike<T>): Promise<T> {
+  async perform<T>(work: () => T | PromiseLike<T>, onError?: (error: unknown) => void): Promise<T> {
     const stop = this.#refresh();
     if (stop) {
       await this.end(() => this.native.releaseUnused()).catch(() => {});
@@ -171,6 +172,7 @@ export class Lease {
     try {
       return await work();
     } catch (error) {
+      onError?.(error);
       return await this.#releaseAndThrow(error);
     }
   }

@@ -53,6 +53,7 @@ export interface NativeGuard {
   setPayload(json: string): NativeCall<void>;
   markFailed(reason: string): void;
   markInterrupted(reason: string): void;
+  keepOutput(store: NativeStore, text: string): void;
   markFinished(): void;
   release(): NativeCall<void>;
   releaseUnused(): NativeCall<void>;

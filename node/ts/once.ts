@@ -143,6 +143,7 @@ export class AnyOnce implements CodedOnce<unknown> {
   readonly #store: NativeStore;
   readonly #native: NativeOnce;
   readonly #timeoutMs: number | undefined;
+  readonly #keepsOutput: boolean;
   readonly #encode: ((result: unknown) => unknown) | undefined;
   readonly #decode: ((stored: unknown) => unknown) | undefined;
 
@@ -158,6 +159,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     this.key = key;
     this.#store = store;
     this.#timeoutMs = timeoutMs;
+    this.#keepsOutput = options.keepOutput ?? false;
     this.#encode = encode;
     this.#decode = decode;
 
@@ -176,7 +178,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     if (typeof started === "string") return this.#fromRecord(started);
 
     const current = new Attempt(started, this.#store, signal);
-    const result = await current.perform(work);
+    const result = await current.perform(work, this.#keepsOutput);
     try {
       await this.#record(current, result);
     } catch (error) {

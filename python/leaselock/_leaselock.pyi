@@ -156,6 +156,7 @@ class OnceOptions(LockOptions, total=False):
     record_timeout: Optional[Seconds]
     fingerprint: Any
     trust_key: bool
+    keep_output: bool
     encode: Optional[Callable[[Any], Any]]
     decode: Optional[Callable[[Any], Any]]
 
@@ -167,6 +168,7 @@ class EachOptions(LeaseOptions, total=False):
     retention: Optional[Seconds]
     record_timeout: Optional[Seconds]
     trust_key: bool
+    keep_output: bool
 
 class Leased:
     @property

@@ -160,6 +160,10 @@ impl Tokens {
         }
     }
 
+    pub(crate) fn by_name(&self) -> &[(String, FencingToken)] {
+        &self.by_name
+    }
+
     /// `NAME=TOKEN` for each lock. The child gets these lines in its environment, where a nested
     /// command looks for the locks that it must not wait for.
     pub(crate) fn lines(&self) -> Vec<String> {

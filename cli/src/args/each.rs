@@ -73,6 +73,13 @@ pub(crate) struct EachArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
+    /// If CMD fails or is stopped, store the end of its output
+    ///
+    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. CMD writes to
+    /// pipes. At a terminal, nothing is kept [env: LEASELOCK_KEEP_OUTPUT]
+    #[arg(long)]
+    pub(crate) keep_output: bool,
+
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 

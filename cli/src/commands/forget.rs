@@ -5,6 +5,8 @@
 //! one of `--expect-token`, or the one that the user has seen and confirmed. If the work has run
 //! again in the meantime, its new success stays. For a key that has failed, that token is the one of
 //! its last failure.
+//!
+//! The text of `--keep-output` is erased too, because it may show a secret.
 
 use leaselock::each::Summary;
 use leaselock::inspect::{LockInfo, LockState};
@@ -47,12 +49,24 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
         Ok(erased) => erased,
         // Here this kind means that there is no success to forget. Its usual hint is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
-            // This read only chooses the hint, so its failure must not hide the refusal.
+            // A failure of this read must not hide the refusal.
             let info = once.inspect().await.unwrap_or_default();
+            // A plain lock has nothing else to forget.
+            let may_have_output = info.run().is_none() && info.last_failure().is_some();
+            if args.force && may_have_output && store.output(once.key()).erase().await? {
+                if !global.quiet {
+                    stdout::print(&format!("{}: its kept output is erased", once.key()))?;
+                }
+                return Ok(0);
+            }
             return Err(CliError::from(error).hint(hint_without_success(&info)));
         }
         Err(error) => return Err(error.into()),
     };
+    if let Err(error) = store.output(once.key()).erase().await {
+        let cause = format::printable(&CliError::from(error).message);
+        format::print_status(&format!("{}: kept output may remain: {cause}", once.key()));
+    }
     if !global.quiet {
         let what = match (&erased.done, erased.attempts) {
             (Some(done), _) => {

@@ -3,9 +3,11 @@
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
+use leaselock::Store;
 use leaselock::inspect::{
     Completed, HolderInfo, Kind, LockInfo, PastHolder, PeriodInfo, WaiterInfo,
 };
+use serde::Serialize;
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::clock;
@@ -14,6 +16,15 @@ use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
 use crate::output::stdout;
+
+/// The output of `--json`.
+#[derive(Serialize)]
+struct Shown<'a> {
+    #[serde(flatten)]
+    info: &'a LockInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output: Option<String>,
+}
 
 /// Prints the record. A lock that is absent or unreadable is shown as such, and the exit code is
 /// still 0.
@@ -36,13 +47,42 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
             absent
         }
     };
+    let output = output_of_last_failure(&store, &info).await;
     if args.json {
-        stdout::print_json(&info)?;
+        stdout::print_json(&Shown { info: &info, output })?;
     } else {
         info.name = batches::shown_name(&store, &info.name).await;
-        stdout::print(&lines(&info).join("\n"))?;
+        let mut lines = lines(&info);
+        if let (Some(failure), Some(output)) = (info.last_failure(), output) {
+            lines.extend(failure_lines(failure, &output));
+        }
+        stdout::print(&lines.join("\n"))?;
     }
     Ok(0)
+}
+
+/// What `--keep-output` has stored. An error is only a warning, because the record is worth showing alone.
+async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String> {
+    let token = info.last_failure()?.token;
+    store.output(&info.name).read(token).await.unwrap_or_else(|error| {
+        let cause = format::printable(&CliError::from(error).message);
+        format::print_status(&format!("cannot read the output of the last failure: {cause}"));
+        None
+    })
+}
+
+/// The last failure with its `output`, which the library has made safe to print.
+fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
+    let heading = format!(
+        "last failure  {} on {}, after {}: {}",
+        humantime::format_rfc3339_seconds(failure.to),
+        failure.owner.host,
+        format::duration(failure.to.duration_since(failure.from).unwrap_or_default()),
+        failure.reason.as_deref().unwrap_or(failure.ended.as_str()),
+    );
+    let mut lines = vec![format::printable(&heading)];
+    lines.extend(output.lines().map(|line| format!("  | {line}")));
+    lines
 }
 
 /// The whole record, for people. A part that the record lacks gets no line, or a simple lock would

@@ -127,12 +127,23 @@ fn run_writer() {
 }
 
 /// Writes `text`, and drops the rest of it as soon as stderr is not ready within `timeout`.
-///
-/// We poll instead of making stderr non-blocking, because the child shares that flag with us.
 #[cfg(unix)]
 fn write_when_ready(text: &[u8], timeout: Option<Duration>) {
     use std::os::fd::AsFd;
 
+    // There is nowhere to report a failure.
+    let _ = write_to(io::stderr().as_fd(), text, timeout);
+}
+
+/// Like [`write_when_ready`], for any `output`.
+///
+/// We poll instead of making it non-blocking, because the child shares that flag with us.
+#[cfg(unix)]
+pub(crate) fn write_to(
+    output: std::os::fd::BorrowedFd<'_>,
+    text: &[u8],
+    timeout: Option<Duration>,
+) -> nix::Result<()> {
     use nix::errno::Errno;
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -140,29 +151,30 @@ fn write_when_ready(text: &[u8], timeout: Option<Duration>) {
         Some(timeout) => timeout.try_into().unwrap_or(PollTimeout::ZERO),
         None => PollTimeout::NONE,
     };
-    let stderr = io::stderr();
     // A larger write could block in spite of the poll, which only matters if there is a timeout.
     let max_chunk = if timeout.is_none() { usize::MAX } else { MIN_PIPE_BUF };
 
     let mut rest = text;
     while !rest.is_empty() {
-        let ready = poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], timeout);
+        let ready = poll(&mut [PollFd::new(output, PollFlags::POLLOUT)], timeout);
         // The timeout has passed. After an error of the poll we try the write, which decides.
         if ready == Ok(0) {
-            return;
+            return Err(Errno::ETIMEDOUT);
         }
 
         let chunk = &rest[..rest.len().min(max_chunk)];
-        match without_stopping(|| nix::unistd::write(&stderr, chunk)) {
+        match without_stopping(|| nix::unistd::write(output, chunk)) {
             Ok(written @ 1..) => rest = &rest[written..],
-            // A signal has interrupted us, or another process has made stderr non-blocking. The
+            // A signal has interrupted us, or another process has made it non-blocking. The
             // reader is still there, so we poll again.
             Err(Errno::EINTR | Errno::EAGAIN) => {}
-            // The reader has gone, as in `leaselock … 2>&1 | head`, or stderr takes nothing for
-            // another reason. Trying again could loop forever, and there is nowhere to report it.
-            _ => return,
+            // The reader has gone, as in `leaselock … 2>&1 | head`, or the output takes nothing
+            // for another reason. Trying again could loop forever.
+            Ok(0) => return Err(Errno::EIO),
+            Err(error) => return Err(error),
         }
     }
+    Ok(())
 }
 
 /// Windows cannot tell whether a write would block, so this waits for as long as it takes. A direct

@@ -4,10 +4,15 @@
 //! ordinary outcome, which most callers ignore.
 
 use std::io::{self, Write};
+#[cfg(unix)]
+use std::os::fd::{AsFd, BorrowedFd};
 
 use serde::Serialize;
 
 use crate::output::exit::{self, CliError};
+
+/// The most that a pipe usually holds, so that one read of this size empties it.
+pub(crate) const PIPE_BYTES: usize = 1 << 20;
 
 /// What has become of some output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,16 +25,26 @@ pub(crate) enum Delivery {
 /// Whether stdout is a pipe that its reader has closed. It writes nothing to find that out.
 #[cfg(unix)]
 pub(crate) fn has_lost_its_reader() -> bool {
-    use std::os::fd::AsFd;
+    is_closed_pipe(io::stdout().as_fd())
+}
 
+/// Like [`has_lost_its_reader`], for any output.
+#[cfg(unix)]
+pub(crate) fn is_closed_pipe(output: BorrowedFd<'_>) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
     // Linux reports such a pipe as an error, and macOS as a hangup.
     let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
-    let stdout = io::stdout();
-    let mut ends = [PollFd::new(stdout.as_fd(), PollFlags::POLLHUP)];
+    let mut ends = [PollFd::new(output, PollFlags::POLLHUP)];
     poll(&mut ends, PollTimeout::ZERO).is_ok()
         && ends[0].revents().is_some_and(|events| events.intersects(closed))
+}
+
+/// Whether stdout and stderr lead to the same place, as they do after `2>&1`.
+#[cfg(unix)]
+pub(crate) fn is_also_stderr() -> io::Result<bool> {
+    let (out, err) = (rustix::fs::fstat(io::stdout())?, rustix::fs::fstat(io::stderr())?);
+    Ok((out.st_dev, out.st_ino) == (err.st_dev, err.st_ino))
 }
 
 /// Like [`write()`], but adds a newline.

@@ -50,6 +50,8 @@ pub(crate) struct Job<'a> {
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) status_directory: StatusDirectory,
+    /// Whether `--keep-output` has an effect.
+    pub(crate) keeps_output: bool,
     /// Set in the job for one item of `each`.
     pub(crate) item: Option<String>,
 }
@@ -99,12 +101,17 @@ impl Job<'_> {
         guard.tokens(&self.locks.join(", "))
     }
 
-    /// The first step of a supervisor: it begins to handle signals, and to count.
+    /// The first step of a supervisor: it begins to handle signals, to count, and to pass output on.
     pub(crate) fn listen(&self, watchdog: &WatchdogHandle) -> Result<Signals, CliError> {
         // We listen before the metrics start their thread, in which an early signal could be lost.
         let mut signals = Signals::listen()?;
         signals.reap_children(watchdog.pid());
         metrics::start(self.global, &self.name);
+        if let Some(capture) = watchdog.capture() {
+            capture.start().map_err(|error| {
+                CliError::new(exit::INTERNAL, format!("cannot capture the output: {error}"))
+            })?;
+        }
         Ok(signals)
     }
 

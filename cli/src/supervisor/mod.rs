@@ -34,6 +34,7 @@ use crate::watchdog::protocol::{FromWatchdog, ToWatchdog};
 
 mod environment;
 pub(crate) mod job;
+mod keep_output;
 pub(crate) mod outcome;
 pub(crate) mod report;
 pub(crate) mod status_file;

@@ -16,8 +16,10 @@ use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::Job;
+use crate::supervisor::keep_output;
 use crate::supervisor::outcome::{ChildEnd, Outcome};
 use crate::supervisor::report::{Report, RunOutcome};
+use crate::sys::capture::Capture;
 use crate::sys::signals::{self, Signals};
 use crate::sys::terminal::{CtrlC, Terminal};
 use crate::watchdog::handle::WatchdogHandle;
@@ -82,24 +84,64 @@ impl Term<'_> {
     /// Runs the child under `guard`, gives the lock up afterwards, and notes both in the summary.
     pub(crate) async fn run(mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
         let started = Timestamp::now();
-        let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
-        let end = self.hold(guard).await;
+        let holding = Stopwatch::start(metrics::HOLD_SECONDS);
+        let tokens = self.job.tokens(&guard);
+        self.summary.report.set_tokens(&tokens);
 
-        // `hold` has set the outcome. Both of these mean that we lost the lock while the child ran,
+        let run =
+            self.job.run_child(self.stores, self.permits, &guard, self.signals, self.watchdog);
+        let outcome = run.await;
+
+        let mut output = self.watchdog.capture().map(Capture::take_end);
+        if let AnyGuard::Run(ItemRun::Group(run)) = &guard
+            && let Some(text) = output.take()
+        {
+            // A failure in a group has no token yet, so the batch stores its output.
+            run.keep_output(text);
+        }
+        let end = self.give_up(guard, outcome).await;
+
+        // `give_up` has set the outcome. Both of these mean that we lost the lock while the child ran,
         // whether or not we stopped it.
         if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
             metrics::count(metrics::LOST);
         }
         self.summary.report.add_hold(started.elapsed());
+        drop(holding);
+
+        let has_gone_wrong = self.summary.report.work_end().trouble().is_some()
+            || (matches!(end, Ok(TermEnd::WatchdogDied)) && !self.summary.report.is_recorded());
+        if has_gone_wrong && let Some(text) = output {
+            keep_output::store(self.job, self.stores, &tokens, &text, self.signals).await;
+        }
+        self.pass_on_output(end).await
+    }
+
+    /// With `--keep-output`, waits until the child's output has been passed on. If some of it is lost, the
+    /// term cannot end with exit code 0. Any other `end` stays as it is.
+    async fn pass_on_output(
+        &mut self,
+        end: Result<TermEnd, CliError>,
+    ) -> Result<TermEnd, CliError> {
+        let Some(capture) = self.watchdog.capture() else { return end };
+        let was_stopped = matches!(end, Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied));
+        let Err(error) = keep_output::pass_on_rest(capture, was_stopped, self.signals).await else {
+            return end;
+        };
+        if matches!(end, Ok(TermEnd::Finished { exit_code: 0 })) {
+            return Err(error);
+        }
+        self.job.alert(&error.message);
         end
     }
 
-    async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
-        self.summary.report.set_tokens(&self.job.tokens(&guard));
-
-        let run =
-            self.job.run_child(self.stores, self.permits, &guard, self.signals, self.watchdog);
-        match run.await {
+    /// Gives the lock up in the way that suits the `outcome` of the child.
+    async fn give_up(
+        &mut self,
+        guard: AnyGuard,
+        outcome: Result<Outcome, CliError>,
+    ) -> Result<TermEnd, CliError> {
+        match outcome {
             Ok(Outcome::ChildEnded(child)) => self.on_child_ended(guard, &child).await,
             Ok(Outcome::WatchdogDied { holders_to_free, has_said_done }) => {
                 match guard {

@@ -3,6 +3,8 @@
 //! These modules know nothing of locks. Every process of the command uses them, including the
 //! watchdog, and the child between its fork and its exec.
 
+#[cfg(unix)]
+pub(crate) mod capture;
 pub(crate) mod debounce;
 pub(crate) mod owned_file;
 #[cfg(unix)]

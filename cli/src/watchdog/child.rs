@@ -13,6 +13,7 @@ use nix::sys::signal::SigSet;
 use nix::unistd::{Pid, getpid, getppid, setpgid};
 
 use crate::output::exit::{self, CliError};
+use crate::sys::capture::ChildOutput;
 use crate::sys::process::{self, Environment};
 use crate::sys::terminal::Terminal;
 
@@ -37,6 +38,7 @@ pub(super) struct ChildSetup {
 pub(super) fn start(
     command: &[OsString],
     setup: ChildSetup,
+    output: Option<&ChildOutput>,
     report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
     // Only defensive: the parser of the command line requires CMD.
@@ -45,6 +47,11 @@ pub(super) fn start(
     };
     let mut command = Command::new(program);
     command.args(arguments);
+    if let Some(output) = output {
+        output.attach(&mut command).map_err(|error| {
+            CliError::new(exit::INTERNAL, format!("cannot capture the output: {error}"))
+        })?;
+    }
 
     let watchdog = getpid();
     let pid_variables = variables_that_name(getppid());

@@ -9,6 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
+use crate::sys::capture::Capture;
 use crate::sys::process;
 use crate::watchdog::protocol::{self, FromWatchdog, Receiver, ToWatchdog};
 
@@ -19,15 +20,26 @@ pub(crate) struct WatchdogHandle {
     pid: Pid,
     to_watchdog: PipeWriter,
     from_watchdog: PipeReader,
+    capture: Option<Capture>,
 }
 
 impl WatchdogHandle {
-    pub(super) fn new(pid: Pid, to_watchdog: PipeWriter, from_watchdog: PipeReader) -> Self {
-        Self { pid, to_watchdog, from_watchdog }
+    pub(super) fn new(
+        pid: Pid,
+        to_watchdog: PipeWriter,
+        from_watchdog: PipeReader,
+        capture: Option<Capture>,
+    ) -> Self {
+        Self { pid, to_watchdog, from_watchdog, capture }
     }
 
     pub(crate) fn pid(&self) -> Pid {
         self.pid
+    }
+
+    /// The output of its children, with `--keep-output`.
+    pub(crate) fn capture(&self) -> Option<&Capture> {
+        self.capture.as_ref()
     }
 
     /// Writes a message to the watchdog, which does not acknowledge it. This blocks while the pipe

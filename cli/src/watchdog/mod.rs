@@ -30,6 +30,7 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::sync::Arc;
 
 use leaselock::HolderId;
+use leaselock::output::Output;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{ForkResult, Pid, getpid, setpgid};
 use tokio::signal::unix::{SignalKind, signal};
@@ -37,6 +38,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
+use crate::sys::capture::{self, ChildOutput};
 use crate::sys::process;
 use crate::sys::procfs::WATCHDOG_NAME;
 use crate::watchdog::child::ChildSetup;
@@ -66,26 +68,30 @@ pub(crate) enum Role {
     Watchdog(Watchdog),
 }
 
-/// Splits this process into the supervisor and the watchdog, connected by two pipes.
+/// Splits this process into the supervisor and the watchdog, connected by two pipes. With
+/// `captures_output`, the child writes to further pipes, which lead to the supervisor.
 ///
 /// Call it before any thread exists. A fork copies only the calling thread, so a lock that another
 /// thread held would stay locked in the watchdog forever.
-pub(crate) fn fork() -> io::Result<Role> {
+pub(crate) fn fork(captures_output: bool) -> io::Result<Role> {
     let (from_supervisor, to_watchdog) = io::pipe()?;
     let (from_watchdog, to_supervisor) = io::pipe()?;
+    let pipes = if captures_output { Some(capture::pipes(Output::MAX_BYTES)?) } else { None };
+    let (capture, child_output) = pipes.unzip();
 
     // If the watchdog dies, the tree must come to the supervisor. It would otherwise go to init,
     // where we could neither find it nor learn that it has ended.
     process::adopt_orphans();
 
-    // On return, each process closes the two ends that it does not keep. A process that kept the
+    // On return, each process closes the ends that it does not keep. A process that kept the
     // other's writing end open would never see the end of the pipe, and so miss the other's death.
     Ok(match process::fork()? {
         ForkResult::Parent { child } => {
-            Role::Supervisor(WatchdogHandle::new(child, to_watchdog, from_watchdog))
+            Role::Supervisor(WatchdogHandle::new(child, to_watchdog, from_watchdog, capture))
         }
         ForkResult::Child => {
-            Role::Watchdog(Watchdog { from_supervisor, to_supervisor: Arc::new(to_supervisor) })
+            let to_supervisor = Arc::new(to_supervisor);
+            Role::Watchdog(Watchdog { from_supervisor, to_supervisor, child_output })
         }
     })
 }
@@ -106,6 +112,8 @@ pub(crate) struct Watchdog {
     from_supervisor: PipeReader,
     /// Shared with the closure that runs in the child before its exec.
     to_supervisor: Arc<PipeWriter>,
+    /// Where the child writes, unless that is our own stdout and stderr.
+    child_output: Option<ChildOutput>,
 }
 
 impl Watchdog {
@@ -231,7 +239,7 @@ impl Watchdog {
         let report_pid =
             move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
 
-        let child = child::start(command, setup, report_pid)?;
+        let child = child::start(command, setup, self.child_output.as_ref(), report_pid)?;
         Ok(Enforcer::new(policy, tree, child, deadlines))
     }
 

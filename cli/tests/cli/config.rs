@@ -223,6 +223,7 @@ wait           forever                         default
 kill-grace     a sixth of the TTL, at most 5s  default
 owner          me\u{fffd}[2J                          LEASELOCK_OWNER
 on-lost        term                            default
+keep-output    false                           default
 require-store  false                           default
 metrics        none                            default
 ";

@@ -56,6 +56,7 @@ mod handle;
 mod hints;
 mod history;
 mod hold;
+mod keep_output;
 mod lease;
 mod ls;
 mod metrics;

@@ -12,7 +12,7 @@ use crate::support::{Running, Sandbox, assert_code, finish, line_of, require, un
 use crate::terminal::at_terminal;
 
 /// Ends after two renewals.
-const RENEWED: &str = "for i in 1 2; do
+pub(crate) const RENEWED: &str = "for i in 1 2; do
     last=$(cat $LEASELOCK_STATUS_FILE)
     while [ \"$last\" = \"$(cat $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.1; done
 done; echo > renewed";

@@ -29,6 +29,7 @@ const EACH_OPTIONS: &[&str] = &[
     "retention",
     "trust_key",
     "record_timeout",
+    "keep_output",
 ];
 
 /// The native part of `leaselock.Each`.

@@ -36,6 +36,7 @@ const ONCE_OPTIONS: &[&str] = &[
     "retry_after",
     "trust_key",
     "record_timeout",
+    "keep_output",
 ];
 
 /// The native part of `leaselock.Once`.

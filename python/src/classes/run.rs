@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::future::ready;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
@@ -29,7 +29,7 @@ use crate::classes::fence::{Destination, Fence};
 use crate::classes::leased::{Leased, WorkOutcome};
 use crate::classes::objects::Objects;
 use crate::classes::period::Period;
-use crate::convert::marks::Mark;
+use crate::convert::marks::{self, Mark};
 use crate::convert::options::Options;
 use crate::convert::{errors, once_result, values};
 use crate::interpreter::caller::Place;
@@ -76,6 +76,8 @@ pub(crate) struct Run {
     run: ForkLocalSlot<ItemRun>,
     /// Whether the work has been called, or the program has got this run from `start`.
     has_begun: AtomicBool,
+    /// With `keep_output`, the message of the exception that has ended the work.
+    output: OnceLock<String>,
 }
 
 /// A run on its way to Python, which a cancellation may drop at any point.
@@ -122,6 +124,7 @@ impl Run {
             lease: Arc::clone(&lease),
             run: ForkLocalSlot::new(run),
             has_begun: AtomicBool::new(false),
+            output: OnceLock::new(),
         };
         Py::new(py, Leased::with_subclass(lease, this))
     }
@@ -142,11 +145,13 @@ impl Run {
         }
 
         let run = self.take_run();
+        let output = self.output.get().and_then(|text| Some((self.store.get()?, text.clone())));
         Call::returning_none(async move {
             let Some(run) = run else { return Ok(()) };
-            let ended = match failure {
-                Some(reason) => run.fail(reason).await,
-                None => run.abandon().await,
+            let ended = match (failure, output) {
+                (Some(reason), _) => run.fail(reason).await,
+                (None, Some((store, text))) => run.abandon_with_output(&store, &text).await,
+                (None, None) => run.abandon().await,
             };
             match (work, ended) {
                 // After a loss the work can run again too, which is all that the caller wants.
@@ -292,6 +297,11 @@ impl Run {
     fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
         if let Some(mark) = Mark::of_exception(exception) {
             self.run.read(|run| mark.apply_to_run(run));
+        }
+        if self.options.keeps_output
+            && let Some(message) = marks::message_of(exception)
+        {
+            self.output.get_or_init(|| message);
         }
     }
 

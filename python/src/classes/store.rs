@@ -260,12 +260,15 @@ impl Store {
     /// - record_timeout: if the store fails when the work has returned, its
     ///   success is tried again for one `ttl` and this many seconds more.
     ///   The default is 300.
+    /// - keep_output: if the work raises an exception, store its message, which
+    ///   `leaselock show` then prints on any host. By default only its class is
+    ///   stored, because a message can contain secrets.
     /// - `Store.lock` explains the other options.
     #[pyo3(
         signature = (key, **options),
         text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \
             trust_key=False, retention=None, max_attempts=None, retry_after=None, \
-            record_timeout=None, **options)",
+            record_timeout=None, keep_output=False, **options)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
@@ -332,7 +335,8 @@ impl Store {
     #[pyo3(
         signature = (prefix, **options),
         text_signature = "($self, prefix, *, max_attempts=None, max_failures=None, groups=False, \
-            retry_after=None, retention=None, trust_key=False, record_timeout=None, **options)",
+            retry_after=None, retention=None, trust_key=False, record_timeout=None, \
+            keep_output=False, **options)",
     )]
     fn each(
         slf: &Bound<'_, Self>,

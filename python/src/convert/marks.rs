@@ -5,7 +5,7 @@
 
 use leaselock::LockGuard;
 use leaselock::each::ItemRun;
-use pyo3::exceptions::{PyException, PySystemExit};
+use pyo3::exceptions::{PyBaseException, PyException, PySystemExit};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
@@ -59,6 +59,15 @@ impl Mark {
             Self::Interrupted(reason) => run.mark_interrupted(reason),
         }
     }
+}
+
+/// The class and the message of `exception`, for the option `keep_output`. `None` if it has no message,
+/// since the history names the class already.
+pub(crate) fn message_of(exception: &Bound<'_, PyAny>) -> Option<String> {
+    let exception = exception.cast::<PyBaseException>().ok()?;
+    let (class, message) = (exception.get_type().name().ok()?, exception.str().ok()?);
+    let message = message.to_string_lossy();
+    (!message.is_empty()).then(|| format!("{class}: {message}"))
 }
 
 /// The code with which a `SystemExit` ends the process. Python prints a message, and exits with 1.

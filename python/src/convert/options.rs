@@ -57,6 +57,7 @@ pub(crate) struct Options {
     pub(crate) retry_after: Option<Duration>,
     pub(crate) trust_key: Option<bool>,
     pub(crate) record_timeout: Option<Duration>,
+    pub(crate) keeps_output: bool,
 
     /// The arguments as they were given, for pickles and for the options that stay Python objects.
     /// The `Arc` lets us clone them without the GIL.
@@ -121,6 +122,7 @@ impl Options {
             "groups" => self.is_in_groups = value.extract()?,
             "retry_after" => self.retry_after = Some(duration()?),
             "trust_key" => self.trust_key = value.extract()?,
+            "keep_output" => self.keeps_output = value.extract()?,
             "record_timeout" => self.record_timeout = Some(duration()?),
 
             // The others stay Python objects in `keywords`. The functions are called much later,

@@ -24,6 +24,7 @@ pub(crate) mod once;
 mod one_process;
 mod options;
 mod outcomes;
+mod output;
 mod periods;
 mod plain_holds;
 mod prune;

@@ -70,6 +70,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         retry_after: args.retry_after,
         ttl: args.ttl,
         max_hold: args.max_hold,
+        keep_output: args.keep_output,
         owner: args.owner,
         stop: args.stop,
         json: args.json,

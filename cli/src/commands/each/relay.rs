@@ -10,14 +10,11 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{dup2_stderr, dup2_stdout};
-use rustix::fs::fstat;
 
 use crate::output::exit::CliError;
 use crate::output::stderr;
-use crate::output::stdout::{self, Delivery};
+use crate::output::stdout::{self, Delivery, PIPE_BYTES};
 
-/// The most that a pipe usually holds, so that one last read empties it.
-const BUFFER_BYTES: usize = 1 << 20;
 /// A longer line is passed on in pieces, so that binary output does not fill our memory.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
@@ -63,8 +60,7 @@ impl Relay {
 
     /// Makes the pipes for a worker that is about to be forked.
     pub(super) fn add_worker(&mut self) -> io::Result<WorkerOutput> {
-        let (out, err) = (fstat(io::stdout())?, fstat(io::stderr())?);
-        if (out.st_dev, out.st_ino) == (err.st_dev, err.st_ino) {
+        if stdout::is_also_stderr()? {
             // One pipe keeps the order of the two. Only `stdout` tells us when its reader has gone.
             let target = if io::stderr().is_terminal() { Target::Stderr } else { Target::Stdout };
             let stderr = self.add_stream(target)?;
@@ -78,7 +74,7 @@ impl Relay {
     /// Returns what is ready to be printed after at most `timeout`, which may be nothing. The last call
     /// also returns the unfinished lines.
     pub(super) fn read(&mut self, timeout: Duration, is_last: bool) -> Vec<(Target, Vec<u8>)> {
-        self.buffer.resize(BUFFER_BYTES, 0);
+        self.buffer.resize(PIPE_BYTES, 0);
         let ready = self.poll(timeout);
 
         let mut output = Vec::new();

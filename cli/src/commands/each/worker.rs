@@ -79,7 +79,7 @@ pub(super) fn run(
     job.status_directory = StatusDirectory::choose();
 
     let mut ctrl_c = None;
-    let end = match watchdog::fork() {
+    let end = match watchdog::fork(job.keeps_output) {
         Ok(Role::Watchdog(watchdog)) => return block_on(run::run_watchdog(&job, &watchdog)),
         Ok(Role::Supervisor(watchdog)) => {
             let end = block_on(async {

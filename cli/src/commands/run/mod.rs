@@ -9,7 +9,7 @@
 //!
 //! `elect` is a `run` that waits for the lock again whenever it has lost its lease.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use crate::acquire::request;
@@ -63,7 +63,7 @@ fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, Cli
     let job = plan_job(kind, global, args)?;
 
     // Nothing so far has started a thread, which would make the fork unsound.
-    match watchdog::fork().map_err(watchdog_error)? {
+    match watchdog::fork(job.keeps_output).map_err(watchdog_error)? {
         Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog)),
         Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog)),
     }
@@ -85,6 +85,9 @@ pub(super) fn plan_job<'a>(
         CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
     })?;
 
+    // With pipes in its place, the child would lose its colours and prompts. Its user sees the output anyway.
+    let is_at_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
+
     Ok(Job {
         kind,
         global,
@@ -93,6 +96,7 @@ pub(super) fn plan_job<'a>(
         locks,
         policy: policy.with_max_pause(max_pause),
         status_directory: StatusDirectory::choose(),
+        keeps_output: args.keep_output && !is_at_terminal,
         item: None,
     })
 }

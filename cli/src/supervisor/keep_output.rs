@@ -1,0 +1,72 @@
+//! What `--keep-output` does once the lock has been given up: it stores the end of a failed child's
+//! output, and waits until the rest of that output has been passed on.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use leaselock::Store;
+
+use crate::acquire::guard::Tokens;
+use crate::clock;
+use crate::output::exit::{self, CliError};
+use crate::output::{format, redact};
+use crate::supervisor::job::Job;
+use crate::sys::capture::Capture;
+use crate::sys::signals::{self, Signals};
+
+/// How long a slow reader may delay our exit if the child was stopped.
+const WAIT_AFTER_STOP: Duration = Duration::from_secs(2);
+
+/// Stores `text` under each lock of the job, in each store. A failure is only a warning, because the
+/// caller should get the child's exit code.
+pub(super) async fn store(
+    job: &Job<'_>,
+    stores: &[Store],
+    tokens: &Tokens,
+    text: &str,
+    signals: &mut Signals,
+) {
+    let mut writes = Vec::new();
+    for store in stores {
+        for (name, token) in tokens.by_name() {
+            writes.push(async move { store.output(name).keep(*token, text).await });
+        }
+    }
+
+    let cause = tokio::select! {
+        biased;
+        results = join_all(writes) => {
+            let Some(error) = results.into_iter().find_map(Result::err) else { return };
+            format::printable(&redact::redact(&format!("{error:#}")))
+        }
+        signal = signals.repeated_termination_signal() => signals::name(signal).to_string(),
+    };
+    job.alert(&format!("the output was not kept ({cause})"));
+}
+
+/// Waits for the reader of our output, since our exit would lose what is still on its way. Without us
+/// the child would have waited, so we do so for as long as it takes, unless the child `was_stopped`.
+///
+/// # Errors
+/// Some output is lost, because of a signal or of a failed write. The child cannot know that.
+pub(super) async fn pass_on_rest(
+    capture: &Capture,
+    was_stopped: bool,
+    signals: &mut Signals,
+) -> Result<(), CliError> {
+    let lost = |code, cause: &str| {
+        Err(CliError::new(code, format!("some output of the command is lost: {cause}")))
+    };
+    let is_in_a_hurry = was_stopped || signals.asked_to_end();
+
+    tokio::select! {
+        biased;
+        flushed = capture.flush() => flushed.or_else(|error| lost(exit::INTERNAL, error.desc())),
+        () = clock::sleep(WAIT_AFTER_STOP), if is_in_a_hurry => {
+            lost(exit::INTERNAL, "its reader is too slow")
+        }
+        signal = signals.termination_signal(), if !is_in_a_hurry => {
+            lost(exit::for_signal(signal), &format!("{} came before its reader", signals::name(signal)))
+        }
+    }
+}
