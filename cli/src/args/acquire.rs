@@ -179,7 +179,7 @@ pub(crate) struct RunArgs {
     ///
     /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. CMD writes to
     /// pipes. At a terminal, nothing is kept [env: LEASELOCK_KEEP_OUTPUT]
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(crate) keep_output: bool,
 
     /// Hold LOCK as a reader, together with other readers
