@@ -160,7 +160,9 @@ pub use proto::types::error::{Error, ErrorKind, Result};
 pub use proto::types::holder::HolderId;
 pub use proto::types::token::FencingToken;
 pub use recipes::internal::is_internal_name;
-pub use recipes::{check, each, election, history, output};
+#[cfg(feature = "schedule")]
+pub use recipes::status;
+pub use recipes::{each, election, history, output};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::check::diagnosis;

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use proto::types::error::Result;
 
 use crate::admin::listing::Listing;
-use crate::recipes::check::Check;
 use crate::recipes::each::Each;
 use crate::recipes::election::Election;
 use crate::recipes::history::{self, History};
 use crate::recipes::output::Output;
+#[cfg(feature = "schedule")]
+use crate::recipes::status::{self, Status};
 use crate::store::Store;
 
 impl Store {
@@ -28,30 +29,39 @@ impl Store {
         Each::new(self.clone(), prefix.into())
     }
 
-    /// A check of whether the job called `name` has succeeded recently. It also fails for a job that has
-    /// never started, which no error of a job would tell you.
-    ///
-    /// `name` may be the prefix of a [batch](Self::each), which succeeds when all its items are done.
-    /// Otherwise it is a lock, or the key of work that runs [once](Self::once), also in each period. For a key, a
-    /// success is a run that has finished and was not forgotten, and never a plain hold. For a lock,
-    /// it is a release that reported no trouble, so call
-    /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
+    /// A question about how jobs are doing. It covers all work that runs
+    /// [once in each period](Self::once_per) and all [batches](Self::each), or the jobs that you name.
+    /// It also notices a job that nobody starts, which no error of a job would tell you.
     ///
     /// ```
-    /// # use std::time::Duration;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// let day = Duration::from_secs(26 * 60 * 60);
-    /// assert!(!store.check("nightly").succeeded_within(day).await?.is_ok);
-    ///
-    /// store.lock("nightly").with(async |_| println!("working")).await?;
-    /// assert!(store.check("nightly").succeeded_within(day).await?.is_ok);
+    /// let overview = store.status().of(["nightly"]).read().await?;
+    /// for job in overview.jobs.iter().filter(|job| !job.is_ok) {
+    ///     println!("{} is {}", job.name, job.health);
+    /// }
+    /// assert!(!overview.is_ok, "it has never started");
     /// # Ok(())
     /// # }
     /// ```
-    pub fn check(&self, name: impl Into<String>) -> Check {
-        Check::new(self.clone(), name.into())
+    #[cfg(feature = "schedule")]
+    pub fn status(&self) -> Status {
+        Status::new(self.clone())
+    }
+
+    /// Takes a scheduled job or a batch off the list of [`status`](Self::status), until it runs again.
+    /// Its results and its history stay.
+    ///
+    /// # Errors
+    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job or batch on the list, or an error
+    /// of the store.
+    ///
+    /// # Cancel safety
+    /// If it is dropped, the job may or may not have been retired.
+    #[cfg(feature = "schedule")]
+    pub async fn retire(&self, name: &str) -> Result<()> {
+        status::retire(self, name).await
     }
 
     /// The text that says why an attempt under the lock or key `name` has failed, such as the message of its

@@ -175,8 +175,8 @@ impl Store {
         Semaphore::new(self.client.target(Kind::Semaphore, name), limit)
     }
 
-    /// Work that runs once under `key`. The key is like the name of a lock, but independent of the
-    /// lock with that name. The first use checks the key.
+    /// Work that runs once under `key`. A [lock](Self::lock) of the same name keeps the work from
+    /// running, and is no success. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
         Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
     }
@@ -187,6 +187,8 @@ impl Store {
     ///
     /// All periods share one record, which [`once`](Self::once) with the same key can inspect, break
     /// or forget, but not run. Attempts count within a period, and a retention is refused.
+    ///
+    /// A call also puts the job on the list of [`status`](Self::status): see [`Once::listed`].
     ///
     /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
     /// firing time, it is for the coming period instead, and waits for that beyond its timeout.

@@ -20,8 +20,8 @@ use clap::error::ErrorKind;
 
 use crate::args::Command;
 use crate::commands::{
-    break_lock, check, doctor, escape, forget, handle, history, hold, init, ls, manual, prune,
-    resize, show,
+    break_lock, doctor, escape, forget, handle, history, hold, init, ls, manual, prune, resize,
+    show, status,
 };
 #[cfg(unix)]
 use crate::commands::{each, run};
@@ -78,7 +78,8 @@ fn main() -> ExitCode {
         Command::Ls(args) => block_on(ls::ls(global, &args)),
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),
-        Command::Check(args) => block_on(check::check(global, &args)),
+        Command::Status(args) => block_on(status::status(global, &args)),
+        Command::Retire(args) => block_on(status::retire(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
         Command::Forget(args) => block_on(forget::forget(global, &args)),
         Command::Resize(args) => block_on(resize::resize(global, &args)),

@@ -107,7 +107,7 @@ groups:
           summary: "{{ $labels.instance }}: a command lost the lock {{ $labels.lock }}"
           description: Its work may be incomplete.
 
-      # This also fires if `leaselock check` no longer runs, or has never reached the store.
+      # This also fires if `leaselock status` no longer runs, or has never reached the store.
       - alert: LeaselockJobLate
         expr: |
           leaselock_check_succeeded_within_seconds

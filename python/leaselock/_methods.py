@@ -32,7 +32,7 @@ CALLS = {
     native.NativeOnce: "inspect break_lease forget",
     native.Objects: "read put_new",
     native.Run: "finish fail abandon",
-    native.Store: "check history waiters prune diagnose shutdown",
+    native.Store: "status retire history waiters prune diagnose shutdown",
 }
 
 #: The methods of `Lock` whose `Call` returns a guard, which the lock then has to keep.

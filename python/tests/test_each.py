@@ -300,7 +300,7 @@ def test_batch_can_be_inspected_checked_and_forgotten(store):
     each.run(FILES, str)
 
     assert (each.inspect()["state"], each.inspect()["done"]) == ("complete", 40)
-    assert store.check("job", succeeded_within=3600)
+    assert store.status("job", succeeded_within=3600)
     history = store.history("job/", since=3600)
     assert (history["ended"], history["batches"][0]["succeeded"]) == ([], 40)
 

@@ -1,4 +1,4 @@
-"""`check`, `history` and `waiters`, which tell whoever is on call what has run and what is stuck."""
+"""`status`, `history` and `waiters`, which tell whoever is on call what has run and what is stuck."""
 
 import asyncio
 import os
@@ -13,15 +13,27 @@ import leaselock
 from conftest import PATIENCE, eventually
 
 
-def test_check_is_false_until_the_job_has_succeeded(store):
-    assert not store.check("job", succeeded_within=timedelta(hours=26))
+def test_status_is_false_until_the_job_has_succeeded(store):
+    assert not store.status("job", succeeded_within=timedelta(hours=26))
     with pytest.raises(KeyError), store.lock("job"):
         raise KeyError
-    verdict = store.check("job", succeeded_within=3600)
-    assert not verdict and verdict["last_failure"]["ended"] == "failed"
+    overview = store.status("job", succeeded_within=3600)
+    assert not overview and overview["jobs"][0]["last_failure"]["ended"] == "failed"
 
     store.once("job").run(lambda: 7)
-    assert asyncio.run(store.check_async("job", succeeded_within=3600))["kind"] == "once"
+    assert asyncio.run(store.status_async("job", succeeded_within=3600))["jobs"][0]["kind"] == "once"
+
+
+def test_status_finds_a_scheduled_job_until_it_is_retired(store):
+    with pytest.raises(ZeroDivisionError):
+        store.once_per("report", "3650d", zone="UTC").run(lambda: 1 / 0)
+
+    (job,) = store.status(grace=60)["jobs"]
+    assert (job["name"], job["health"]) == ("report", "failing")
+    assert job["why"].startswith("ZeroDivisionError on ")
+
+    store.retire("report")
+    assert store.status() and store.status()["retired"] == ["report"]
 
 
 def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):
@@ -33,7 +45,7 @@ def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):
     with pytest.raises(ZeroDivisionError):
         store.once("job").run(lambda: 1 / 0)
     store.lock("job").acquire().release()
-    assert not store.check("job", succeeded_within=3600)
+    assert not store.status("job", succeeded_within=3600)
 
     assert store.once("job", max_attempts=2).run(lambda: 2) == 2
     pause = store.lock("job").acquire()

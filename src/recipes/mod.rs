@@ -2,8 +2,8 @@
 //!
 //! - [`election`] is a lock whose holder leads.
 //! - [`each`] shares a list of keys of `once` among workers.
-//! - [`check`] judges the history of one record, and [`history`] merges those of many.
 //! - [`output`] keeps the text that says why an attempt has failed.
+//! - `status` judges jobs by their records, and [`history`] merges the histories of many.
 //!
 //! **Invariant.** These files say `use leaselock::…` for all that is outside this folder, and use
 //! nothing that is private or hidden. `tests/recipes_wall.rs` compiles them again outside the library
@@ -11,7 +11,6 @@
 //! change the recipe. Methods such as `Store::election` are in `recipe_methods.rs`, because only the
 //! library can add methods to its types.
 
-pub mod check;
 pub mod each;
 pub mod election;
 pub mod history;
@@ -19,3 +18,5 @@ pub(crate) mod internal;
 mod json;
 pub mod output;
 mod readable;
+#[cfg(feature = "schedule")]
+pub mod status;

@@ -97,7 +97,7 @@ with contextlib.ExitStack() as stack:
         assert start(LEASELOCK, "break", "--force", lock).wait(PATIENCE) == 0
     expect('ALERTS{alertname="LeaselockCommandLost", alertstate="firing"}', "web", "etl/nightly")
     for lock, code in ("backup", 0), ("never", 1):
-        assert start(LEASELOCK, "check", lock, "--succeeded-within", "1h").wait(PATIENCE) == code
+        assert start(LEASELOCK, "status", lock, "--succeeded-within", "1h").wait(PATIENCE) == code
     expect("time() - leaselock_check_last_success_timestamp_seconds < 3600", "backup")
     expect('ALERTS{alertname="LeaselockJobLate"}', "never")
     expect("max_over_time(node_textfile_scrape_error[1h]) == 0", None)

@@ -160,7 +160,7 @@ def observe(observer):
     assert observer.show("app/never-used")["state"] == "absent"
     observer.run("show", "app/once")
     observer.run("history", "app/fair")
-    observer.run("check", "app/fair", "--succeeded-within", "1h")
+    observer.run("status", "app/fair", "--succeeded-within", "1h")
     assert "app/nightly" in observer.run("history", "--since", "1h")
 
 

@@ -10,7 +10,7 @@ const LAYERS: [&str; 16] = [
     "internals",
     "blocking",
     "recipe_methods",
-    "recipes",    // elections, `each`, `check` and `history`
+    "recipes",    // elections, `each`, `status` and `history`
     "testing",    // a fake store for the tests of users
     "store",      // the handle that users open
     "primitives", // lock, read-write lock, semaphore, election, …

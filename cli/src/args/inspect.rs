@@ -97,18 +97,32 @@ pub(crate) struct HistoryArgs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct CheckArgs {
-    /// The name of the lock, or the key of `run --once` or `run --once-per`
+pub(crate) struct StatusArgs {
+    /// Only these jobs and batches, or those below a prefix such as etl/
     #[arg(value_name = "NAME")]
-    pub(crate) name: String,
-    /// How old the last success may be
+    pub(crate) names: Vec<String>,
+    /// How long after its time a job may start, or end
     ///
-    /// Allow for the job's period and for how much its length varies, such as 26h for a daily job.
+    /// The default is 1h, or half a period if that is less. A batch that is not finished counts as
+    /// stopped after this time without a write.
     #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) succeeded_within: Duration,
-    /// Print one JSON object, with the verdict in `ok`
+    pub(crate) grace: Option<Duration>,
+    /// How old the last success of a NAME without a schedule may be
+    ///
+    /// Allow for how often the job runs and for how much its length varies, such as 26h for a daily
+    /// job. For a key of --once, a plain `run` of its name is no success.
+    #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
+    pub(crate) succeeded_within: Option<Duration>,
+    /// Print a line of JSON for each job, with the verdict in `ok`
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RetireArgs {
+    /// The key of `run --once-per`, or the prefix of `each`
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]

@@ -31,8 +31,8 @@ pub(crate) use acquire::{
 };
 pub(crate) use each::EachArgs;
 pub(crate) use inspect::{
-    BreakArgs, CheckArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
-    ManualArgs, ResizeArgs, ShowArgs,
+    BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
+    ManualArgs, ResizeArgs, RetireArgs, ShowArgs, StatusArgs,
 };
 pub(crate) use prune::{Also, PruneArgs};
 #[cfg(unix)]
@@ -321,13 +321,19 @@ pub(crate) enum Command {
     /// List the past holders of a lock, and how each hold ended
     #[command(after_help = help::short!("history"), after_long_help = help::long!("history"))]
     History(HistoryArgs),
-    /// Fail if a job has not succeeded recently, or has never started
+    /// Show how jobs are doing, and fail if one needs attention
     ///
-    /// The check only reads, so any host can run it. With --metrics, it also writes the time of the
-    /// last success, which is dated by the store's clock. For a key of --once or --once-per, a
-    /// plain `run` of its name is no success. The prefix of `each` succeeds when all items are done.
-    #[command(after_help = help::short!("check"), after_long_help = help::long!("check"))]
-    Check(CheckArgs),
+    /// It has a row for each job of `run --once-per` and each batch of `each`, and judges a job by
+    /// its schedule. A complete batch is listed for a week. It only reads, so any host can run it.
+    /// With --quiet it prints only what needs attention, and with --metrics it also writes the time
+    /// of each job's last success.
+    #[command(after_help = help::short!("status"), after_long_help = help::long!("status"))]
+    Status(StatusArgs),
+    /// Take a job or a batch off the list of `status`
+    ///
+    /// Its records stay as they are, and it returns to the list if it runs again.
+    #[command(after_help = help::short!("retire"), after_long_help = help::long!("retire"))]
+    Retire(RetireArgs),
     /// Take a lock away from its holder, such as a job that hangs
     ///
     /// The holder notices at its next renewal, and stops. To keep the next job from starting beside

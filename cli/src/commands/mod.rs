@@ -6,7 +6,6 @@
 
 mod batches;
 pub(crate) mod break_lock;
-pub(crate) mod check;
 pub(crate) mod config;
 pub(crate) mod doctor;
 #[cfg(unix)]
@@ -24,3 +23,4 @@ pub(crate) mod resize;
 #[cfg(unix)]
 pub(crate) mod run;
 pub(crate) mod show;
+pub(crate) mod status;

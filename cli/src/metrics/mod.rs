@@ -49,7 +49,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 static COUNTERS: Mutex<Option<Counters>> = Mutex::new(None);
 
 struct Counters {
-    /// The value of the label `lock`, escaped.
+    /// The value of the label `lock` of the counters.
     lock: String,
     totals: Samples,
     stopwatch: Option<RunningStopwatch>,
@@ -73,8 +73,7 @@ type FinishRequest = Sender<()>;
 /// keep the work from running.
 pub(crate) fn start(global: &GlobalArgs, lock: &str) {
     let Some(path) = global.metrics.as_ref().map(PathBuf::from) else { return };
-    // These three must be escaped in a label, or the exporter could not parse the file.
-    let lock = lock.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    let lock = lock.to_owned();
     let (finish, finish_requests) = mpsc::channel();
     let mut counters = Counters { lock, totals: Samples::new(), stopwatch: None, finish };
 
@@ -98,13 +97,10 @@ pub(crate) fn count(name: &str) {
     with_counters(|counters| counters.add(name, "", 1.0));
 }
 
-/// Sets a gauge, which replaces the value in the file.
-pub(crate) fn set(name: &str, value: f64) {
+/// Sets the gauge `name` of `lock`, which replaces the value in the file.
+pub(crate) fn set(name: &str, lock: &str, value: f64) {
     debug_assert!(file::is_gauge(name));
-    with_counters(|counters| {
-        let series = counters.series(name, "");
-        counters.totals.insert(series, value)
-    });
+    with_counters(|counters| counters.totals.insert(series(name, lock, ""), value));
 }
 
 /// Counts the error that ends the command. The two codes that mean a lost lease count as a loss and
@@ -151,16 +147,17 @@ fn with_counters<T>(call: impl FnOnce(&mut Counters) -> T) -> Option<T> {
     COUNTERS.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(call)
 }
 
+fn series(name: &str, lock: &str, labels: &str) -> String {
+    // These three must be escaped in a label, or the exporter could not parse the file.
+    let lock = lock.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    format!("{name}{{lock=\"{lock}\"{labels}}}")
+}
+
 impl Counters {
     /// Adds `value` to the series of `name` for our lock, which starts at 0 if it is new. `labels`
     /// are those after `lock`, each with a leading comma.
     fn add(&mut self, name: &str, labels: &str, value: f64) {
-        let series = self.series(name, labels);
-        *self.totals.entry(series).or_default() += value;
-    }
-
-    fn series(&self, name: &str, labels: &str) -> String {
-        format!("{name}{{lock=\"{}\"{labels}}}", self.lock)
+        *self.totals.entry(series(name, &self.lock, labels)).or_default() += value;
     }
 
     /// Adds the time of the running stopwatch, if there is one, to its metric. It then measures

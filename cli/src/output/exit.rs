@@ -23,7 +23,7 @@ pub(crate) const UNFINISHED: u8 = 122;
 pub(crate) const GAVE_UP: u8 = 123;
 /// `break`: the lock is not held, or not by this token. `forget`: there is nothing to forget.
 pub(crate) const REFUSED: u8 = 1;
-/// `check`: the job has not succeeded in time.
+/// `status`: a job needs attention.
 pub(crate) const LATE: u8 = 1;
 /// The command line is wrong. `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;

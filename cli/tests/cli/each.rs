@@ -593,11 +593,11 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
             assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
             printed
         };
-        let check = ["check", "--succeeded-within", "1h", "job"];
+        let check = ["status", "--succeeded-within", "1h", "job"];
         assert_code(&call(), 123);
 
         prints(&["show", "job"], 0, "2 of 3 done, 1 failed");
-        prints(&check, 1, "2 of 3 done, 1 failed");
+        prints(&["status"], 1, "job  failing  2/3      -             in/shop 17.csv: exit 3");
         prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
         prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
         prints(&["ls", "--all"], 0, "job/in/shop 17.csv");

@@ -85,7 +85,7 @@ fn completions_and_manual_pages_know_every_command() {
     assert_code(&output, 0);
     assert!(stdout(&output).starts_with(".ie"), "roff: {}", stdout(&output));
     assert!(stdout(&output).contains("leaselock\\-history"), "{}", stdout(&output));
-    let output = sandbox.output(&["man", "check"]);
+    let output = sandbox.output(&["man", "status"]);
     assert_code(&output, 0);
     assert!(stdout(&output).contains("\\-\\-succeeded"), "{}", stdout(&output));
     // What `-h` leaves out is in the manual.

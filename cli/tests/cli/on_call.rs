@@ -1,4 +1,4 @@
-//! `check`, `history --since`, and what `ls` says about last night and about waiters.
+//! `status`, `history --since`, and what `ls` says about last night and about waiters.
 
 use std::fs;
 
@@ -23,10 +23,10 @@ fn json(sandbox: &Sandbox, object: &str, arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn check_fails_until_a_lock_or_a_key_has_succeeded() {
+fn status_fails_until_a_lock_or_a_key_has_succeeded() {
     for kind in [&[][..], &["--once"]] {
         let sandbox = Sandbox::new();
-        let check = ["check", "job", "--succeeded-within", "26h"];
+        let check = ["status", "job", "--succeeded-within", "26h"];
         let assert_says = |code, words: &str| {
             let output = sandbox.output(&check);
             assert_code(&output, code);
@@ -34,33 +34,91 @@ fn check_fails_until_a_lock_or_a_key_has_succeeded() {
             assert_eq!(json(&sandbox, "verdict", &check)["ok"], code == 0);
         };
 
-        assert_says(1, "job has never started");
+        assert_says(1, "has never started");
         run(&sandbox, &[kind, &["job"]].concat(), 3);
-        assert_says(1, "failed: exit 3");
+        assert_says(1, "exit 3 on ");
         run(&sandbox, &[kind, &["job"]].concat(), 0);
-        assert_says(0, "job succeeded ");
+        assert_says(0, "job  ok ");
         assert_eq!(stdout(&sandbox.output(&[&check[..], &["-q"]].concat())), "");
 
-        let too_old = || sandbox.output(&["-q", "check", "job", "--succeeded-within", "1ms"]);
+        let too_old = || sandbox.output(&["-q", "status", "job", "--succeeded-within", "1ms"]);
         wait_until("a millisecond", || !too_old().status.success());
         assert!(stdout(&too_old()).contains("has not succeeded within 1ms"));
     }
 }
 
 #[test]
-fn check_that_cannot_tell_has_another_code_than_a_late_job() {
+fn status_that_cannot_tell_has_another_code_than_a_late_job() {
     let sandbox = Sandbox::new();
     sandbox.record("job").write("{");
-    assert_code(&sandbox.output(&["check", "job", "--succeeded-within", "1h"]), 78);
-    assert_code(&sandbox.output(&["check", "other", "--succeeded-within", "0s"]), 64);
-    assert_code(&sandbox.output(&["check", "other"]), 64);
+    assert_code(&sandbox.output(&["status", "job", "--succeeded-within", "1h"]), 78);
+    assert_code(&sandbox.output(&["status", "other", "--succeeded-within", "0s"]), 64);
+    run(&sandbox, &["other"], 0);
+    let without_age = sandbox.output(&["status", "other"]);
+    assert_code(&without_age, 64);
+    assert!(stderr(&without_age).contains("--succeeded-within"), "{}", stderr(&without_age));
+}
+
+/// Runs the job `name`, whose period does not end during the test.
+fn run_scheduled(sandbox: &Sandbox, name: &str, code: i32) {
+    run(sandbox, &["--once-per", "3650d", "--zone", "UTC", name], code);
 }
 
 #[test]
-fn check_replaces_its_gauges_beside_the_counters_of_runs() {
+fn status_lists_what_needs_attention_first_until_it_is_retired() {
+    let sandbox = Sandbox::new();
+    let empty = sandbox.output(&["status"]);
+    assert_code(&empty, 0);
+    assert!(stderr(&empty).contains("no scheduled job or batch"), "{}", stderr(&empty));
+    run_scheduled(&sandbox, "backup", 0);
+    run_scheduled(&sandbox, "report", 3);
+    run(&sandbox, &["--once", "payments/42"], 1);
+
+    let output = sandbox.output(&["status", "--metrics", "m.prom"]);
+
+    assert_code(&output, 1);
+    let table = stdout(&output);
+    let starts: Vec<_> = table.lines().filter(|line| !line.starts_with(' ')).collect();
+    assert_eq!(starts.len(), 4, "{table}");
+    assert_eq!(starts[0], "JOB     STATE    PERIODS  LAST SUCCESS  WHY");
+    assert!(starts[1].starts_with("report  failing  x        -"), "{table}");
+    assert!(starts[2].starts_with("backup  ok       +  "), "{table}");
+    assert!(starts[3].starts_with("1 of 2 needs attention"), "{table}");
+    assert!(!stdout(&sandbox.output(&["-q", "status"])).contains("backup"));
+    for line in stdout(&sandbox.output(&["status", "--json"])).lines() {
+        Schema::read().check("verdict", &serde_json::from_str(line).unwrap());
+    }
+    let limit_of_report = "leaselock_check_succeeded_within_seconds{lock=\"report\"}";
+    assert!(line_of(&sandbox.file("m.prom")).contains(&format!("{limit_of_report} 0\n")));
+
+    assert_code(&sandbox.output(&["retire", "report"]), 0);
+    assert_code(&sandbox.output(&["status", "--metrics", "m.prom"]), 0);
+    assert!(line_of(&sandbox.file("m.prom")).contains(&format!("{limit_of_report} inf\n")));
+    assert_code(&sandbox.output(&["retire", "payments/42"]), 1);
+    assert!(!stdout(&sandbox.output(&["ls", "--all"])).contains("=job"));
+}
+
+#[test]
+fn status_fits_80_columns_and_passes_no_escape_sequence() {
+    let sandbox = Sandbox::new();
+    let name = "analytics/warehouse/nightly-rebuild-of-all-tables";
+    run_scheduled(&sandbox, name, 0);
+    let note = format!("\u{1b}[2J{}the end", "a long note ".repeat(20));
+    let pause = ["acquire", "--ttl", "1h", "--note", &note, "--handle", "pause", name];
+    assert_code(&sandbox.output(&pause), 0);
+
+    let table = stdout(&sandbox.output(&["status"]));
+
+    assert!(table.contains(name) && table.contains("paused") && table.contains("end"), "{table}");
+    assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
+    assert!(!table.contains('\u{1b}'), "{table}");
+}
+
+#[test]
+fn status_replaces_its_gauges_beside_the_counters_of_runs() {
     let sandbox = Sandbox::new();
     let gauges = || {
-        sandbox.output(&["check", "job", "--succeeded-within", "1h", "--metrics", "m.prom"]);
+        sandbox.output(&["status", "job", "--succeeded-within", "1h", "--metrics", "m.prom"]);
         let text = line_of(&sandbox.file("m.prom"));
         ["succeeded_within_seconds", "last_success_timestamp_seconds"].map(|name| {
             assert!(text.contains(&format!("# TYPE leaselock_check_{name} gauge")), "{text}");

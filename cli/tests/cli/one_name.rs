@@ -10,7 +10,7 @@ fn scheduled<'a>(options: &[&'a str], program: &'a str) -> Vec<&'a str> {
     [&["run", "--once-per", "3650d", "--zone", "UTC"], options, &["etl", "--", program]].concat()
 }
 
-const CHECK: &[&str] = &["check", "etl", "--succeeded-within", "26h"];
+const STATUS: &[&str] = &["status", "etl"];
 
 #[test]
 fn run_by_hand_waits_for_the_job_and_does_not_silence_its_alert() {
@@ -26,11 +26,11 @@ fn run_by_hand_waits_for_the_job_and_does_not_silence_its_alert() {
     assert_code(&sandbox.output(&scheduled(&[], "false")), 1);
     assert_code(&sandbox.output(&["run", "etl", "--", "true"]), 0);
 
-    assert_code(&sandbox.output(CHECK), 1);
+    assert_code(&sandbox.output(STATUS), 1);
     let history = stdout(&sandbox.output(&["history", "etl"]));
     assert!(history.contains("failed") && history.ends_with("(plain hold)\n"), "{history}");
     assert_code(&sandbox.output(&scheduled(&["--max-attempts", "2"], "true")), 0);
-    assert_code(&sandbox.output(CHECK), 0);
+    assert_code(&sandbox.output(STATUS), 0);
 }
 
 #[test]
@@ -43,15 +43,15 @@ fn acquire_pauses_a_job_that_has_never_run() {
 
     assert_code(&held_back, 75);
     assert!(stderr(&held_back).contains("maintenance"), "{}", stderr(&held_back));
-    let verdict = stdout(&sandbox.output(CHECK));
-    assert!(verdict.contains("held back by") && verdict.contains("maintenance"), "{verdict}");
+    let verdict = stdout(&sandbox.output(STATUS));
+    assert!(verdict.contains("paused") && verdict.contains("maintenance"), "{verdict}");
     let listed = stdout(&sandbox.output(&["ls"]));
     assert!(listed.contains("[once, plain hold]"), "{listed}");
     Schema::read().check("lock", &sandbox.show("etl"));
 
     assert_code(&sandbox.output(&["renew", "--handle", "pause"]), 0);
     assert_code(&sandbox.output(&["release", "--handle", "pause"]), 0);
-    assert_code(&sandbox.output(CHECK), 1);
+    assert_code(&sandbox.output(STATUS), 1);
     assert_code(&sandbox.output(&scheduled(&["--max-attempts", "1"], "true")), 0);
 }
 

@@ -389,24 +389,47 @@ impl Store {
         Ok(Items::new(keys.boxed(), values::to_python))
     }
 
-    /// Finds out whether the job `name` has succeeded recently. The result is
-    /// false if it has not, also if it has never started:
+    /// How all jobs of `Store.once_per` and all batches of `Store.each` are
+    /// doing, or only those in `names`, which may be prefixes such as "etl/".
+    /// The result is false if one of them needs attention:
     ///
-    ///     if not store.check("nightly", succeeded_within=timedelta(hours=26)):
-    ///         alert()
+    ///     overview = store.status()
+    ///     if not overview:
+    ///         alert([job["name"] for job in overview["jobs"] if not job["ok"]])
     ///
-    /// `name` is a lock, a key of `Store.once` or `Store.once_per`, or the
-    /// prefix of `Store.each`. The result is a dict with the fields of
-    /// `leaselock check --json`, such as "ok", "succeeded_at" and
-    /// "last_failure".
-    #[pyo3(signature = (name, *, succeeded_within))]
-    fn check(&self, py: Python<'_>, name: String, succeeded_within: Seconds) -> PyResult<Call> {
-        let check = self.shared.get_or_reopen(py)?.check(name);
-        let work = async move { check.succeeded_within(succeeded_within.into()).await };
-        Ok(Call::new(work, |py, verdict| {
-            let class = py.import("leaselock._verdict")?.getattr("Verdict")?;
-            Ok(class.call1((values::to_python(py, verdict)?,))?.unbind())
+    /// It is a dict with "ok", "jobs" and the names of the "retired". Each job
+    /// has the fields of `leaselock status --json`, such as "health" and "why".
+    ///
+    /// `grace` is how long after its time a job may start or end: by default an
+    /// hour, or half a period. A named job without a schedule needs
+    /// `succeeded_within`, the greatest age of its last success. Both are a
+    /// number of seconds or a `timedelta`.
+    #[pyo3(signature = (*names, grace = None, succeeded_within = None))]
+    fn status(
+        &self,
+        py: Python<'_>,
+        names: Vec<String>,
+        grace: Option<Seconds>,
+        succeeded_within: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let mut status = self.shared.get_or_reopen(py)?.status().of(names);
+        if let Some(time) = grace {
+            status = status.grace(time.into());
+        }
+        if let Some(age) = succeeded_within {
+            status = status.succeeded_within(age.into());
+        }
+        Ok(Call::new(async move { status.read().await }, |py, overview| {
+            let class = py.import("leaselock._overview")?.getattr("Overview")?;
+            Ok(class.call1((values::to_python(py, overview)?,))?.unbind())
         }))
+    }
+
+    /// Takes a scheduled job or a batch off the list of `Store.status`, until it
+    /// runs again. Raises `NotHeld` if it is not on that list.
+    fn retire(&self, py: Python<'_>, name: String) -> PyResult<Call> {
+        let store = self.shared.get_or_reopen(py)?;
+        Ok(Call::new(async move { store.retire(&name).await }, values::to_python))
     }
 
     /// What has run and what has failed within `since`, a number of seconds or

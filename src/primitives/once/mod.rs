@@ -40,7 +40,7 @@ use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::missing::check_key;
 #[cfg(feature = "schedule")]
-use crate::primitives::once::periods::{Entered, PeriodCall};
+use crate::primitives::once::periods::{Entered, PeriodCall, WARNINGS};
 pub use crate::primitives::once::run::Run;
 use crate::primitives::once::run::RunSettings;
 use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
@@ -49,6 +49,12 @@ pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
 use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::Schedule;
+
+/// The last part of the name `KEY/=job`, which marks the key of a scheduled job.
+///
+/// A listing shows only names, so without the marker, it would take a read of every record in the store
+/// to find such jobs. The marker is a key of its own, and counts while it has a result.
+pub const JOB_MARKER: &str = "=job";
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
 ///
@@ -99,6 +105,8 @@ pub struct Once {
     limits: AttemptLimits,
     #[cfg(feature = "schedule")]
     schedule: Option<Arc<Schedule>>,
+    #[cfg(feature = "schedule")]
+    is_listed: bool,
     options: LockOptions,
     unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -162,6 +170,8 @@ impl Once {
             limits: AttemptLimits::default(),
             #[cfg(feature = "schedule")]
             schedule: None,
+            #[cfg(feature = "schedule")]
+            is_listed: true,
             options: LockOptions::default(),
             unrecorded,
         }
@@ -394,6 +404,16 @@ impl Once {
     #[must_use = "it returns the changed value"]
     pub fn trust_key(mut self, is_trusted: bool) -> Self {
         self.is_key_trusted = is_trusted;
+        self
+    }
+
+    /// Whether work with a schedule puts itself on the list of [`status`](crate::Store::status), which
+    /// is the default. That costs a read of its [marker](JOB_MARKER) in each call whose period has no
+    /// success yet, and two writes at its first use. Turn it off if each of your customers has a key.
+    #[cfg(feature = "schedule")]
+    #[must_use = "it returns the changed value"]
+    pub fn listed(mut self, is_listed: bool) -> Self {
+        self.is_listed = is_listed;
         self
     }
 
@@ -797,6 +817,7 @@ impl Once {
 
         let mut call = PeriodCall::begin(&self.target, &self.options, schedule, wait).await?;
         let wait = call.wait;
+        let mut needs_marker = self.is_listed;
         loop {
             // A success that this process has yet to record must get there before its period goes.
             let may_advance = !self.unrecorded.contains(self.key());
@@ -805,6 +826,13 @@ impl Once {
                 Entered::Current(snapshot) => Some(*snapshot),
                 Entered::Behind => None,
             };
+            // Every such call looks, so that the next one makes up for a marker that was not written.
+            if std::mem::take(&mut needs_marker)
+                && let Err(error) = self.write_marker().await
+            {
+                let key = self.key();
+                tracing::warn!(target: WARNINGS, "{key}: `status` may not list this job: {error:#}");
+            }
 
             let round = async {
                 // The failed attempts of an earlier period are no reason to give up or to wait.
@@ -827,6 +855,20 @@ impl Once {
                 // That round also finds out to which period a result belongs.
                 Some(Ok(Round::Done(_) | Round::Again) | Err(_)) | None => {}
             }
+        }
+    }
+
+    /// Gives the [`JOB_MARKER`] of this key a result, unless it has one or another process is at it.
+    #[cfg(feature = "schedule")]
+    async fn write_marker(&self) -> Result<()> {
+        let target = self.target.client.target(Kind::Once, format!("{}/{JOB_MARKER}", self.key()));
+        let marker = Self::new(target, Arc::clone(&self.unrecorded));
+        match marker.acquire(Wait::Try, None).await {
+            Ok(Round::Acquired(guard)) => {
+                Run::new(guard, marker.run_settings(None, None)).finish(&()).await
+            }
+            Err(error) if error.kind() != ErrorKind::Busy => Err(error),
+            Ok(Round::Done(_) | Round::Again) | Err(_) => Ok(()),
         }
     }
 

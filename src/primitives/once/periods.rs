@@ -31,7 +31,7 @@ use crate::schedule::{Period, Schedule};
 
 /// The target of warnings that nothing else would bring to the user's notice. The command prints
 /// them even with `-q`.
-const WARNINGS: &str = "leaselock::schedule";
+pub(super) const WARNINGS: &str = "leaselock::schedule";
 
 /// A call that comes at most this long before a firing time, and within a tenth of the period, is
 /// for the coming period. Its scheduler's clock is probably a little ahead.

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{Kind, LockState};
-use leaselock::once::Forget;
+use leaselock::once::{Forget, JOB_MARKER};
 use leaselock::{Error, ErrorKind, Result};
 
 use crate::recipes::each::groups::Layout;
@@ -125,7 +125,9 @@ async fn list_recorded(settings: &Settings) -> Result<Recorded> {
         }
         // A run that has crashed cannot be forgotten, but the next worker takes it over.
         let is_recorded = (info.done.is_some() || info.attempts > 0) && info.run().is_none();
-        if is_recorded && !matches!(Part::of(&info.name), Some((_, Part::Batch))) {
+        // The marker belongs to a scheduled job that has the name of this batch.
+        let is_marker = info.name == format!("{prefix}/{JOB_MARKER}");
+        if is_recorded && !is_marker && !matches!(Part::of(&info.name), Some((_, Part::Batch))) {
             recorded.keys.push(info.name);
         }
     }

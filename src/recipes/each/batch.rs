@@ -416,7 +416,9 @@ impl Batch {
             }
             Ok(Tried::Refused(Verdict::GiveUp, info)) => {
                 let reason = info.last_failure().map_or_else(|| "failed".to_owned(), describe);
-                self.given_up.insert(index, self.failure(index, info.attempts, reason));
+                let mut failure = self.failure(index, info.attempts, reason);
+                failure.token = info.last_failure().map(|attempt| attempt.token);
+                self.given_up.insert(index, failure);
                 if was_polled && !self.blame.is_deserted() {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
                 }
@@ -581,7 +583,7 @@ impl Batch {
 
     fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
         let key = self.items.key(&self.settings.prefix, index);
-        Failure { item: self.items.text(index).to_owned(), key, attempts, reason }
+        Failure { item: self.items.text(index).to_owned(), key, attempts, reason, token: None }
     }
 
     fn last_seen(&self, index: Index) -> Option<LockInfo> {

@@ -33,6 +33,8 @@ pub use crate::recipes::each::batch::{Batch, Claim};
 pub use crate::recipes::each::items::Items;
 pub use crate::recipes::each::names::Part;
 use crate::recipes::each::record::BatchRecord;
+#[cfg(feature = "schedule")]
+pub(super) use crate::recipes::each::record::Standing;
 pub(super) use crate::recipes::each::record::summary_in;
 pub use crate::recipes::each::report::{BatchState, Failure, Progress, Report, Summary};
 pub use crate::recipes::each::run::{GroupRun, ItemRun};
@@ -359,6 +361,16 @@ impl Each {
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<Option<Summary>> {
         Ok(summary_in(self.prefix(), &BatchRecord::new(&self.settings).read().await?))
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) async fn standing(&self) -> Result<Option<Standing>> {
+        BatchRecord::new(&self.settings).standing().await
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) async fn retire(&self) -> Result<bool> {
+        BatchRecord::new(&self.settings).retire().await
     }
 
     /// Erases the successes, the failed attempts and the kept output of all items, so that they run again,

@@ -16,9 +16,12 @@ use serde::{Deserialize, Serialize};
 use crate::recipes::each::groups::{Layout, group_count};
 use crate::recipes::each::items::Items;
 use crate::recipes::each::names::batch_key;
-use crate::recipes::each::report::{BatchState, Report, Summary};
+use crate::recipes::each::report::{BatchState, Failure, Report, Summary};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::readable::inspect_readable;
+
+/// How much we keep of the text of a failed item, and of its reason.
+pub(super) const MAX_FAILURE_CHARS: usize = 100;
 
 pub(super) struct BatchRecord {
     settings: Settings,
@@ -57,7 +60,43 @@ pub(super) struct Contents {
     completed_at: Option<u64>,
     /// The token of the hold that has written that time.
     completed_by: u64,
+    /// The first item of the list that has failed.
+    first_failure: Option<StoredFailure>,
+    /// Whether an operator has taken the batch off the list of `status` since the numbers were written.
+    #[serde(default)]
+    retired: bool,
     pub(super) survey: Option<Findings>,
+}
+
+/// A [`Failure`] whose texts are short enough to fit beside a survey.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct StoredFailure {
+    item: String,
+    /// The last part of its key.
+    escaped: String,
+    reason: String,
+    token: Option<u64>,
+}
+
+/// All that the record of a batch says about how it is doing.
+#[derive(Debug)]
+#[cfg(feature = "schedule")]
+pub(in crate::recipes) struct Standing {
+    pub(in crate::recipes) summary: Summary,
+    pub(in crate::recipes) first_failure: Option<FirstFailure>,
+    pub(in crate::recipes) is_retired: bool,
+    /// The store's time of the read.
+    pub(in crate::recipes) read_at: SystemTime,
+}
+
+/// The first item of the list that has failed. Long texts are cut.
+#[derive(Debug)]
+#[cfg(feature = "schedule")]
+pub(in crate::recipes) struct FirstFailure {
+    pub(in crate::recipes) item: String,
+    pub(in crate::recipes) key: String,
+    pub(in crate::recipes) reason: String,
+    pub(in crate::recipes) token: Option<FencingToken>,
 }
 
 /// What a survey has found.
@@ -189,9 +228,61 @@ impl BatchRecord {
             updated_at: now,
             completed_at: if has_completed { Some(now) } else { earlier.completed_at },
             completed_by: if has_completed { token } else { earlier.completed_by },
+            first_failure: report.failures.first().map(StoredFailure::of),
+            retired: false,
             survey: earlier.survey,
         };
         guard.set_payload(Payload::from_serialize(&contents)?).await
+    }
+}
+
+// What `status` needs.
+#[cfg(feature = "schedule")]
+impl BatchRecord {
+    /// `None` if the batch has not begun, or was forgotten.
+    pub(super) async fn standing(&self) -> Result<Option<Standing>> {
+        let (prefix, info) = (&self.settings.prefix, self.read().await?);
+        let Some(summary) = summary_in(prefix, &info) else { return Ok(None) };
+        let contents = Contents::of(&info);
+        let first_failure = contents.first_failure.map(|stored| FirstFailure {
+            item: stored.item,
+            key: format!("{prefix}/{}", stored.escaped),
+            reason: stored.reason,
+            token: stored.token.and_then(FencingToken::new),
+        });
+        let read_at = self.settings.store.time_of_read(&info).await?;
+        Ok(Some(Standing { summary, first_failure, is_retired: contents.retired, read_at }))
+    }
+
+    /// Marks the batch as retired. Returns `false` if there is none, or if it is retired already.
+    pub(super) async fn retire(&self) -> Result<bool> {
+        if self.standing().await?.is_none_or(|standing| standing.is_retired) {
+            return Ok(false);
+        }
+        let guard = self.lock.acquire().await?;
+        let contents = Contents { retired: true, ..Contents::of(&self.last_seen()) };
+        guard.set_payload(Payload::from_serialize(&contents)?).await?;
+        // If the release fails, the lease expires, and the mark can be read meanwhile.
+        let _ = guard.release().await;
+        Ok(true)
+    }
+}
+
+impl StoredFailure {
+    fn of(failure: &Failure) -> Self {
+        Self {
+            item: shorten(&failure.item),
+            escaped: failure.key.rsplit_once('/').unwrap_or_default().1.to_owned(),
+            reason: shorten(&failure.reason),
+            token: failure.token.map(FencingToken::get),
+        }
+    }
+}
+
+fn shorten(text: &str) -> String {
+    match text.char_indices().nth(MAX_FAILURE_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::time::SystemTime;
 
+use leaselock::FencingToken;
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::json::rfc3339_or_null;
@@ -86,6 +87,9 @@ pub struct Failure {
     pub attempts: u32,
     /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
     pub reason: String,
+    /// The token of that attempt, if this worker has read it from the item's record.
+    #[serde(skip)]
+    pub(super) token: Option<FencingToken>,
 }
 
 impl fmt::Display for Failure {

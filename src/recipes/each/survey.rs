@@ -23,7 +23,7 @@ use crate::recipes::each::record::{BatchRecord, Contents, Findings};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 
 /// How many bits fit into a payload as base64, with room for the other fields.
-const MAX_BITS: usize = (Payload::MAX_BYTES - 512) / 4 * 3 * 8;
+const MAX_BITS: usize = (Payload::MAX_BYTES - 2048) / 4 * 3 * 8;
 
 pub(super) struct Survey {
     settings: Settings,
@@ -156,6 +156,7 @@ impl DoneItems {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recipes::each::record::MAX_FAILURE_CHARS;
 
     #[test]
     fn findings_of_any_list_fit_into_a_payload_and_hide_no_open_item() {
@@ -165,7 +166,12 @@ mod tests {
             assert!(done.contains(0) && !done.contains(total - 1), "{total}");
 
             let (most, list) = (u64::MAX, "0".repeat(64));
+            // No character takes more room in JSON than this one.
+            let text = "\u{1}".repeat(MAX_FAILURE_CHARS) + "…";
+            let escaped = leaselock::escape([0xFF; 200]).unwrap();
             let contents = serde_json::json!({
+                "first_failure": { "item": text, "escaped": escaped, "reason": text, "token": most },
+                "retired": false,
                 "list": list, "total": most, "done": most, "failed": most,
                 "token": most, "updated_at": most, "completed_at": most, "completed_by": most,
                 "survey": Findings { token: most, list, done: STANDARD.encode(&done.bits) },

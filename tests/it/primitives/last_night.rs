@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leaselock::check::Verdict;
 use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::Forget;
+use leaselock::status::Verdict;
 use leaselock::{ErrorKind, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
@@ -33,7 +33,11 @@ async fn run(store: &Store, name: &str, failure: Option<&str>) {
 }
 
 async fn check(store: &Store, name: &str) -> Verdict {
-    store.check(name).succeeded_within(26 * HOUR).await.expect("reads")
+    check_within(store, name, 26 * HOUR).await.expect("reads")
+}
+
+async fn check_within(store: &Store, name: &str, age: Duration) -> leaselock::Result<Verdict> {
+    Ok(store.status().of([name]).succeeded_within(age).read().await?.jobs.remove(0))
 }
 
 mod on_any_store {
@@ -65,7 +69,7 @@ async fn check_fails_before_the_first_success_and_when_the_last_is_too_old() {
     for hours in 1..=27 {
         clock.advance(HOUR);
         clock.passing(run(&store, "job", Some("exit 4"))).await;
-        let verdict = store.check("job").succeeded_within(26 * HOUR + HOUR / 2).await;
+        let verdict = check_within(&store, "job", 26 * HOUR + HOUR / 2).await;
         let verdict = verdict.expect("reads");
         assert_eq!(verdict.is_ok, hours <= 26, "after {hours} h");
         assert_eq!(verdict.age.expect("has succeeded").as_secs() / 3600, hours);
@@ -93,7 +97,7 @@ async fn neither_a_plain_hold_of_a_key_nor_a_forgotten_success_counts() {
     assert!(!check(&store, "job").await.is_ok);
 
     bucket.put(&"job.lock".into(), "{".into()).await.expect("writes");
-    let error = store.check("job").succeeded_within(HOUR).await.expect_err("is unreadable");
+    let error = check_within(&store, "job", HOUR).await.expect_err("is unreadable");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
 

@@ -1,5 +1,6 @@
 //! Work that runs once in each period: early and late calls, long runs, and wrong clocks.
 
+mod status;
 mod world;
 mod year;
 

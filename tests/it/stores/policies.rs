@@ -100,7 +100,7 @@ async fn work_as_waiter(objects: &Bucket) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `ls`, `show`, `history` and `check`.
+/// The requests of `ls`, `show`, `history` and `status`.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     let locks: Vec<_> = store.listing("").records().try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
@@ -110,7 +110,8 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
     store.once("APP/close").inspect().await?;
-    assert!(store.check("APP/nightly").succeeded_within(Duration::MAX).await?.is_ok);
+    assert!(store.status().of(["APP/nightly"]).succeeded_within(Duration::MAX).read().await?.is_ok);
+    drop(store.status().read().await?);
     assert!(store.election("APP/leader").leader().await?.is_none());
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! A batch is a job: what its own record tells `inspect`, `check` and `history`, and `forget`.
+//! A batch is a job: what its own record tells `inspect`, `status` and `history`, and `forget`.
 
 use leaselock::each::{Items, Summary};
+use leaselock::status::Health;
 
 use super::*;
 
@@ -11,8 +12,8 @@ async fn summary(world: &World) -> Option<Summary> {
 }
 
 async fn has_succeeded_within_an_hour(world: &World) -> bool {
-    let check = world.process().await.store.check("job");
-    let verdict = world.run(check.succeeded_within(HOUR)).await.expect("reads");
+    let status = world.process().await.store.status().of(["job"]).succeeded_within(HOUR);
+    let verdict = world.run(status.read()).await.expect("reads").jobs.remove(0);
     assert_eq!(verdict.batch, summary(world).await);
     verdict.is_ok
 }
@@ -159,4 +160,35 @@ async fn unreadable_record_of_the_batch_stops_it() {
     let mut batch = world.process().await.store.each("job").start(["a"]).expect("is valid");
     let error = world.run(batch.next()).await.expect_err("cannot know about groups");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+}
+
+async fn listed(world: &World) -> Vec<(Health, Option<String>)> {
+    let overview = world.run(world.process().await.store.status().read()).await.expect("reads");
+    overview.jobs.into_iter().map(|job| (job.health, job.why)).collect()
+}
+
+#[tokio::test]
+async fn status_follows_a_batch_until_it_has_been_complete_for_a_week() {
+    for is_in_groups in [false, true] {
+        let world = World::new();
+        let items = files(24);
+        let options = |each: Each| each.groups(is_in_groups);
+
+        world.workers(1, options, &items, |_| End::Crashes).await;
+        assert_eq!(listed(&world).await, [(Health::Running, None)]);
+        world.clock.advance(2 * HOUR);
+        assert_eq!(listed(&world).await[0].0, Health::Late);
+
+        world.workers(3, options, &items, ends_if("f0017", End::Fails)).await;
+        world.clock.advance(30 * 24 * HOUR);
+        assert_eq!(listed(&world).await, [(Health::Failing, Some("f0017: &str".to_owned()))]);
+
+        world.run(world.process().await.store.retire("job")).await.expect("retires");
+        assert_eq!(listed(&world).await, []);
+
+        assert_eq!(world.workers(1, options, &items, |_| End::Succeeds).await[0].ran_here, 1);
+        assert_eq!(listed(&world).await, [(Health::Ok, None)]);
+        world.clock.advance(8 * 24 * HOUR);
+        assert_eq!(listed(&world).await, []);
+    }
 }

@@ -270,7 +270,10 @@ impl User {
         let mut once = match plan.period {
             Some(period) => {
                 let schedule = Schedule::parse(&format!("{}s", period.as_secs()), Some("UTC"));
-                self.store.once_per(key, schedule.expect("whole seconds are a schedule"))
+                // The checker knows only the records of the plan, and a marker is an ordinary key.
+                self.store
+                    .once_per(key, schedule.expect("whole seconds are a schedule"))
+                    .listed(false)
             }
             None => self.store.once(key),
         };

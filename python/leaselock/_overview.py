@@ -1,4 +1,4 @@
-"""The result of `Store.check`."""
+"""The result of `Store.status`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 from ._reload import keep_first_classes
 
 
-class Verdict(dict[str, Any]):
-    """A dict that is false if the job is late. With a plain dict, `if store.check(…)` would always pass."""
+class Overview(dict[str, Any]):
+    """A dict that is false if a job needs attention. With a plain dict, `if store.status()` would always pass."""
 
     def __bool__(self) -> bool:
         return bool(self["ok"])

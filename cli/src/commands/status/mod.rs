@@ -1,0 +1,105 @@
+//! `leaselock status`: shows how jobs and batches are doing, and fails if one needs attention. The
+//! library judges them. `leaselock retire` takes one off that list.
+
+mod table;
+
+use std::time::UNIX_EPOCH;
+
+use leaselock::status::{Health, Overview};
+use leaselock::{ErrorKind, Store};
+
+use crate::args::{GlobalArgs, RetireArgs, StatusArgs};
+use crate::config::open;
+use crate::metrics;
+use crate::output::exit::{self, CliError};
+use crate::output::{format, stdout};
+
+pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8, CliError> {
+    metrics::start(global, &args.names.join(" "));
+    let (store, overview) = match read(global, args).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            // The alert must also fire if no call ever reaches the store.
+            if let Some(within) = args.succeeded_within {
+                for name in args.names.iter().filter(|name| !name.ends_with('/')) {
+                    metrics::set(metrics::SUCCESS_LIMIT, name, within.as_secs_f64());
+                }
+            }
+            return Err(error);
+        }
+    };
+    set_gauges(&overview);
+    print_remarks(&overview, &store, global.quiet);
+
+    if args.json {
+        for job in &overview.jobs {
+            stdout::print_json_line(job)?;
+        }
+    } else {
+        // Under cron, `--quiet` then sends a mail only if something is wrong.
+        let shown: Vec<_> = overview.jobs.iter().filter(|it| !it.is_ok || !global.quiet).collect();
+        if !shown.is_empty() {
+            stdout::print(&table::render(&shown, overview.jobs.len()))?;
+        }
+    }
+    Ok(if overview.is_ok { 0 } else { exit::LATE })
+}
+
+pub(crate) async fn retire(global: &GlobalArgs, args: &RetireArgs) -> Result<u8, CliError> {
+    let store = open::open(global).await?;
+    match store.retire(&args.name).await {
+        Ok(()) => {}
+        // The usual hint of this kind is about holders.
+        Err(error) if error.kind() == ErrorKind::NotHeld => {
+            return Err(CliError::from(error).hint("`leaselock status` shows that list"));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    if !global.quiet {
+        let name = format::printable(&args.name);
+        stdout::print(&format!("{name} is retired: `status` leaves it out until it runs again"))?;
+    }
+    Ok(0)
+}
+
+async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview), CliError> {
+    let store = open::open(global).await?;
+    let mut question = store.status().of(&args.names);
+    if let Some(time) = args.grace {
+        question = question.grace(time);
+    }
+    if let Some(age) = args.succeeded_within {
+        question = question.succeeded_within(age);
+    }
+    let overview = question.read().await?;
+    Ok((store, overview))
+}
+
+/// The alert compares these two with the time of Prometheus, so it also fires if we stop running.
+fn set_gauges(overview: &Overview) {
+    for job in &overview.jobs {
+        let timestamp = job.succeeded_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        metrics::set(metrics::LAST_SUCCESS, &job.name, timestamp.unwrap_or_default().as_secs_f64());
+        let limit = job.within.map_or(f64::INFINITY, |within| within.as_secs_f64());
+        metrics::set(metrics::SUCCESS_LIMIT, &job.name, limit);
+    }
+    // A series stays in the file, so the alert of a retired job would go on firing.
+    for name in &overview.retired {
+        metrics::set(metrics::LAST_SUCCESS, name, 0.0);
+        metrics::set(metrics::SUCCESS_LIMIT, name, f64::INFINITY);
+    }
+}
+
+fn print_remarks(overview: &Overview, store: &Store, is_quiet: bool) {
+    for job in &overview.jobs {
+        if let Some(warning) = &job.warning {
+            format::print_status(&format::printable(&format!("{}: {warning}", job.name)));
+        }
+    }
+    // A wrong store looks just like one in which nothing has started, so we name it.
+    if overview.jobs.is_empty() && !is_quiet {
+        format::print_status(&format!("no scheduled job or batch is listed in {}", store.url()));
+    } else if overview.jobs.iter().any(|job| job.health == Health::Absent) {
+        format::print_status(&format!("the store is {}", store.url()));
+    }
+}

@@ -1,0 +1,312 @@
+//! Makes a [`Verdict`] of a record. It performs no I/O.
+//!
+//! A success is dated by the store's clock. By that of its host, one that is a year ahead would keep
+//! the job in good health for a year.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::SignedDuration;
+use leaselock::clock::WallTime;
+use leaselock::inspect::{
+    EndReason, HolderInfo, Kind, LockInfo, LockState, Owner, PastHolder, PeriodInfo,
+};
+use leaselock::{Error, Result};
+
+use crate::recipes::each::{BatchState, Standing};
+use crate::recipes::status::periods::Periods;
+use crate::recipes::status::verdict::{Health, Verdict};
+
+/// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
+/// whole seconds, and lag by a few.
+const USUAL_SKEW: Duration = Duration::from_secs(10);
+
+/// What the present holder of a job's record is doing.
+#[derive(Clone, Copy)]
+enum Activity<'a> {
+    Idle,
+    Running(&'a HolderInfo),
+    /// The lease of a run has expired, and nobody has taken over.
+    Crashed(&'a HolderInfo),
+    Paused(&'a HolderInfo),
+}
+
+/// The verdict on a name that has no record.
+pub(super) fn absent(name: &str, within: Option<Duration>) -> Verdict {
+    Verdict {
+        name: name.to_owned(),
+        why: Some("has never started".to_owned()),
+        within: Some(within.unwrap_or_default()),
+        ..Verdict::default()
+    }
+}
+
+/// The verdict on a job that cannot be judged because of `error`.
+pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
+    Verdict {
+        health: Health::Unreadable,
+        state: LockState::Unreadable,
+        why: Some(error.to_string()),
+        ..absent(name, None)
+    }
+}
+
+/// Judges a job without a schedule. Only the age of its last success decides whether it needs attention,
+/// because such a job may be tried often, and fail now and then.
+pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verdict {
+    let now = not_before_write(info, now);
+    let mut verdict = facts(info, now);
+    verdict.within = Some(within);
+    verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
+
+    let activity = Activity::of(info);
+    let has_failed = open_failure(info).is_some() || matches!(activity, Activity::Crashed(_));
+    verdict.health = match activity {
+        Activity::Paused(_) => Health::Paused,
+        Activity::Running(_) if verdict.is_ok => Health::Running,
+        _ if verdict.is_ok => Health::Ok,
+        _ if has_failed => Health::Failing,
+        _ => Health::Late,
+    };
+
+    let lateness = format!("has not succeeded within {}", describe_duration(within));
+    verdict.why = join([
+        (verdict.health == Health::Late).then_some(lateness),
+        open_failure(info).map(describe_failure),
+        activity.describe(now),
+    ]);
+    verdict
+}
+
+/// Judges a scheduled job by the schedule in its record.
+pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> Verdict {
+    let now = not_before_write(info, now);
+    let Some(recorded) = &info.period else {
+        return Verdict {
+            health: Health::Late,
+            why: Some("its period was forgotten, and no host has started it since".to_owned()),
+            within: Some(Duration::ZERO),
+            ..facts(info, now)
+        };
+    };
+    by_periods(info, recorded, grace, now).unwrap_or_else(|error| unreadable(&info.name, &error))
+}
+
+fn by_periods(
+    info: &LockInfo,
+    recorded: &PeriodInfo,
+    grace: Option<Duration>,
+    now: SystemTime,
+) -> Result<Verdict> {
+    let periods = Periods::new(info, recorded, grace)?;
+    let mut verdict = facts(info, now);
+    verdict.schedule = Some(recorded.schedule.clone());
+    verdict.periods = periods.latest(now)?;
+
+    // A run has time until the end of its period. Otherwise the next one has to begin.
+    let activity = Activity::of(info);
+    let is_running = matches!(activity, Activity::Running(_));
+    let due = if is_running { recorded.end } else { periods.next_due()? };
+    let deadline = periods.after_grace(due)?;
+    let is_late = now > deadline;
+
+    // A second attempt is the normal answer to a failure, so it raises no alarm while it runs. But a job
+    // that fails in each period must not look well whenever it is running.
+    let failure = open_failure(info);
+    let is_retrying = is_running && recorded.missed == 0;
+    let is_failing =
+        (failure.is_some() && !is_retrying) || matches!(activity, Activity::Crashed(_));
+
+    verdict.is_ok = !is_late && !is_failing;
+    verdict.health = match activity {
+        Activity::Paused(_) => Health::Paused,
+        Activity::Running(_) if is_late => Health::Overdue,
+        _ if is_failing => Health::Failing,
+        Activity::Running(_) => Health::Running,
+        _ if is_late => Health::Late,
+        _ => Health::Ok,
+    };
+    let allowed_until = if verdict.is_ok { deadline } else { UNIX_EPOCH };
+    verdict.within = Some(between(verdict.succeeded_at.unwrap_or(UNIX_EPOCH), allowed_until));
+
+    let lateness = format!("not started, {} late", describe_duration(between(due, now)));
+    verdict.why = join([
+        (is_late && !is_running && !is_failing).then_some(lateness),
+        failure.map(describe_failure),
+        activity.describe(now),
+    ]);
+
+    // A host that has died is worth knowing about, even if another has done its work.
+    if verdict.why.is_none()
+        && let Some(failure) = info.last_failure()
+        && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
+    {
+        let ago = describe_duration(between(failure.ended_at(), now));
+        verdict.why = Some(format!("{ago} ago: {}", describe_failure(failure)));
+    }
+    Ok(verdict)
+}
+
+/// Judges a batch. `is_active` says whether its workers have written recently.
+pub(super) fn batch(standing: &Standing, is_active: bool, within: Option<Duration>) -> Verdict {
+    let summary = &standing.summary;
+    let age = summary.completed_at.map(|at| between(at, standing.read_at));
+    let exceeded = within.filter(|&within| age.is_none_or(|age| age > within));
+    let failure = standing.first_failure.as_ref().map(|first| match summary.failed {
+        0 | 1 => format!("{}: {}", first.item, first.reason),
+        count => format!("{}: {} (and {} more)", first.item, first.reason, count - 1),
+    });
+
+    let (health, why) = match (summary.state, exceeded) {
+        (BatchState::Failed, _) => (Health::Failing, failure),
+        (BatchState::Unfinished, _) if !is_active => {
+            let stop = "its workers have stopped before the end".to_owned();
+            (Health::Late, join([Some(stop), failure]))
+        }
+        (_, Some(within)) => {
+            (Health::Late, Some(format!("has not succeeded within {}", describe_duration(within))))
+        }
+        (BatchState::Unfinished, None) => (Health::Running, failure),
+        (BatchState::Complete, None) => (Health::Ok, None),
+    };
+    let is_ok = matches!(health, Health::Ok | Health::Running);
+
+    Verdict {
+        name: summary.prefix.clone(),
+        is_ok,
+        health,
+        why,
+        kind: Some(Kind::Once),
+        state: match summary.state {
+            BatchState::Complete => LockState::Done,
+            BatchState::Failed => LockState::Failed,
+            BatchState::Unfinished => LockState::Free,
+        },
+        within: if is_ok { within } else { Some(Duration::ZERO) },
+        succeeded_at: summary.completed_at,
+        age,
+        batch: Some(summary.clone()),
+        ..Verdict::default()
+    }
+}
+
+/// The last hold that went wrong, unless the job has succeeded since.
+pub(super) fn open_failure(info: &LockInfo) -> Option<&PastHolder> {
+    let success = info.last_success().map(|success| success.token);
+    info.last_failure().filter(|failure| Some(failure.token) > success)
+}
+
+/// The parts of a verdict that are only read off the record.
+fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
+    let success = info.history.iter().rfind(|hold| {
+        let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
+        is_success && !is_forgotten(info, hold)
+    });
+    // A store without dates leaves us with the host's, which some platform may be unable to show.
+    let succeeded_at = success.map(|hold| hold.ended_at().min(now).max(UNIX_EPOCH));
+
+    Verdict {
+        name: info.name.clone(),
+        kind: info.kind,
+        state: info.state,
+        succeeded_at,
+        age: succeeded_at.map(|at| between(at, now)),
+        last_success: success.cloned(),
+        last_failure: info.last_failure().cloned(),
+        history: info.history.clone(),
+        holders: info.holders.clone(),
+        warning: success.and_then(describe_wrong_clock),
+        ..Verdict::default()
+    }
+}
+
+impl<'a> Activity<'a> {
+    fn of(info: &'a LockInfo) -> Self {
+        let Some(holder) = info.holders.first() else { return Self::Idle };
+        let is_plain_hold = info.kind == Some(Kind::Once) && !holder.is_run;
+        match (info.state == LockState::Expired, is_plain_hold) {
+            (false, false) => Self::Running(holder),
+            (false, true) => Self::Paused(holder),
+            (true, false) => Self::Crashed(holder),
+            (true, true) => Self::Idle,
+        }
+    }
+
+    fn describe(self, now: SystemTime) -> Option<String> {
+        match self {
+            Self::Idle => None,
+            Self::Running(holder) => {
+                let time = describe_duration(between(holder.acquired_at, now));
+                Some(format!("runs for {time} on {}", place(&holder.owner)))
+            }
+            Self::Crashed(holder) => Some(describe_crash(&holder.owner)),
+            Self::Paused(HolderInfo { owner, .. }) => {
+                let note = owner.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
+                Some(format!("held by {} on {}{note}", owner.label, place(owner)))
+            }
+        }
+    }
+}
+
+/// If we have had to use our own clock for `now`, it may be behind.
+fn not_before_write(info: &LockInfo, now: SystemTime) -> SystemTime {
+    info.last_modified.map_or(now, |written| now.max(written))
+}
+
+/// The time from `earlier` to `later`, or zero if the clocks disagree about their order.
+pub(super) fn between(earlier: SystemTime, later: SystemTime) -> Duration {
+    later.duration_since(earlier).unwrap_or_default()
+}
+
+fn join<const COUNT: usize>(phrases: [Option<String>; COUNT]) -> Option<String> {
+    let phrases: Vec<_> = phrases.into_iter().flatten().collect();
+    if phrases.is_empty() { None } else { Some(phrases.join("; ")) }
+}
+
+/// Such as `exit 1 on web-3`.
+fn describe_failure(hold: &PastHolder) -> String {
+    let place = place(&hold.owner);
+    match (&hold.ended, &hold.reason) {
+        (EndReason::Expired, _) => describe_crash(&hold.owner),
+        (EndReason::Failed, Some(reason)) => format!("{reason} on {place}"),
+        (ended, Some(reason)) => format!("{ended} on {place}: {reason}"),
+        (ended, None) => format!("{ended} on {place}"),
+    }
+}
+
+fn describe_crash(owner: &Owner) -> String {
+    format!("died or was cut off on {}", place(owner))
+}
+
+fn place(owner: &Owner) -> &str {
+    if owner.host.is_empty() { "an unnamed host" } else { &owner.host }
+}
+
+/// Such as `4m 54s` or `26h 3m`.
+fn describe_duration(time: Duration) -> String {
+    let rounded = match time.as_secs() {
+        0 => Duration::from_millis(time.subsec_millis().into()),
+        seconds @ ..3600 => Duration::from_secs(seconds),
+        seconds => Duration::from_secs(seconds / 60 * 60),
+    };
+    format!("{:#}", SignedDuration::try_from(rounded).unwrap_or(SignedDuration::MAX))
+}
+
+/// Whether an operator has erased this `success`.
+fn is_forgotten(info: &LockInfo, success: &PastHolder) -> bool {
+    info.history.iter().any(|it| it.token == success.token && it.ended == EndReason::Forgotten)
+}
+
+/// Says by how much the clock of the host that has ended `hold` was wrong, unless it was about right.
+fn describe_wrong_clock(hold: &PastHolder) -> Option<String> {
+    let (by_host, by_store) = (WallTime::from(hold.to), WallTime::from(hold.ended_at()));
+    let (error, direction) = if by_host > by_store {
+        (by_host.since(by_store), "ahead of")
+    } else {
+        (by_store.since(by_host), "behind")
+    };
+    if error <= USUAL_SKEW {
+        return None;
+    }
+    let (host, seconds) = (&hold.owner.host, error.as_secs());
+    Some(format!("the clock of {host:?} was {seconds} s {direction} the store's"))
+}

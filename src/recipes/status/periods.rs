@@ -1,0 +1,112 @@
+//! [`Periods`]: what the record of a scheduled job says about its periods, and when the job is due.
+
+use std::time::{Duration, SystemTime};
+
+use leaselock::Result;
+use leaselock::inspect::{EndReason, LockInfo, LockState, PastHolder, PeriodInfo};
+use leaselock::schedule::{Period, Schedule};
+
+use crate::recipes::status::verdict::{PeriodOutcome, PeriodVerdict};
+
+/// It covers a scheduler that starts the job late, and is also the default of healthchecks.io.
+pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
+
+/// A record remembers 16 holds, which is enough for this many periods with two attempts in each.
+const SHOWN_PERIODS: usize = 8;
+
+pub(super) struct Periods<'a> {
+    info: &'a LockInfo,
+    /// The latest period in which the job was called.
+    recorded: &'a PeriodInfo,
+    schedule: Schedule,
+    grace: Option<Duration>,
+}
+
+impl<'a> Periods<'a> {
+    /// # Errors
+    /// We cannot read the schedule, for example because this host does not know its zone.
+    pub(super) fn new(
+        info: &'a LockInfo,
+        recorded: &'a PeriodInfo,
+        grace: Option<Duration>,
+    ) -> Result<Self> {
+        let text = &recorded.schedule;
+        let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
+        let (expression, zone) = with_zone.unwrap_or((text, "UTC"));
+        Ok(Self { info, recorded, schedule: Schedule::parse(expression, Some(zone))?, grace })
+    }
+
+    /// The start of the first period after the last success.
+    pub(super) fn next_due(&self) -> Result<SystemTime> {
+        if self.info.done.is_some() {
+            return Ok(self.recorded.end);
+        }
+        match self.info.last_success() {
+            Some(success) if self.recorded.missed > 0 => Ok(self.period_of(success)?.end()),
+            _ => Ok(self.recorded.start),
+        }
+    }
+
+    /// The end of the grace after `firing`.
+    pub(super) fn after_grace(&self, firing: SystemTime) -> Result<SystemTime> {
+        let period = self.schedule.period_at(firing)?;
+        let length = period.end().duration_since(period.start()).unwrap_or_default();
+        let grace = self.grace.unwrap_or(DEFAULT_GRACE.min(length / 2));
+        // No time is that far away, and the sum must not overflow.
+        let century = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+        Ok(firing + grace.min(century))
+    }
+
+    /// The latest periods, oldest first. They go back no further than the record remembers, and the
+    /// present one is left out while the job may still start.
+    pub(super) fn latest(&self, now: SystemTime) -> Result<Vec<PeriodVerdict>> {
+        let first_run = self.runs().next().map_or(self.recorded.start, |run| run.from);
+        let known_since = self.info.complete_since.unwrap_or(first_run).min(self.recorded.start);
+
+        let mut periods = Vec::new();
+        let mut period = self.schedule.period_at(now)?;
+        while periods.len() < SHOWN_PERIODS && period.end() > known_since {
+            let (start, outcome) = (period.start(), self.outcome_of(&period));
+            if outcome != PeriodOutcome::Missed || now > self.after_grace(start)? {
+                periods.push(PeriodVerdict { start, outcome });
+            }
+            let Ok(earlier) = self.schedule.period_at(start - Duration::from_secs(1)) else {
+                break;
+            };
+            period = earlier;
+        }
+        periods.reverse();
+        Ok(periods)
+    }
+
+    fn outcome_of(&self, period: &Period) -> PeriodOutcome {
+        let span = period.start()..period.end();
+        if span.contains(&self.recorded.start) {
+            match (self.info.run(), self.info.state) {
+                (Some(_), LockState::Expired) => return PeriodOutcome::Failed,
+                (Some(_), _) => return PeriodOutcome::Running,
+                (None, _) if self.info.done.is_some() => return PeriodOutcome::Succeeded,
+                (None, _) => {}
+            }
+        }
+
+        // The history does not name the period of a run. A host whose clock is wrong can therefore
+        // move a run to the period beside its own, which changes this strip but not the verdict.
+        let mut runs = self.runs().filter(|run| span.contains(&run.from));
+        if runs.clone().any(|run| run.ended == EndReason::Finished) {
+            PeriodOutcome::Succeeded
+        } else if runs.any(|run| run.ended.may_be_half_done()) {
+            PeriodOutcome::Failed
+        } else {
+            PeriodOutcome::Missed
+        }
+    }
+
+    fn runs(&self) -> impl Iterator<Item = &'a PastHolder> + Clone {
+        self.info.history.iter().filter(|hold| hold.is_run)
+    }
+
+    fn period_of(&self, run: &PastHolder) -> Result<Period> {
+        self.schedule.period_at(run.from.min(self.recorded.start))
+    }
+}

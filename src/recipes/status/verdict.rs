@@ -1,0 +1,141 @@
+//! The answer of [`Status::read`](super::Status::read), as plain data.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use leaselock::inspect::{HolderInfo, Kind, LockState, PastHolder};
+use serde::Serialize;
+
+use crate::recipes::each::Summary;
+use crate::recipes::json::{ms, rfc3339_or_null};
+
+/// The verdicts on some jobs.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+#[must_use = "`is_ok` says whether a job needs attention"]
+pub struct Overview {
+    /// Whether no job needs attention.
+    #[serde(rename = "ok")]
+    pub is_ok: bool,
+    /// First the jobs that need attention, then those that are running or paused, and then the rest.
+    /// Each of these is sorted by name.
+    pub jobs: Vec<Verdict>,
+    /// The names of those that were left out because they are [retired](crate::Store::retire), sorted.
+    pub retired: Vec<String>,
+}
+
+/// How one job or batch is doing.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// The name of the lock or key, or the prefix of the batch.
+    pub name: String,
+    /// Whether it needs no attention.
+    #[serde(rename = "ok")]
+    pub is_ok: bool,
+    /// How it is doing, in one word.
+    pub health: Health,
+    /// The reason for people, such as `exit 1 on web-3`. A job that is fine has one only if a recent
+    /// run went wrong. It quotes texts of the record, which may have control characters.
+    pub why: Option<String>,
+    /// The [output](crate::output) of the failure after which it has not succeeded, if that was kept.
+    pub output: Option<String>,
+    /// The kind of the record that was judged; `None` if there is no readable one.
+    pub kind: Option<Kind>,
+    /// The state of that record.
+    pub state: LockState,
+    /// The schedule by which it was judged, followed by its time zone unless that is UTC.
+    pub schedule: Option<String>,
+    /// Up to eight of the latest periods of that schedule, oldest first.
+    pub periods: Vec<PeriodVerdict>,
+    /// How old the last success may become before the job needs attention, or without a success, the
+    /// time since 1970. It is zero if a scheduled job or a batch needs attention now, and `None` if
+    /// time alone never makes it so.
+    #[serde(rename = "within_ms", serialize_with = "ms")]
+    pub within: Option<Duration>,
+    /// The end of the last success that counts, by the store's clock if it dates its objects.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub succeeded_at: Option<SystemTime>,
+    /// How long ago that was, by the store's clock if it tells the time, and otherwise by ours.
+    #[serde(rename = "age_ms", serialize_with = "ms")]
+    pub age: Option<Duration>,
+    /// That success, as the history has it.
+    pub last_success: Option<PastHolder>,
+    /// The last hold that went wrong, before or after that success.
+    pub last_failure: Option<PastHolder>,
+    /// The past holds that the record remembers, oldest first.
+    pub history: Vec<PastHolder>,
+    /// The present holders, who run the job or have paused it.
+    pub holders: Vec<HolderInfo>,
+    /// A sentence about the host of the last success, if its clock was wrong.
+    pub warning: Option<String>,
+    /// How the job stands, if it is a batch of [`each`](crate::each). It succeeds when its list becomes
+    /// complete, and has neither holders nor a history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub batch: Option<Summary>,
+}
+
+/// How a job is doing. All but the first three always need attention.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Health {
+    /// It has succeeded in time.
+    Ok,
+    /// It is running, and still has time.
+    Running,
+    /// Somebody holds its name as a plain lock. It needs attention if it is also late or failing.
+    Paused,
+    /// It should have run by now, and has not. A batch has stopped before its end.
+    Late,
+    /// Its last run went wrong, or items of the batch have been given up.
+    Failing,
+    /// It is still running after the end of its period.
+    Overdue,
+    /// It has never started, or its record was deleted.
+    #[default]
+    Absent,
+    /// Its record is unreadable.
+    Unreadable,
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Ok => "ok",
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Late => "late",
+            Self::Failing => "failing",
+            Self::Overdue => "overdue",
+            Self::Absent => "absent",
+            Self::Unreadable => "unreadable",
+        })
+    }
+}
+
+/// One period of a scheduled job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PeriodVerdict {
+    /// The firing time with which it begins.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub start: SystemTime,
+    /// What has come of it.
+    pub outcome: PeriodOutcome,
+}
+
+/// What has come of a period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum PeriodOutcome {
+    /// A run has succeeded, perhaps after others had failed.
+    Succeeded,
+    /// All its runs went wrong.
+    Failed,
+    /// Its run has not ended.
+    Running,
+    /// It has had no run.
+    Missed,
+}

@@ -1,0 +1,222 @@
+//! How `status` judges scheduled jobs, and which records it reads for that.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use leaselock::ErrorKind;
+use leaselock::once::{Forget, Once, Run, Start};
+use leaselock::schedule::Schedule;
+use leaselock::status::{Health, Overview, PeriodOutcome, Verdict};
+use leaselock_test_support::bucket::{Fate, Line, Verb};
+use object_store::ObjectStoreExt;
+
+use super::world::{World, pass, time};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn start(job: &Once) -> Run {
+    match job.start().await.expect("starts") {
+        Start::Run(run) => run,
+        Start::Done(_) => panic!("the period has had its success"),
+    }
+}
+
+async fn succeed(job: &Once) {
+    start(job).await.finish(&()).await.expect("records");
+}
+
+async fn fail(job: &Once) {
+    start(job).await.fail("exit 1").await.expect("releases");
+}
+
+async fn overview(world: &World) -> Overview {
+    world.process(0).await.store.status().read().await.expect("reads")
+}
+
+async fn verdict(world: &World) -> Verdict {
+    let [job] = overview(world).await.jobs.try_into().expect("there is one job");
+    job
+}
+
+/// The health, whether it is fine, and a sign for each period.
+async fn row(world: &World) -> (Health, bool, String) {
+    let job = verdict(world).await;
+    let signs = job.periods.iter().map(|period| match period.outcome {
+        PeriodOutcome::Succeeded => '+',
+        PeriodOutcome::Failed => 'x',
+        PeriodOutcome::Running => '>',
+        _ => '.',
+    });
+    (job.health, job.is_ok, signs.collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_for_weekdays_is_quiet_at_the_weekend_and_a_missed_tuesday_is_noticed() {
+    // This is a Thursday.
+    let world = World::starting_at("2026-10-01T06:00:05Z");
+    let mut alarms = Vec::new();
+    for _ in 0..10 * 24 {
+        let now = world.now().strftime("%a %H").to_string();
+        if ["Mon 06", "Wed 06", "Thu 06", "Fri 06"].contains(&now.as_str()) {
+            succeed(&world.job("0 6 * * 1-5").await).await;
+        }
+        if !overview(&world).await.is_ok {
+            alarms.push(now);
+        }
+        pass(HOUR).await;
+    }
+
+    assert_eq!((&*alarms[0], &*alarms[alarms.len() - 1], alarms.len()), ("Tue 07", "Wed 05", 23));
+    assert_eq!(row(&world).await, (Health::Ok, true, "+++.+++".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_for_the_alert_ends_when_the_job_becomes_late() {
+    let world = World::starting_at("2026-10-02T06:00:05Z");
+    let berlin = Schedule::parse("0 8 * * 1-5", Some("Europe/Berlin")).expect("is a schedule");
+    succeed(&world.process(0).await.store.once_per("job", berlin)).await;
+
+    let job = verdict(&world).await;
+    let deadline = job.succeeded_at.expect("has succeeded") + job.within.expect("can be late");
+    assert_eq!(Timestamp::try_from(deadline).expect("is a time"), time("2026-10-05T07:00:00Z"));
+
+    world.pass_until(time("2026-10-05T07:00:30Z")).await;
+    let job = verdict(&world).await;
+    assert_eq!((job.health, job.within), (Health::Late, Some(Duration::ZERO)));
+    let patient = world.process(0).await.store.status().grace(2 * HOUR);
+    assert!(patient.read().await.expect("reads").is_ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_is_overdue_only_after_its_period_and_the_grace() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let job = world.job("10m").await;
+    let _hung = start(&job).await;
+
+    pass(14 * MINUTE).await;
+    assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
+    pass(22 * MINUTE).await;
+    assert_eq!(row(&world).await, (Health::Overdue, false, ">...".into()));
+    assert!(verdict(&world).await.why.expect("has a reason").starts_with("runs for 3"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let job = world.job("@hourly").await;
+    fail(&job).await;
+    assert_eq!(row(&world).await, (Health::Failing, false, "x".into()));
+
+    let retry = start(&job).await;
+    assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
+    retry.fail("exit 2").await.expect("releases");
+
+    pass(HOUR).await;
+    let next = start(&job).await;
+    assert_eq!(row(&world).await, (Health::Failing, false, "x>".into()));
+    next.finish(&()).await.expect("records");
+    assert_eq!(row(&world).await, (Health::Ok, true, "x+".into()));
+    assert!(verdict(&world).await.why.expect("remembers").contains("ago: exit 2 on "));
+}
+
+#[tokio::test(start_paused = true)]
+async fn crash_alarms_before_anybody_has_taken_over() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let doomed = world.process(0).await;
+    let _run = start(&doomed.job("@daily")).await;
+    doomed.connection.set_line(Line::Down);
+
+    pass(2 * MINUTE).await;
+
+    assert_eq!(row(&world).await, (Health::Failing, false, "x".into()));
+    assert!(verdict(&world).await.why.expect("has a reason").starts_with("died or was cut off"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_names_its_holder_and_alarms_once_the_job_is_late() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    succeed(&world.job("@hourly").await).await;
+    let pause = world.process(0).await.store.lock("job").owner("ana").note("new schema");
+    let _pause = pause.acquire().await.expect("is free");
+
+    assert_eq!(row(&world).await, (Health::Paused, true, "+".into()));
+    let why = verdict(&world).await.why.expect("has a reason");
+    assert!(why.starts_with("held by ana on ") && why.ends_with(": new schema"), "{why}");
+
+    pass(95 * MINUTE).await;
+    assert_eq!(row(&world).await, (Health::Paused, false, "+.".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let (job, store) = (world.job("@hourly").await, world.process(0).await.store);
+    succeed(&job).await;
+    job.forget(Forget::force()).await.expect("forgets");
+    assert_eq!(verdict(&world).await.health, Health::Late);
+    let named = store.status().of(["job"]).read().await.expect("is known to have a schedule");
+    assert!(!named.is_ok);
+
+    store.retire("job").await.expect("retires");
+    let list = overview(&world).await;
+    assert!(list.is_ok && list.jobs.is_empty() && list.retired == ["job"], "{list:?}");
+    assert_eq!(store.retire("job").await.expect_err("is retired").kind(), ErrorKind::NotHeld);
+
+    succeed(&job).await;
+    assert_eq!(verdict(&world).await.health, Health::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let process = world.process(0).await;
+    process.connection.on_request(|request| match request.key.as_ref() {
+        "job/=job.lock" => Fate::DENIED,
+        _ => Fate::Plain,
+    });
+    succeed(&process.job("@hourly")).await;
+    assert!(overview(&world).await.jobs.is_empty());
+
+    pass(HOUR).await;
+    succeed(&world.job("@hourly").await).await;
+    assert_eq!(row(&world).await, (Health::Ok, true, "++".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_jobs_and_batches_are_read_and_one_bad_record_hides_none() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let process = world.process(0).await;
+    let (store, hourly) = (&process.store, Schedule::parse("@hourly", None).expect("is valid"));
+    for name in ["etl/good", "etl/spoilt", "etl2"] {
+        succeed(&store.once_per(name, hourly.clone())).await;
+    }
+    succeed(&store.once_per("digest/7", hourly).listed(false)).await;
+    succeed(&store.once("payments/42")).await;
+    let work = async |item: &str, _: &_| if item == "file 2" { Err("bad") } else { Ok(()) };
+    drop(store.each("import").max_attempts(1).run(["file 1", "file 2"], work).await.expect("runs"));
+    process.connection.put(&"etl/spoilt.lock".into(), "{".into()).await.expect("writes");
+
+    let (observer, keys) = (world.process(0).await, Arc::new(Mutex::new(Vec::new())));
+    let read = Arc::clone(&keys);
+    observer.connection.on_request(move |request| {
+        assert!(matches!(request.verb, Verb::Get | Verb::List), "status only reads");
+        read.lock().expect("no panic").push(request.key.to_string());
+        Fate::Plain
+    });
+    let names_of = async |names: &[&str]| {
+        let overview = observer.store.status().of(names.to_vec()).read().await.expect("reads");
+        overview.jobs.iter().map(|job| format!("{} {}", job.name, job.health)).collect::<Vec<_>>()
+    };
+
+    let all = ["etl/spoilt unreadable", "import failing", "etl/good ok", "etl2 ok"];
+    assert_eq!(names_of(&[]).await, all);
+    assert_eq!(names_of(&["etl", "etl/good"]).await, ["etl/spoilt unreadable", "etl/good ok"]);
+    assert_eq!(names_of(&["et", "other/"]).await, ["et absent", "other/ absent"]);
+    let keys = keys.lock().expect("no panic");
+    assert!(keys.iter().any(|key| key == "etl2.lock"), "{keys:?}");
+    for key in keys.iter().filter(|key| !key.ends_with("=output.lock")) {
+        assert!(!["payments", "digest", "file"].iter().any(|word| key.contains(word)), "{key}");
+    }
+}
