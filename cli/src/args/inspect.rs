@@ -116,6 +116,9 @@ pub(crate) struct StatusArgs {
     /// Print a line of JSON for each job, with the verdict in `ok`
     #[arg(long)]
     pub(crate) json: bool,
+    /// Print a web page with the table and a timeline of the runs
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) html: bool,
 }
 
 #[derive(Args, Debug)]

@@ -1,6 +1,7 @@
 //! `leaselock status`: shows how jobs and batches are doing, and fails if one needs attention. The
 //! library judges them. `leaselock retire` takes one off that list.
 
+mod page;
 mod table;
 
 use std::time::UNIX_EPOCH;
@@ -35,6 +36,8 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
         for job in &overview.jobs {
             stdout::print_json_line(job)?;
         }
+    } else if args.html {
+        stdout::print(&page::render(&overview, store.url(), store.clock().now().wall.into()))?;
     } else {
         // Under cron, `--quiet` then sends a mail only if something is wrong.
         let shown: Vec<_> = overview.jobs.iter().filter(|it| !it.is_ok || !global.quiet).collect();

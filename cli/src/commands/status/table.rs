@@ -102,10 +102,13 @@ fn indented(text: &str) -> Vec<String> {
 }
 
 fn end_of_output(job: &Verdict) -> Vec<String> {
-    let output = job.output.as_deref().unwrap_or_default();
-    let lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
-    let last = &lines[lines.len().saturating_sub(OUTPUT_LINES)..];
-    last.iter()
-        .map(|line| format::cut(format!("{INDENT}| {}", format::printable(line)), 0))
-        .collect()
+    let lines = last_lines(job.output.as_deref().unwrap_or_default());
+    let quote = |line| format::cut(format!("{INDENT}| {}", format::printable(line)), 0);
+    lines.into_iter().map(quote).collect()
+}
+
+/// The last lines of a job's output that are not blank.
+pub(super) fn last_lines(output: &str) -> Vec<&str> {
+    let mut lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
+    lines.split_off(lines.len().saturating_sub(OUTPUT_LINES))
 }

@@ -1,0 +1,209 @@
+//! `status --html`: one page with the table and a timeline. It has no script, and loads nothing.
+//!
+//! Every client of the store can write names, hosts and output, so all of them pass [`escape`].
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use leaselock::inspect::{EndReason, Kind, LockState};
+use leaselock::status::{Health, Overview, Verdict};
+
+use crate::commands::status::table;
+use crate::output::format;
+
+const STYLE: &str = include_str!("page.css");
+
+/// The timeline has a line at each quarter, as in the style sheet.
+const TICKS: u32 = 4;
+
+/// A hold, or the moment at which a batch was last counted.
+struct Bar {
+    from: SystemTime,
+    to: SystemTime,
+    /// Its class in the style sheet.
+    class: &'static str,
+    description: String,
+}
+
+/// The time that the timeline shows.
+#[derive(Clone, Copy)]
+struct Window {
+    start: SystemTime,
+    length: Duration,
+}
+
+pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> String {
+    let needing_attention = overview.jobs.iter().filter(|job| !job.is_ok).count();
+    let tally = table::tally(needing_attention, overview.jobs.len());
+    let (store, time, legend) = (escape(store), rfc3339(now), escape(table::LEGEND));
+    let rows: String = overview.jobs.iter().map(row).collect();
+    let timeline = timeline(&overview.jobs, now);
+
+    // The policy would keep a text that had escaped us from running a script or loading anything.
+    format!(
+        r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
+<meta name="viewport" content="width=device-width">
+<title>{tally}</title>
+<style>
+{STYLE}</style>
+<h1>{tally}</h1>
+<p>{store} at {time}</p>
+<table>
+<thead><tr><th>Job<th>State<th>Periods<th>Last success<th>Why</thead>
+{rows}</table>
+<p>{legend}</p>
+<h2>Runs, by job and host</h2>
+<p>Times are in UTC. The bar of a run that died ends where another host noticed that.<br>
+<i class="succeeded"></i>&nbsp;succeeded <i class="failed"></i>&nbsp;failed <i class="died"></i>&nbsp;died
+<i class="running"></i>&nbsp;running <i class="paused"></i>&nbsp;paused</p>
+{timeline}</html>"#
+    )
+}
+
+fn row(job: &Verdict) -> String {
+    let [name, state, strip, age] = table::cells(job).map(|cell| escape(&cell));
+    let class = if job.is_ok { "fine" } else { "attention" };
+    let why = escape(job.why.as_deref().unwrap_or_default());
+    let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", end_of(text)));
+    let output = output.unwrap_or_default();
+    format!(
+        r#"<tr class="{class}"><td class="name">{name}<td class="state">{state}<td class="strip">{strip}<td class="age">{age}<td class="why">{why}{output}
+"#
+    )
+}
+
+/// The last lines of some output, as HTML. The cause of a failure is usually among them.
+fn end_of(output: &str) -> String {
+    let lines: Vec<_> = table::last_lines(output).into_iter().map(escape).collect();
+    lines.join("\n")
+}
+
+fn timeline(jobs: &[Verdict], now: SystemTime) -> String {
+    let lanes: Vec<_> = jobs.iter().map(|job| bars_by_host(job, now)).collect();
+    let window = Window::around(&lanes, now);
+
+    let mut html = lane("", "", &window.ticks());
+    for (job, hosts) in jobs.iter().zip(lanes) {
+        html += "<div class=\"job\">\n";
+        let mut name = Some(job.name.as_str());
+        for (host, bars) in hosts {
+            let track: String = bars.iter().filter_map(|bar| window.draw(bar)).collect();
+            if !track.is_empty() {
+                html += &lane(name.take().unwrap_or_default(), &host, &track);
+            }
+        }
+        // A job without any run in this time is worth an empty lane.
+        if let Some(name) = name {
+            html += &lane(name, "", "");
+        }
+        html += "</div>\n";
+    }
+    html
+}
+
+fn lane(name: &str, host: &str, track: &str) -> String {
+    let (name, host) = (escape(name), escape(host));
+    format!("<div class=\"lane\"><b>{name}</b><span>{host}</span><div class=\"track\">{track}</div></div>\n")
+}
+
+fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
+    let mut hosts: BTreeMap<String, Vec<Bar>> = BTreeMap::new();
+    let kind = job.kind.unwrap_or(Kind::Lock);
+
+    for hold in &job.history {
+        let class = match &hold.ended {
+            // No work has run under these.
+            EndReason::Abandoned | EndReason::Forgotten | EndReason::Reset => continue,
+            _ if !hold.counts_for(kind) => "paused",
+            EndReason::Expired => "died",
+            ended if ended.may_be_half_done() => "failed",
+            _ => "succeeded",
+        };
+        let reason = hold.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let bar = Bar { from: hold.from, to: hold.to, class, description: format!("{class}{reason}") };
+        hosts.entry(hold.owner.host.clone()).or_default().push(bar);
+    }
+
+    for holder in &job.holders {
+        let (class, to) = match job.state {
+            _ if kind == Kind::Once && !holder.is_run => ("paused", holder.expires_at.min(now)),
+            LockState::Expired => ("died", holder.expires_at),
+            _ => ("running", now),
+        };
+        let bar = Bar { from: holder.acquired_at, to, class, description: class.to_owned() };
+        hosts.entry(holder.owner.host.clone()).or_default().push(bar);
+    }
+
+    if let Some(batch) = &job.batch {
+        let (class, to) = match job.health {
+            Health::Running => ("running", now),
+            _ if job.state == LockState::Done => ("succeeded", batch.updated_at),
+            _ => ("failed", batch.updated_at),
+        };
+        let bar = Bar { from: batch.updated_at, to, class, description: batch.to_string() };
+        hosts.insert("all hosts".to_owned(), vec![bar]);
+    }
+    hosts
+}
+
+impl Window {
+    /// All jobs share one axis, which shows what has gone wrong together. It goes back as far as the
+    /// record of a typical job does, so that one monthly job does not squeeze all others into a line.
+    fn around(lanes: &[BTreeMap<String, Vec<Bar>>], now: SystemTime) -> Self {
+        let oldest_of = |hosts: &BTreeMap<String, Vec<Bar>>| {
+            hosts.values().flatten().map(|bar| bar.from.max(UNIX_EPOCH)).min()
+        };
+        let mut starts: Vec<_> = lanes.iter().filter_map(oldest_of).collect();
+        starts.sort_unstable();
+
+        let typical = starts.get(starts.len().saturating_sub(1) / 2).copied().unwrap_or(now);
+        let start = typical.min(now - Duration::from_secs(60));
+        Self { start, length: now.duration_since(start).unwrap_or_default() }
+    }
+
+    fn ticks(self) -> String {
+        // These are positions in a time such as `2026-12-30T09:06:56Z`.
+        let shown = match self.length.as_secs() {
+            ..3600 => 11..19,
+            3600..86_400 => 11..16,
+            _ => 5..16,
+        };
+        let tick = |number: u32| {
+            let time = rfc3339(self.start + self.length / TICKS * number);
+            let text = time[shown.clone()].replace('T', " ");
+            format!("<time style=\"left:{}%\">{text}</time>", 100 / TICKS * number)
+        };
+        (0..TICKS).map(tick).collect()
+    }
+
+    /// `None` if the bar has ended before the window begins.
+    fn draw(self, bar: &Bar) -> Option<String> {
+        if bar.to < self.start {
+            return None;
+        }
+        let left = self.percent(bar.from);
+        let width = (self.percent(bar.to) - left).max(0.0);
+        let (class, title) = (bar.class, escape(&format!("{} {}", rfc3339(bar.from), bar.description)));
+        // A bar is at least 4px wide, and one that has only just begun must not slip off the edge.
+        let style = format!("left:min({left:.2}%,100% - 4px);width:{width:.2}%");
+        Some(format!("<i class=\"{class}\" style=\"{style}\" title=\"{title}\"></i>"))
+    }
+
+    fn percent(self, time: SystemTime) -> f64 {
+        let offset = time.duration_since(self.start).unwrap_or_default();
+        (100.0 * offset.div_duration_f64(self.length)).min(100.0)
+    }
+}
+
+fn rfc3339(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time.max(UNIX_EPOCH)).to_string()
+}
+
+/// Makes `text` safe as the content of an element, and as an attribute in double quotes.
+fn escape(text: &str) -> String {
+    let text = format::printable(text);
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}

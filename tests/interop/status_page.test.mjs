@@ -1,0 +1,94 @@
+// Looks at the page of `leaselock status --html` in Chromium. `./test morning-after` runs this, after `bad_night.py` has
+// written target/bad-night.html. README's picture is a copy of the target/bad-night.png that it leaves.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { after, test } from "node:test";
+
+// Unlike `import`, `require` also looks in NODE_PATH, where `./test` has installed the package.
+const { chromium } = createRequire(import.meta.url)("playwright-core");
+
+const PHONE = 360;
+const DESKTOP = 1000;
+const SCHEDULED = ["run", "--once-per", "3650d", "--zone", "UTC", "--keep-output"];
+
+const browser = await chromium.launch({
+  executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
+});
+after(() => browser.close());
+
+/** Returns a function that runs the command on a new store, and returns what it has printed. */
+function newStore(context) {
+  const cwd = mkdtempSync(`${tmpdir()}/status-`);
+  context.after(() => rmSync(cwd, { recursive: true }));
+  const env = { PATH: process.env.PATH, LEASELOCK_CONFIG: "", LEASELOCK_STORE: `file://${cwd}` };
+  return (args, input) => {
+    const { status, stdout, stderr } = spawnSync(process.env.LEASELOCK_COMMAND, args, { cwd, env, input });
+    assert.ok([0, 1, 123].includes(status), `${stderr}`);
+    return `${stdout}`;
+  };
+}
+
+/** Opens the page, and checks that it asks for nothing and fits into the width. */
+async function open(html, width) {
+  const page = await browser.newPage({ viewport: { width, height: 300 } });
+  const requests = [];
+  page.on("request", (request) => requests.push(request.url()));
+  await page.setContent(html);
+  assert.deepEqual(requests, []);
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width);
+  return page;
+}
+
+test("the bad night has a bar for each kind of hold, also on a phone", async () => {
+  for (const [width, picture] of [[PHONE, "bad-night-phone"], [DESKTOP, "bad-night"]]) {
+    const page = await open(readFileSync("target/bad-night.html", "utf8"), width);
+    await page.screenshot({ path: `target/${picture}.png`, fullPage: true });
+
+    assert.match(await page.locator("pre").last().innerText(), /No space left on device/);
+    for (const kind of ["succeeded", "failed", "died", "running", "paused"]) {
+      const box = await page.locator(`.track .${kind}`).last().boundingBox();
+      assert.ok(box.width >= 4 && box.x + box.width <= width, `${kind}: ${JSON.stringify(box)}`);
+    }
+    assert.equal(await page.locator(".lane:has(.died) span").first().innerText(), "web-2");
+  }
+});
+
+test("markup in names, notes, items and output stays text", async (context) => {
+  const leaselock = newStore(context);
+  const markup = `"></pre></table><u id="x">&amp;</u><!--`;
+  const longWord = "w".repeat(150);
+  const name = `a&amp;'b/${longWord}`;
+  leaselock([...SCHEDULED, name, "--", "sh", "-c", 'echo "$0"; exit 1', markup + longWord]);
+  leaselock(["acquire", "--ttl", "1h", "--owner", markup, "--note", markup, "--handle", "pause", name]);
+  leaselock(["each", "--max-attempts", "1", "batch", "--", "false"], markup);
+
+  for (const width of [PHONE, DESKTOP]) {
+    const page = await open(leaselock(["status", "--html"]), width);
+
+    assert.equal(await page.locator("u").count(), 0);
+    assert.deepEqual(await page.locator(".name").allTextContents(), [name, "batch"]);
+    assert.equal(await page.locator("pre").textContent(), markup + longWord);
+    const [paused, batch] = await page.locator(".why").allTextContents();
+    assert.ok(paused.includes(`held by ${markup} on `) && batch.startsWith(`${markup}: exit 1`), paused + batch);
+  }
+});
+
+test("300 jobs have a row and a lane each, and the failing ones come first", async (context) => {
+  const leaselock = newStore(context);
+  for (let number = 0; number < 300; number++) {
+    leaselock([...SCHEDULED, `job-${number}`, "--", number % 100 === 99 ? "false" : "true"]);
+  }
+
+  for (const width of [PHONE, DESKTOP]) {
+    const page = await open(leaselock(["status", "--html"]), width);
+
+    assert.equal(await page.title(), "3 of 300 need attention");
+    const names = await page.locator(".name").allTextContents();
+    assert.deepEqual([names.length, ...names.slice(0, 3)], [300, "job-199", "job-299", "job-99"]);
+    assert.equal(await page.locator(".job").count(), 300);
+  }
+});
