@@ -69,6 +69,14 @@ impl Each {
         let each = self.each.clone();
         Call::reporting(async move { each.inspect().await })
     }
+
+    /// Erases what all items have recorded, and results in the JSON text of the former summary.
+    #[napi(catch_unwind)]
+    pub fn forget(&self, options: String) -> napi::Result<Call> {
+        let each = self.each.clone();
+        let request = options::forget(&options)?;
+        Ok(Call::reporting(async move { each.forget(request).await }))
+    }
 }
 
 /// Makes one report of those of several workers. All are JSON texts.

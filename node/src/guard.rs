@@ -293,6 +293,16 @@ impl Guard {
         }))
     }
 
+    /// Leaves the lease to another process, and results in its JSON text. A refusal releases the lock,
+    /// so `ts/guard.ts` checks first that it can be detached.
+    #[napi(catch_unwind)]
+    pub fn detach(&self) -> napi::Result<Call> {
+        let Hold::Lock(guard) = self.take()? else {
+            return Err(errors::new(ErrorKind::Internal, "this guard belongs to no plain lock"));
+        };
+        Ok(Call::reporting(guard.detach()))
+    }
+
     /// Releases locks under which no work has begun, so that the next holder's `previous` skips them.
     #[napi(catch_unwind)]
     pub fn release_unused(&self) -> napi::Result<Call> {

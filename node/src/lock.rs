@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use leaselock::election::Election;
 use leaselock::quorum::QuorumLock;
-use leaselock::{ErrorKind, MultiLock};
+use leaselock::{ErrorKind, HolderId, MultiLock};
 use napi::bindgen_prelude::ClassInstance;
 use napi_derive::napi;
 
@@ -54,6 +54,19 @@ impl Lock {
     pub(crate) fn of_election(election: Election) -> Self {
         Self { records: vec![election.to_lock()], lock: AnyLock::Election(election) }
     }
+
+    /// The lock on which a detached lease can be. The library refuses the other kinds with one record.
+    fn detachable(&self) -> napi::Result<leaselock::Lock> {
+        match &self.lock {
+            AnyLock::Single(lock) => Ok(lock.clone()),
+            _ => Err(errors::new(ErrorKind::InvalidOptions, "only a plain lock can be detached")),
+        }
+    }
+}
+
+fn parse_holder(text: &str) -> napi::Result<HolderId> {
+    text.parse::<HolderId>()
+        .map_err(|error| errors::new(ErrorKind::InvalidOptions, error.to_string()))
 }
 
 #[napi]
@@ -117,6 +130,27 @@ impl Lock {
         Call::new(acquire).with_cleanup(async move {
             join_all(records.iter().map(leaselock::Lock::flush)).await;
         })
+    }
+
+    /// Renews a detached lease, and results in its `Guard`.
+    #[napi(catch_unwind)]
+    pub fn resume(&self, holder: String) -> napi::Result<Call> {
+        let lock = self.detachable()?;
+        let holder = parse_holder(&holder)?;
+        Ok(Call::new(async move {
+            let guard = lock.resume(holder).await.map_err(errors::from_library)?;
+            Ok(Guard::new(Hold::Lock(guard)))
+        }))
+    }
+
+    /// Releases a detached lease.
+    #[napi(catch_unwind)]
+    pub fn release_detached(&self, holder: String) -> napi::Result<Call> {
+        let lock = self.detachable()?;
+        let holder = parse_holder(&holder)?;
+        Ok(Call::new(
+            async move { lock.release_detached(holder).await.map_err(errors::from_library) },
+        ))
     }
 
     /// Results in the JSON text of the lock's record. Fails if it has several.

@@ -133,6 +133,14 @@ impl Once {
         let once = self.once.clone();
         Call::reporting(async move { once.inspect().await })
     }
+
+    /// Erases the success or the failed attempts, and results in their JSON text.
+    #[napi(catch_unwind)]
+    pub fn forget(&self, options: String) -> napi::Result<Call> {
+        let once = self.once.clone();
+        let request = options::forget(&options)?;
+        Ok(Call::reporting(async move { once.forget(request).await }))
+    }
 }
 
 /// Records the success of an attempt, with the result in this JSON text, and ends its lease.

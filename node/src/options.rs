@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use leaselock::{ErrorKind, LockOptions, Payload};
+use leaselock::once::Forget;
+use leaselock::{ErrorKind, FencingToken, LockOptions, Payload};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -57,4 +58,35 @@ pub(crate) fn lease_options(json: &str) -> napi::Result<LockOptions> {
     options.store_clock = given.store_clock.unwrap_or(options.store_clock);
     options.local_handoff = given.local_handoff.unwrap_or(options.local_handoff);
     Ok(options)
+}
+
+#[derive(Deserialize)]
+struct ForgetOptions {
+    expect: Option<u64>,
+    #[serde(default)]
+    force: bool,
+    reason: Option<String>,
+    by: Option<String>,
+}
+
+/// The options of `forget`. If both `expect` and `force` are given, the token applies.
+pub(crate) fn forget(json: &str) -> napi::Result<Forget> {
+    let given: ForgetOptions = parse(json)?;
+
+    let mut request = match given.expect.map(FencingToken::new) {
+        Some(Some(token)) => Forget::expecting(token),
+        None if given.force => Forget::force(),
+        // A number that is no valid token selects nothing, even with `force`.
+        Some(None) | None => {
+            let message = "forget() needs { force: true }, or for a key { expect: token }";
+            return Err(errors::new(ErrorKind::InvalidOptions, message));
+        }
+    };
+    if let Some(reason) = given.reason {
+        request = request.reason(reason);
+    }
+    if let Some(by) = given.by {
+        request = request.by(by);
+    }
+    Ok(request)
 }

@@ -20,6 +20,18 @@ test("import and require give one FakeStore, whose stores are ordinary and separ
   assert.equal(await other.store.lock("a").run(() => "free", { timeoutMs: 0 }), "free");
 });
 
+test("a busy key holds its work back", async (t) => {
+  const fake = fakeStore(t);
+  const keys = [fake.store.once("pay/1"), fake.store.oncePer("nightly", "3650d", { zone: "UTC" })];
+
+  for (const once of keys) {
+    const busy = await fake.makeBusy(once.key);
+    await assert.rejects(once.run(never, { timeoutMs: TTL }), withCode("Busy", /another process/));
+    await busy.release();
+    assert.equal(await once.run(() => "ran"), "ran");
+  }
+});
+
 test("a wait for a busy lock times out at once", async (t) => {
   const fake = fakeStore(t);
   const busy = await fake.makeBusy("a");

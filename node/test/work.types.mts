@@ -1,5 +1,5 @@
 // Only compiled, against the types in dist/.
-import { type BatchReport, ItemsFailedError, type Leader, type LockInfo, open, type Run } from "leaselock";
+import { type BatchReport, ItemsFailedError, type Leader, type LockInfo, type Once, open, type Run } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 
 /** Unlike an annotation, this also fails for `any` and `never`. */
@@ -65,7 +65,16 @@ store.once("a", { encode: (date: Date) => date.toISOString() });
 // @ts-expect-error: `encode` must return plain data.
 store.once("a", { encode: (date: Date) => ({ date }), decode: ({ date }: { date: Date }) => date });
 
-exactly<string | null>()(await store.oncePer("a", "@daily", { zone: "UTC" }).run((run) => run.period?.start.toJSON()));
+const daily = store.oncePer("a", "@daily", { zone: "UTC" });
+exactly<string>()(await daily.run(({ period }) => period.start.toJSON()));
+const coded = store.oncePer("a", "10m", { encode: (date: Date) => date.getTime(), decode: (ms) => new Date(ms) });
+exactly<Date>()(await coded.run(({ period }) => period.start));
+export const anyKey: Once = daily;
+// @ts-expect-error: work without a schedule has no period.
+await once.run(({ period }) => period.start.toJSON());
+exactly<number | undefined>()((await daily.forget({ force: true })).token);
+// @ts-expect-error: no one token stands for a batch.
+await store.each("job").forget({ expect: 5 });
 // @ts-expect-error: a success lasts for its period.
 store.oncePer("a", "@daily", { retentionMs: 5 });
 

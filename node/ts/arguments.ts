@@ -60,6 +60,11 @@ export function checkCount(value: unknown, what: string): number {
   return isCount ? value : invalid(what, "a whole number from 1 to 4,294,967,295", value);
 }
 
+export function checkToken(value: unknown, what: string): number {
+  const isToken = typeof value === "number" && Number.isSafeInteger(value) && value >= 1;
+  return isToken ? value : invalid(what, "a fencing token", value);
+}
+
 export function checkFunction(value: unknown, what: string): (...args: unknown[]) => unknown {
   return typeof value === "function" ? (value as () => unknown) : invalid(what, "a function", value);
 }

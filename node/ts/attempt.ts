@@ -28,6 +28,12 @@ export interface Run extends Guard {
   readonly missedPeriods: number;
 }
 
+/** The `Run` that the work of `oncePer` gets. */
+export interface ScheduledRun extends Run {
+  /** The period for which the work runs. */
+  readonly period: Period;
+}
+
 /** The time from one firing of a schedule to the next. */
 export interface Period {
   /** The firing time with which the period begins. */
@@ -44,7 +50,7 @@ export interface AttemptOptions extends LeaseOptions {
    */
   retentionMs?: number | undefined;
   /**
-   * Give the key up after this many attempts have failed, crashed or been stopped, until somebody runs `leaselock forget`.
+   * Give the key up after this many attempts have failed, crashed or been stopped, until somebody forgets it.
    * Only the count is stored, so a higher limit lets the work run again. By default there is no limit.
    */
   maxAttempts?: number | undefined;

@@ -11,7 +11,7 @@ import { escape as escapeItem } from "./escape.js";
 import { fromJson } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
-import { optionsJson } from "./options.js";
+import { FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
 
 /** What identifies one piece of work in a list: a string that is not empty, or an integer. */
@@ -81,7 +81,7 @@ export interface BatchSummary {
 export interface ItemFailure<T extends Item = Item> {
   /** The item, as it was in the list. */
   item: T;
-  /** Its key, for `Store.once` and `leaselock forget`. */
+  /** Its key, with which `store.once(key).forget` lets it run again. */
   key: string;
   /** How many attempts have gone wrong, also in earlier calls. */
   attempts: number;
@@ -165,6 +165,20 @@ export class Each {
   /** Reads how the batch stands. It is null if the batch has never begun. */
   async inspect(): Promise<BatchSummary | null> {
     return fromJson(await call(() => this.#native.inspect()));
+  }
+
+  /**
+   * Erases the successes and the failed attempts of all items, so that the next call runs them again, and returns how the
+   * batch stood. Pass `force: true` to confirm that. If it fails half-way, call it again for the rest.
+   *
+   * @throws {BusyError} A worker is running, and nothing was erased.
+   * @throws {LeaselockError} With the code "NotHeld" if there is no such batch.
+   */
+  async forget(options: Omit<ForgetOptions, "expect"> & { force: true }): Promise<BatchSummary> {
+    // No one token stands for all items.
+    const { expect, ...accepted } = FORGET_OPTIONS;
+    const checked = checkOptions(options, accepted, "forget()");
+    return fromJson(await call(() => this.#native.forget(JSON.stringify(checked))));
   }
 
   #itemsFailed(report: BatchReport): ItemsFailedError {

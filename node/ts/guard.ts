@@ -76,6 +76,29 @@ export interface OwnedGuard extends Guard, AsyncDisposable {
   readonly markFailed: (reason: string) => void;
   /** As `markFailed`, for work that was stopped before its end. The release says "interrupted". */
   readonly markInterrupted: (reason: string) => void;
+  /**
+   * Gives up this guard without releasing the lock, so that another process can continue with `Lock.resume` or
+   * `Lock.releaseDetached`. Nothing renews the lease in the meantime. Afterwards `release()` and the end of an
+   * `await using` block leave the lock alone.
+   *
+   * Rejects with a `LostError` if the lease has ended. Unless the guard comes from `store.lock` with `autoRenew: false`,
+   * it rejects with the code "InvalidOptions", and you still hold the lock.
+   */
+  readonly detach: () => Promise<DetachedLease>;
+}
+
+/** A lease that no process holds or renews. `OwnedGuard.detach` returns it. */
+export interface DetachedLease {
+  /** The lock's name. */
+  name: string;
+  /** The id to pass to `Lock.resume` or `Lock.releaseDetached`. */
+  holder: string;
+  /** The fencing token, which stays the same when the lease is resumed. */
+  token: number;
+  /** How long the lease lasts from each renewal on. */
+  ttlMs: number;
+  /** When the lease ends, by this host's clock. */
+  expiresAt: Date;
 }
 
 /** @internal Add further members with `Object.assign`, because a spread would freeze the values of the getters. */
@@ -121,11 +144,18 @@ function refuseToken(): never {
 }
 
 /** @internal */
-export function ownedGuardOf(lease: Lease): OwnedGuard {
+export function ownedGuardOf(lease: Lease, canDetach: boolean): OwnedGuard {
   return Object.assign(guardOf(lease), {
     release: () => lease.release(),
     markFailed: (reason: string) => lease.native.markFailed(checkText(reason, "the reason")),
     markInterrupted: (reason: string) => lease.native.markInterrupted(checkText(reason, "the reason")),
+    detach: async () => (canDetach ? fromJson<DetachedLease>(await lease.detach()) : refuseDetach()),
     [Symbol.asyncDispose]: () => lease.dispose(),
   });
+}
+
+/** The library would refuse too, but would release a lock that the program believes it still holds. */
+function refuseDetach(): never {
+  const message = "only a plain lock without renewal can be detached: use store.lock(name, { autoRenew: false })";
+  throw new LeaselockError(message, "InvalidOptions");
 }

@@ -2,7 +2,7 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
-export type { AttemptOptions, Period, Run } from "./attempt.js";
+export type { AttemptOptions, Period, Run, ScheduledRun } from "./attempt.js";
 export type { AwsCredentials } from "./credentials.js";
 export {
   type BatchOptions,
@@ -29,7 +29,7 @@ export {
 } from "./errors.js";
 export { escape } from "./escape.js";
 export { Claimed, type Data, Fence, type FenceOptions, Objects } from "./fence.js";
-export type { Guard, OwnedGuard } from "./guard.js";
+export type { DetachedLease, Guard, OwnedGuard } from "./guard.js";
 export type {
   Completed,
   HolderInfo,
@@ -44,7 +44,7 @@ export type {
 export type { Plain } from "./json.js";
 export { version } from "./load.js";
 export { Lock } from "./lock.js";
-export type { Codec, CodedOnce, Once, OnceOptions, OncePerOptions } from "./once.js";
+export type { Codec, CodedOnce, Forgotten, Once, OnceOptions, OncePerOptions } from "./once.js";
 export { type OpenOptions, open } from "./open.js";
-export type { CallOptions, LeaseOptions, LockOptions } from "./options.js";
+export type { CallOptions, ForgetOptions, LeaseOptions, LockOptions } from "./options.js";
 export { Quorum, Store } from "./store.js";

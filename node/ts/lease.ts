@@ -145,6 +145,17 @@ export class Lease {
     }
   }
 
+  /** Ends the lease here without releasing it, and returns its JSON text. */
+  async detach(): Promise<string> {
+    // `end` would give us the outcome of the release, as if the lease had been passed on.
+    if (this.#ending) throw this.#lostError();
+    try {
+      return await this.end(() => this.native.detach());
+    } catch (error) {
+      this.#report(error);
+    }
+  }
+
   /** As `release`, but silent about a known loss. A second error would hide the first in a `SuppressedError`. */
   async dispose(): Promise<void> {
     const isLossKnown = this.#hasReportedLoss;

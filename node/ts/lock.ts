@@ -1,6 +1,6 @@
 // Locks of every kind: plain, for readers and writers, permits of a semaphore, several at once, and on a quorum.
 
-import { checkOptions, checkSignal, nativeTimeout } from "./arguments.js";
+import { checkOptions, checkSignal, checkText, nativeTimeout } from "./arguments.js";
 import { call } from "./call.js";
 import { BusyError } from "./errors.js";
 import { type Guard, guardOf, type OwnedGuard, ownedGuardOf } from "./guard.js";
@@ -16,6 +16,7 @@ export interface LockParts {
   target: Target;
   native: NativeLock;
   timeoutMs: number | undefined;
+  canDetach?: boolean;
 }
 
 /**
@@ -72,18 +73,43 @@ export class Lock {
    * @throws {BusyError} The timeout has passed.
    */
   async acquire(options?: CallOptions): Promise<OwnedGuard> {
-    return ownedGuardOf(await this.acquireLease(checkOptions(options, CALL_OPTIONS, "acquire()")));
+    return this.#guardOf(await this.acquireLease(checkOptions(options, CALL_OPTIONS, "acquire()")));
   }
 
   /** As `acquire`, but returns null if the lock is busy. `await using` accepts that. */
   async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");
     try {
-      return ownedGuardOf(await this.acquireLease({ signal, timeoutMs: 0 }));
+      return this.#guardOf(await this.acquireLease({ signal, timeoutMs: 0 }));
     } catch (error) {
       if (error instanceof BusyError && error !== signal?.reason) return null;
       throw error;
     }
+  }
+
+  /**
+   * Continues a lease that `OwnedGuard.detach` has left, usually in another process. This renews it, and works even after
+   * its end if nobody has taken the lock. The lease keeps its TTL, and gets all other options from this lock. Resume it in
+   * only one process, because two would both hold the lock until one of them notices.
+   *
+   * @throws {LostError} The lease was released, broken or taken over.
+   * @throws {UnavailableError} The store has not confirmed the renewal. You can try again.
+   * @throws {LeaselockError} With the code "InvalidOptions" if this is no plain lock, or has another `ttlMs`.
+   */
+  async resume(holder: string): Promise<OwnedGuard> {
+    checkText(holder, "the holder of resume()");
+    const guard = await call(() => this.#parts.native.resume(holder));
+    return this.#guardOf(new Lease(guard, this.name, this.#parts.target.stores, undefined));
+  }
+
+  /**
+   * Releases a lease that `OwnedGuard.detach` has left, without resuming it. It is safe to repeat the call.
+   *
+   * @throws {LostError} The lease was broken or taken over.
+   */
+  async releaseDetached(holder: string): Promise<void> {
+    checkText(holder, "the holder of releaseDetached()");
+    await call(() => this.#parts.native.releaseDetached(holder));
   }
 
   /**
@@ -93,6 +119,10 @@ export class Lock {
    */
   async inspect(): Promise<LockInfo> {
     return fromJson(await call(() => this.#parts.native.inspect()));
+  }
+
+  #guardOf(lease: Lease): OwnedGuard {
+    return ownedGuardOf(lease, this.#parts.canDetach ?? false);
   }
 
   /** @internal */

@@ -37,6 +37,8 @@ export interface NativeQuorum {
 
 export interface NativeLock {
   acquire(timeoutMs: number | undefined): NativeCall<NativeGuard>;
+  resume(holder: string): NativeCall<NativeGuard>;
+  releaseDetached(holder: string): NativeCall<void>;
   inspect(): NativeCall<string>;
 }
 
@@ -55,6 +57,7 @@ export interface NativeGuard {
   markInterrupted(reason: string): void;
   markFinished(): void;
   release(): NativeCall<void>;
+  detach(): NativeCall<string>;
   releaseUnused(): NativeCall<void>;
 }
 
@@ -68,11 +71,13 @@ export interface NativeOnce {
   fingerprintJson(request: string): void;
   start(timeoutMs: number | undefined): NativeCall<NativeAttempt | string>;
   inspect(): NativeCall<string>;
+  forget(options: string): NativeCall<string>;
 }
 
 export interface NativeEach {
   start(items: string[], count: number): NativeBatch[];
   inspect(): NativeCall<string>;
+  forget(options: string): NativeCall<string>;
 }
 
 export interface NativeBatch {

@@ -5,11 +5,11 @@ import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nat
 import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
 import { call } from "./call.js";
 import { attempt, LeaselockError, ResultMissingError } from "./errors.js";
-import { fromJson, type LockInfo } from "./info.js";
+import { type Completed, fromJson, type LockInfo } from "./info.js";
 import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } from "./json.js";
 import { type NativeOnce, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
-import { CALL_OPTIONS, type CallOptions, optionsJson } from "./options.js";
+import { CALL_OPTIONS, type CallOptions, FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
 
 /** The options of `Store.once`. */
@@ -50,7 +50,7 @@ export interface Codec<T, Stored> {
 }
 
 /** Work that runs once under a key. `Store.once` and `Store.oncePer` make it. */
-export interface Once {
+export interface Once<R extends Run = Run> {
   /** The key of the work. */
   readonly key: string;
 
@@ -88,18 +88,33 @@ export interface Once {
    * that is being written. That is a failed attempt.
    */
   run<T>(
-    work: ((run: Run) => T | PromiseLike<T>) & ((run: Run) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
+    work: ((run: R) => T | PromiseLike<T>) & ((run: R) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
     options?: CallOptions,
   ): Promise<T extends void ? null : T>;
 
   /** Reads from the store whether the work is running or done, and the history of its attempts. */
   inspect(): Promise<LockInfo>;
+
+  /**
+   * Erases the key's success or its failed attempts, so that the next caller runs the work again, and returns what it has
+   * erased. Pass `expect` or `force`.
+   *
+   * @throws {LeaselockError} With the code "NotHeld" if there is nothing to erase, or the work is running. With
+   * "TokenMismatch" if `expect` is the token of another attempt.
+   */
+  forget(options: ForgetOptions): Promise<Forgotten>;
+}
+
+/** What `Once.forget` has erased. If that was a success, it also has the fields of `Completed`. */
+export interface Forgotten extends Partial<Completed> {
+  /** The number of failed attempts. It is 0 after a success. */
+  attempts: number;
 }
 
 /** A `Once` with `encode` and `decode`, whose work returns a `T`. */
-export interface CodedOnce<T> extends Omit<Once, "run"> {
+export interface CodedOnce<T, R extends Run = Run> extends Omit<Once, "run"> {
   /** As `Once.run`. */
-  run(work: (run: Run) => T | PromiseLike<T>, options?: CallOptions): Promise<T>;
+  run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<T>;
 }
 
 const { retentionMs, ...ATTEMPT_OPTIONS_IN_PERIOD } = ATTEMPT_OPTIONS;
@@ -188,6 +203,11 @@ export class AnyOnce implements CodedOnce<unknown> {
 
   async inspect(): Promise<LockInfo> {
     return fromJson(await call(() => this.#native.inspect()));
+  }
+
+  async forget(options: ForgetOptions): Promise<Forgotten> {
+    const checked = checkOptions(options, FORGET_OPTIONS, "forget()");
+    return fromJson(await call(() => this.#native.forget(JSON.stringify(checked))));
   }
 
   async #record(current: Attempt, result: unknown): Promise<void> {

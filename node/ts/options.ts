@@ -8,6 +8,7 @@ import {
   checkSignal,
   checkText,
   checkTimeout,
+  checkToken,
 } from "./arguments.js";
 
 /**
@@ -64,6 +65,24 @@ export interface CallOptions {
    */
   signal?: AbortSignal | undefined;
 }
+
+/** The options of `forget`. */
+export interface ForgetOptions {
+  /**
+   * The fencing token of the success, or of the last failure, as `inspect()` shows it. If the work has run again since,
+   * nothing is erased.
+   */
+  expect?: number | undefined;
+  /** Erase whatever is recorded. `expect` still applies if you pass both. */
+  force?: boolean | undefined;
+  /** Why you do this, for the history: at most 1,024 bytes. */
+  reason?: string | undefined;
+  /** Who you are, for the history: at most 1,024 bytes. The default is this process and its host. */
+  by?: string | undefined;
+}
+
+/** @internal */
+export const FORGET_OPTIONS = { expect: checkToken, force: checkBoolean, reason: checkText, by: checkText };
 
 /** @internal */
 export const LEASE_OPTIONS = {

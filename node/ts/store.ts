@@ -1,6 +1,7 @@
 // `Store` and `Quorum`, which make all other objects.
 
 import { type Checked, checkCount, checkName, checkOptions, checkText, invalid } from "./arguments.js";
+import type { ScheduledRun } from "./attempt.js";
 import { call } from "./call.js";
 import { EACH_OPTIONS, Each, type EachOptions } from "./each.js";
 import { Election } from "./election.js";
@@ -79,7 +80,8 @@ export class Store implements AsyncDisposable {
     checkName(name, `the name of ${method}`);
     const checked = checkOptions(options, LOCK_OPTIONS, method);
     const make = (json: string) => native.Lock[kind](this.#native, name, json);
-    return new Lock(lockParts(targetOf(kind, [name], [this.#native]), checked, make));
+    const canDetach = kind === "plain" && checked.autoRenew === false;
+    return new Lock({ ...lockParts(targetOf(kind, [name], [this.#native]), checked, make), canDetach });
   }
 
   /**
@@ -137,9 +139,17 @@ export class Store implements AsyncDisposable {
    *
    * @param schedule A cron expression such as "30 1 * * *", a word such as "@daily", or a duration such as "10m".
    */
-  oncePer(key: string, schedule: string, options?: OncePerOptions & { encode?: undefined; decode?: undefined }): Once;
+  oncePer(
+    key: string,
+    schedule: string,
+    options?: OncePerOptions & { encode?: undefined; decode?: undefined },
+  ): Once<ScheduledRun>;
   /** The same for a result that is not plain data. */
-  oncePer<T, Stored>(key: string, schedule: string, options: OncePerOptions & Codec<T, Stored>): CodedOnce<T>;
+  oncePer<T, Stored>(
+    key: string,
+    schedule: string,
+    options: OncePerOptions & Codec<T, Stored>,
+  ): CodedOnce<T, ScheduledRun>;
   oncePer(key: string, schedule: string, options?: unknown): Once | CodedOnce<unknown> {
     checkName(key, "the key of oncePer()");
     checkText(schedule, "the schedule of oncePer()");

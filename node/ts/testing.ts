@@ -52,7 +52,7 @@ export class FakeStore implements AsyncDisposable {
   }
 
   /**
-   * Lets the other process hold the plain lock `name`, until you release the returned guard.
+   * Lets the other process hold the plain lock or the key `name`, until you release the returned guard.
    *
    * @throws {BusyError} The lock is held already.
    */
