@@ -58,6 +58,7 @@ from ._leaselock import (
     PruneProgress as PruneProgress,
     Quorum as Quorum,
     Run as Run,
+    ScheduledRun as ScheduledRun,
     Store as Store,
     __version__ as __version__,
 )

@@ -13,7 +13,7 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
-from ._leaselock import Acquirer, Caller, Run
+from ._leaselock import Acquirer, Caller, Run, ScheduledRun
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -73,7 +73,7 @@ async def await_turn(waiter: _leaselock.Lock | _leaselock.NativeOnce, call: _lea
 async def await_start(once: _leaselock.NativeOnce, call: _leaselock.Call) -> Any:
     """Await the answer of `Once.start`. A run counts as an attempt only if it reaches the task."""
     started = await await_turn(once, call)
-    if started.__class__ is Run:
+    if started.__class__ in (Run, ScheduledRun):
         started._has_begun = True
     return started
 

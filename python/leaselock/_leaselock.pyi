@@ -331,7 +331,6 @@ class Period:
     @property
     def end(self) -> datetime: ...
 
-@final
 class Run(Leased):
     @property
     def period(self) -> Optional[Period]: ...
@@ -364,6 +363,11 @@ class Run(Leased):
     def _enter_block(self) -> None: ...
     def _note_exception(self, exception: object) -> None: ...
     def _exit_block(self, raised: bool) -> Call: ...
+
+@final
+class ScheduledRun(Run):
+    @property
+    def period(self) -> Period: ...
 
 class NativeOnce:
     def __new__(

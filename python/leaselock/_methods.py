@@ -55,7 +55,7 @@ def forms_of_start(begin: Callable[..., native.Call]) -> Forms:
     def blocking(self: native.NativeOnce, *arguments: Any, **options: Any) -> Any:
         started = begin(self, *arguments, **options).wait()
         # We call no function here, so that no cancellation can come before the program has the run.
-        if started.__class__ is native.Run:
+        if started.__class__ in (native.Run, native.ScheduledRun):
             started._has_begun = True
         return started
 

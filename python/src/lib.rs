@@ -57,7 +57,7 @@ mod _leaselock {
             once::NativeOnce,
             period::Period,
             prune::PruneProgress,
-            run::Run,
+            run::{Run, ScheduledRun},
             store::{open, shut_down_at_exit},
             testing::NativeFakeStore,
         },

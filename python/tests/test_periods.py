@@ -21,6 +21,23 @@ def never():
     raise AssertionError("the work must not run")
 
 
+def test_only_scheduled_work_gets_a_scheduled_run():
+    def describe(guard):
+        return [isinstance(guard, leaselock.ScheduledRun), isinstance(guard.period, leaselock.Period)]
+
+    with FakeStore() as fake:
+        assert fake.store.once_per("a", DECADE, zone="UTC")(describe)() == [True, True]
+        assert fake.store.once("b")(describe)() == [False, False]
+
+
+def test_scheduled_run_from_start_counts_as_an_attempt():
+    with FakeStore() as fake:
+        job = fake.store.once_per("a", DECADE, zone="UTC")
+        job.start().fail("first")
+        asyncio.run(job.start_async()).fail("second")
+        assert job.inspect()["attempts"] == 2
+
+
 def test_decorated_work_is_told_its_period_and_runs_once_in_it(url):
     periods = []
 

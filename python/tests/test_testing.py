@@ -41,6 +41,13 @@ def test_lock_stays_busy_without_a_reference_to_its_guard(fake):
     assert not fake.store.lock("a").acquire(blocking=False)
 
 
+def test_busy_key_holds_its_work_back(fake):
+    once = fake.store.once("pay/1", timeout=TTL)
+    with fake.make_busy("pay/1"), pytest.raises(leaselock.Timeout):
+        once.run(lambda: "too early")
+    assert once.run(lambda: "paid") == "paid"
+
+
 def test_lost_lease_is_visible_at_once(fake):
     for make in [fake.store.lock, fake.store.write_lock, fake.store.election] * 20:
         name = f"a/{make.__name__}"

@@ -110,6 +110,14 @@ def pay_with_key(store: leaselock.Store, url: str) -> str:
     return pay(leaselock.escape(url), 5)
 
 
+def scheduled_work_always_has_a_period(store: leaselock.Store) -> int:
+    @store.once_per("nightly", "30 1 * * *", zone="Europe/Berlin")
+    def nightly(guard: leaselock.ScheduledRun) -> int:
+        return guard.period.start.day
+
+    return nightly()
+
+
 def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
     @store.once("b/{order}")
     def guard_first(guard: leaselock.Run, order: int) -> int:

@@ -39,11 +39,21 @@ use crate::state::lease_view::LeaseView;
 use crate::state::recordings;
 use crate::state::shared_store::SharedStore;
 
+/// The `Run` that the work of `Store.once_per` gets. Declare your `guard`
+/// with this type, so that type checkers know that it has a period.
+#[pyclass(frozen, extends = Run, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct ScheduledRun {
+    /// The `Period` for which the work runs.
+    #[pyo3(get)]
+    period: Period,
+}
+
 /// One attempt at a piece of work that should run only once. You get a
 /// `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
 /// If you discard the `Run` without calling `finish`, the next caller runs
 /// the work again.
-#[pyclass(frozen, extends = Leased, module = "leaselock")]
+#[pyclass(frozen, subclass, extends = Leased, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Run {
     /// The key of the work, which is the same in every attempt. Some services,
@@ -123,7 +133,16 @@ impl Run {
             run: ForkLocalSlot::new(run),
             has_begun: AtomicBool::new(false),
         };
-        Py::new(py, Leased::with_subclass(lease, this))
+
+        let period = this.period.clone();
+        let plain = Leased::with_subclass(lease, this);
+        match period {
+            None => Py::new(py, plain),
+            Some(period) => {
+                let scheduled = Bound::new(py, plain.add_subclass(ScheduledRun { period }))?;
+                Ok(scheduled.into_super().unbind())
+            }
+        }
     }
 
     /// Moves the run out in order to end it. Only the first caller gets it.

@@ -280,7 +280,7 @@ impl Store {
     /// Returns a `Once` whose work succeeds once in each period of `schedule`.
     /// A period lasts from one firing time to the next. leaselock starts
     /// nothing: let your scheduler call `run`, on as many hosts as you like.
-    /// Runs never overlap, and each finds its period in `Run.period`.
+    /// Runs never overlap, and each finds its period in `ScheduledRun.period`.
     ///
     /// A call up to 30 seconds before a firing time, and within a tenth of the
     /// period, waits for that time beyond its `timeout`. A call that is still
