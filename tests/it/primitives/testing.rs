@@ -35,6 +35,18 @@ async fn busy_lock_stays_busy_until_its_guard_is_dropped() {
     assert!(lock.try_acquire().await.unwrap().is_held());
 }
 
+#[tokio::test]
+async fn busy_key_holds_its_work_back() {
+    let fake = FakeStore::new();
+    let once = fake.store().once("pay/1");
+    let busy = fake.make_busy("pay/1").await.unwrap();
+    let refused = once.start_timeout(Some(Duration::ZERO)).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Busy);
+
+    busy.release().await.unwrap();
+    assert!(matches!(once.start().await.unwrap(), Start::Run(_)));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loss_is_visible_at_once_for_each_kind_of_lock() {
     for _ in 0..20 {
