@@ -217,6 +217,9 @@ impl Each {
     /// type of an error that `work` returns, because its text may have secrets. The text goes into
     /// the log, and into this worker's report.
     ///
+    /// In a spawned task, write `async move |item, guard| …` with clones. The future is not `Send`
+    /// otherwise.
+    ///
     /// # Errors
     /// As [`start`](Self::start) and [`Batch::next`], and
     /// [`Unconfirmed`](ErrorKind::Unconfirmed) as [`Once::run`](crate::once::Once::run).
