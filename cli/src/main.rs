@@ -45,7 +45,7 @@ mod watchdog;
 fn main() -> ExitCode {
     let (mut cli, matches) = match args::parse() {
         Ok(parsed) => parsed,
-        Err(error) => return usage_error(&error),
+        Err(error) => return usage_error(error),
     };
     if let Err(error) = args::check_dependencies(&matches) {
         return ExitCode::from(error.print());
@@ -117,15 +117,19 @@ fn needs_unix() -> exit::CliError {
 
 /// Prints what clap has to say, which may also be the help or the version, and returns the exit
 /// code. We do not let clap exit, because its code 2 is one that the child could well return.
-fn usage_error(error: &clap::Error) -> ExitCode {
-    if let Some(explanation) = args::explain(error) {
+fn usage_error(mut error: clap::Error) -> ExitCode {
+    if let Some(explanation) = args::explain(&error) {
         return ExitCode::from(explanation.print());
     }
+
+    // This looks at the usage, which may be removed with a tip.
+    let wants_break = tries_to_free_a_lock(&error);
+    args::remove_misleading_tips(&mut error);
 
     // If printing fails, there is no way to report that.
     let _ = error.print();
     // clap's own message would not lead the user to `break`.
-    if tries_to_free_a_lock(error) {
+    if wants_break {
         format::print_status(
             "hint: to free the lock of another process, run `leaselock break LOCK`",
         );

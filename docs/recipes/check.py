@@ -600,7 +600,7 @@ def make_and_xargs():
     fails_and_stops([*make, "deploy"], "deploy", "deploy/staging")
     # Only one export goes wrong, and it is the last to end.
     others_succeed = """[ "$1" = ada ] || exit 0
-        for _ in $(seq 600); do [ "$(leaselock history exports | grep -c released)" -lt 3 ] || break; sleep 0.1; done"""
+        for _ in $(seq 600); do [ "$(leaselock history exports | grep -c succeeded)" -lt 3 ] || break; sleep 0.1; done"""
     fails_and_stops([*make, "export"], "export", "exports", stops_group=True, prelude=others_succeed)
 
 

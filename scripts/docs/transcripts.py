@@ -55,8 +55,17 @@ def normalized_lines(text):
     return [line.strip() for line in text.splitlines() if line.strip()]
 
 
+def unfolded(text):
+    """Puts each row of a table on one line. Where a row breaks depends on the names of the host and the user."""
+    return re.sub(r"\n {4,}", " ", text)
+
+
 def matches(shown, output):
     """Whether `output` is what the page has `shown`. There, `...` stands for any text, or for any lines."""
+    return lines_match(shown, output) or lines_match(unfolded(shown), unfolded(output))
+
+
+def lines_match(shown, output):
     # If the host stalls, even a free lock takes long enough for the command to say that it waits.
     if "waiting:" not in shown:
         output = re.sub(r"(?m)^leaselock: waiting:.*\n", "", output)

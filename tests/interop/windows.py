@@ -215,7 +215,7 @@ class Command(Sandbox, unittest.TestCase):
 
         self.leaselock(WINDOWS, "release --handle a.json")
 
-        self.assertIn("released", self.leaselock(WINDOWS, "history a").stdout)
+        self.assertIn("succeeded", self.leaselock(WINDOWS, "history a").stdout)
         self.assertEqual(list(self.folder.iterdir()), [])
 
     def test_processes_add_to_one_file_of_metrics(self):

@@ -18,7 +18,7 @@ pub(crate) struct LsArgs {
     /// Also list free locks and idle keys
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// List only the keys of `run --once`, finished ones too
+    /// List only the keys of `run --once`, idle ones too
     #[arg(long)]
     pub(crate) once: bool,
     /// List only locks whose lease has expired, as after a crash
@@ -32,7 +32,7 @@ pub(crate) struct LsArgs {
     pub(crate) holder: Option<String>,
     /// List all that was used within DUR, such as 1d (fast)
     ///
-    /// Free locks and finished keys are listed too, each with its last failure in that time, and no
+    /// Free locks and idle keys are listed too, each with its last failure in that time, and no
     /// others are read. This can miss a lock that is held with a long TTL, or by more than four
     /// holders, because its record is then rarely written.
     #[arg(long, value_name = "DUR", value_parser = duration)]

@@ -8,7 +8,7 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
@@ -137,6 +137,38 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
         return Some(CliError::new(exit::USAGE, "there is no option --timeout").hint(hint));
     }
     None
+}
+
+/// Removes clap's guesses about an unknown option, unless they are very likely right. It would offer any
+/// option with similar letters, such as `--metrics` for `--retries`.
+pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
+    if error.kind() != ErrorKind::UnknownArgument {
+        return;
+    }
+    let text_of = |kind| error.get(kind).map(ToString::to_string);
+    let typed = text_of(ContextKind::InvalidArg).unwrap_or_default();
+    let takes_any_text =
+        text_of(ContextKind::Usage).is_some_and(|usage| usage.contains("leaselock escape "));
+
+    if let Some(similar) = text_of(ContextKind::SuggestedArg) {
+        let is_typo = strsim::osa_distance(&typed, &similar) <= 1;
+        if !is_typo && !similar.starts_with(&typed) {
+            error.remove(ContextKind::SuggestedArg);
+            // clap has written its guess into the usage too.
+            error.remove(ContextKind::Usage);
+        }
+    }
+
+    // The other tips name a similar option of a subcommand, or advise a `--` before the option, which
+    // would turn it into a name or a command.
+    if !takes_any_text
+        && let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested)
+    {
+        tips.retain(|tip| tip.to_string().ends_with(&format!(" {typed}' exists")));
+        if !tips.is_empty() {
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+        }
+    }
 }
 
 /// The command line of this process, for messages.

@@ -84,7 +84,7 @@ pub(super) fn lines(summary: &Summary) -> Vec<String> {
     }
     lines.push(field("written", &time_and_age(summary.updated_at)));
     if let Some(time) = summary.completed_at {
-        lines.push(field("completed", &time_and_age(time)));
+        lines.push(field("success", &time_and_age(time)));
     }
     lines
 }

@@ -90,9 +90,7 @@ fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
     if info.state != LockState::Done {
         return refusal;
     }
-    refusal.hint(
-        "the run of this key has finished, and its success stays; `leaselock forget KEY` erases it",
-    )
+    refusal.hint("this key has succeeded, and its success stays; `leaselock forget KEY` erases it")
 }
 
 /// Shows the holder on the terminal and asks. Returns the holder's token after a yes, and `None`

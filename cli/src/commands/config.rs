@@ -10,14 +10,10 @@ use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::stdout;
 
-/// We pad the values to at most this width, so that one long URL does not push the sources of all
-/// other rows out of sight.
-const MAX_VALUE_WIDTH: usize = 60;
-
 /// Prints the table. `settings` has what the command line, the environment and the configuration
 /// files have set, already merged. `shown` gives a value without its secrets.
 pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8, CliError> {
-    let row = |cells: [&str; 3]| cells.map(format::printable);
+    let row = |cells: [&str; 3]| cells.map(str::to_owned);
     let mut rows = vec![row(["KEY", "VALUE", "FROM"])];
     for key in &KEYS {
         let mut found = settings.iter().filter(|(_, setting)| setting.key == key.name).peekable();
@@ -34,12 +30,7 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
         }
     }
 
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let name_width = width(0).unwrap_or(0);
-    let value_width = width(1).unwrap_or(0).min(MAX_VALUE_WIDTH);
-    for [name, value, origin] in &rows {
-        stdout::print(&format!("{name:name_width$}  {value:value_width$}  {origin}"))?;
-    }
+    stdout::print(&format::table(&rows))?;
     Ok(0)
 }
 

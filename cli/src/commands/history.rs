@@ -5,9 +5,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use leaselock::Store;
 use leaselock::history::{Gap, History};
-use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState, Owner, PastHolder};
-use leaselock::{FencingToken, Store};
+use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
@@ -17,6 +17,9 @@ use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout;
+
+/// The heading of the history of one name. Its last column has remarks, such as the reason of a failure.
+pub(super) const HEADING: [&str; 6] = ["FROM", "HELD", "END", "TOKEN", "HOLDER", ""];
 
 /// Prints the history of a lock or key.
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, CliError> {
@@ -47,7 +50,7 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
     // neither. A program gets its object even then.
     let text = if args.json {
         json(&info)?.to_string()
-    } else if info.history.is_empty() && info.holders.is_empty() {
+    } else if !info.history.iter().any(is_shown) && info.holders.is_empty() {
         format!("{name} has no history")
     } else {
         table(&info)
@@ -62,24 +65,25 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
 
 /// The past holders, the oldest first, and then the current ones.
 fn table(info: &LockInfo) -> String {
-    let mut lines = vec![columns(["FROM", "HELD", "END", "TOKEN", "HOLDER"])];
+    let mut rows = vec![HEADING.map(str::to_owned)];
+    rows.extend(past_rows(info));
     let kind = info.kind.unwrap_or(Kind::Lock);
-    for past in &info.history {
-        // The two times may come from the clocks of different hosts, so the end can precede the
-        // start.
-        let held = past.to.duration_since(past.from).unwrap_or_default();
-        let holder = past_holder(past, kind);
-        lines.push(row(past.from, held, past.ended.as_str(), past.token, &holder));
-    }
-
-    // A current holder has no end yet, so that column shows the state of the lock.
-    let state = info.state.to_string();
     for current in &info.holders {
-        let from = current.acquired_at;
-        let holder = current_holder(current, kind);
-        lines.push(row(from, clock::age(from), state.as_str(), current.token, &holder));
+        rows.push(current_row(current, kind, info.state, current.token.to_string()));
     }
-    lines.join("\n")
+    format::table(&rows)
+}
+
+/// The rows below [`HEADING`] for the holds that have ended.
+pub(super) fn past_rows(info: &LockInfo) -> Vec<[String; 6]> {
+    let kind = info.kind.unwrap_or(Kind::Lock);
+    let shown = info.history.iter().filter(|past| is_shown(past));
+    shown.map(|past| past_row(past, kind, past.token.to_string())).collect()
+}
+
+/// No work has run under an abandoned hold, so its row would only puzzle an operator. `--json` has it.
+fn is_shown(past: &PastHolder) -> bool {
+    past.ended != EndReason::Abandoned
 }
 
 /// Prints what has run within `age`, or ever, under the names that begin with `prefix`.
@@ -94,12 +98,13 @@ async fn print_merged(
     if let Some(age) = age {
         listing = listing.since(age);
     }
-    let history = listing.history().await?;
+    let mut history = listing.history().await?;
     if args.json {
         stdout::print_json_line(&history)?;
         return Ok(0);
     }
 
+    history.ended.retain(|ended| is_shown(&ended.hold));
     let is_empty =
         history.ended.is_empty() && history.current.is_empty() && history.batches.is_empty();
     if !is_empty {
@@ -130,32 +135,24 @@ async fn print_merged(
 
 /// The holds that have ended, then the current ones, and then a row for each batch.
 fn merged_table(history: &History) -> String {
-    let start = |time| humantime::format_rfc3339_seconds(time).to_string();
-    let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER"].map(str::to_owned)];
+    let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER", ""].map(str::to_owned)];
     for ended in &history.ended {
-        let past = &ended.hold;
-        let held = format::duration(past.to.duration_since(past.from).unwrap_or_default());
-        let end = past.ended.to_string();
         let name = shown_name(&ended.name, ended.item.as_deref());
-        rows.push([start(past.from), held, end, name, past_holder(past, ended.kind)]);
+        rows.push(past_row(&ended.hold, ended.kind, name));
     }
     for current in &history.current {
-        let from = current.holder.acquired_at;
-        let held = format::duration(clock::age(from));
-        let holder = current_holder(&current.holder, current.kind);
         let name = shown_name(&current.name, current.item.as_deref());
-        rows.push([start(from), held, current.state.to_string(), name, holder]);
+        rows.push(current_row(&current.holder, current.kind, current.state, name));
     }
     for batch in &history.batches {
         let summary = &batch.summary;
-        let held = format::duration(batch.to.duration_since(batch.from).unwrap_or_default());
-        let counts = format!("(a batch: {summary})");
         rows.push([
-            start(batch.from),
-            held,
+            time(batch.from),
+            format::duration(batch.to.duration_since(batch.from).unwrap_or_default()),
             summary.state.to_string(),
             summary.prefix.clone(),
-            counts,
+            format!("(a batch: {summary})"),
+            String::new(),
         ]);
     }
     format::table(&rows)
@@ -197,37 +194,50 @@ fn describe_gap(gap: &Gap) -> String {
     }
 }
 
-/// The last column for a hold that has ended.
-fn past_holder(past: &PastHolder, kind: Kind) -> String {
-    let plain = format::plain_hold(kind, past.is_run);
+/// The row of a hold that has ended. `which` is its token, or the name of its lock.
+fn past_row(past: &PastHolder, kind: Kind, which: String) -> [String; 6] {
+    // The two times may come from the clocks of different hosts, so the end can precede the start.
+    let length = past.to.duration_since(past.from).unwrap_or_default();
+    let may_have_died = matches!(past.ended, EndReason::Expired | EndReason::Broken);
     let by = past.by.as_ref().map(|by| format!("by {by}"));
-    holder(&past.owner, &[plain, by, past.reason.clone()])
+    [
+        time(past.from),
+        held(length, may_have_died),
+        format::end_word(&past.ended).to_owned(),
+        which,
+        format::owner(&past.owner),
+        remarks(&[format::plain_hold(kind, past.is_run), by, past.reason.clone()]),
+    ]
 }
 
-/// The last column for a hold that goes on.
-fn current_holder(current: &HolderInfo, kind: Kind) -> String {
-    let plain = format::plain_hold(kind, current.is_run);
-    holder(&current.owner, &[plain, current.owner.note.clone()])
+/// As [`past_row`], for a hold that has no end yet. That column shows the `state` of the lock.
+fn current_row(current: &HolderInfo, kind: Kind, state: LockState, which: String) -> [String; 6] {
+    [
+        time(current.acquired_at),
+        held(clock::age(current.acquired_at), state == LockState::Expired),
+        format::state_word(state).to_owned(),
+        which,
+        format::owner(&current.owner),
+        remarks(&[format::plain_hold(kind, current.is_run), current.owner.note.clone()]),
+    ]
 }
 
-/// The owner, and in parentheses those `details` that there are, such as a current holder's note, or
-/// who has ended a past hold and why. Without any, we leave out the empty `()`.
-fn holder(owner: &Owner, details: &[Option<String>]) -> String {
-    let owner = format::owner(owner);
+fn time(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// The length of a hold. The history only has the time at which a dead holder was removed, which can be
+/// long after its death, so for that we write an upper limit such as `<59s`.
+fn held(length: Duration, may_have_died: bool) -> String {
+    let length = format::duration(length);
+    if may_have_died { format!("<{length}") } else { length }
+}
+
+/// In parentheses, those `details` that there are, such as a current holder's note, or who has ended a
+/// past hold and why. Without any, we leave out the empty `()`.
+fn remarks(details: &[Option<String>]) -> String {
     let details: Vec<&str> = details.iter().flatten().map(String::as_str).collect();
-    let details = details.join(": ");
-    if details.is_empty() { owner } else { format!("{owner} ({details})") }
-}
-
-fn row(from: SystemTime, held: Duration, ended: &str, token: FencingToken, holder: &str) -> String {
-    let from = humantime::format_rfc3339_seconds(from).to_string();
-    columns([&from, &format::duration(held), ended, &token.to_string(), holder])
-}
-
-/// One line of the table. Any client of the store can write notes and reasons, so `printable`
-/// replaces their control characters, which could otherwise take over the reader's terminal.
-fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
-    format::printable(&format!("{from:<20}  {held:<8}  {ended:<11}  {token:<16}  {holder}"))
+    if details.is_empty() { String::new() } else { format!("({})", details.join(": ")) }
 }
 
 /// The fields of `show --json` that concern the history. We take them from that object, so that

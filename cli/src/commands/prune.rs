@@ -141,8 +141,8 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
             return format!("used within the last {}", format::exact_duration(older_than));
         }
         KeptReason::Held => "may still be held",
-        KeptReason::ResultRetained => "done, and the retention is not over",
-        KeptReason::ResultForever => "done, without a retention (see `leaselock forget`)",
+        KeptReason::ResultRetained => "succeeded, and the retention is not over",
+        KeptReason::ResultForever => "succeeded, without a retention (see `leaselock forget`)",
         KeptReason::Payload => "with a payload (see --also payloads)",
         KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
         KeptReason::Resized => "semaphores whose limit `leaselock resize` has changed",

@@ -3,13 +3,12 @@
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
-use leaselock::inspect::{
-    Completed, HolderInfo, Kind, LockInfo, PastHolder, PeriodInfo, WaiterInfo,
-};
+use leaselock::inspect::{Completed, HolderInfo, Kind, LockInfo, PeriodInfo, WaiterInfo};
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::clock;
 use crate::commands::batches::{self, Named};
+use crate::commands::history;
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
@@ -46,15 +45,15 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
 }
 
 /// The whole record, for people. A part that the record lacks gets no line, or a simple lock would
-/// be shown with a screen of empty fields. `problem` says why a record is unreadable, and `done` is
-/// the success of a key.
+/// be shown with a screen of empty fields. `problem` says why a record is unreadable, and `success`
+/// is that of a key.
 pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     // A record that is absent or unreadable has no kind.
     let kind = info.kind.unwrap_or(Kind::Lock);
 
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
     let usage = format::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
-    lines.push(field("state", &format!("{}{usage}", info.state)));
+    lines.push(field("state", &format!("{}{usage}", format::state_word(info.state))));
     if info.attempts > 0 {
         lines.push(field("attempts", &format::failed_attempts(info)));
     }
@@ -86,15 +85,12 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     if let Some(done) = &info.done {
         lines.extend(done_lines(done, info.period.is_some()));
     }
-    if !info.history.is_empty() {
-        lines.push("history".to_owned());
-        lines.extend(info.history.iter().map(|past| past_holder_line(past, kind)));
-    }
+    lines.extend(history_lines(info));
     lines
 }
 
 /// The latest period in which a key of `--once-per` was called. We say if it is over, or the state
-/// `done` would look healthy for a job that nothing starts any more.
+/// `succeeded` would look healthy for a job that nothing starts any more.
 fn period_lines(period: &PeriodInfo) -> Vec<String> {
     let start = humantime::format_rfc3339_seconds(period.start);
     let end = if clock::age(period.end).is_zero() {
@@ -161,12 +157,13 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
         Kind::Semaphore => format!(", {} permits", waiter.permits),
         _ => String::new(),
     };
-    format!(
+    let line = format!(
         "  {position}  {}{what}, since {}, ticket {}",
         format::owner(&waiter.owner),
         time_and_age(waiter.since),
         waiter.id,
-    )
+    );
+    format::fold(&line, "  1  ".len(), format::stdout_width())
 }
 
 /// The success of a key of `--once`. Its retention is how long it keeps the work from running
@@ -183,7 +180,7 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
         None => format!("missing: {}", done.result_missing.as_deref().unwrap_or_default()),
     };
     vec![
-        field("done", &time_and_age(done.at)),
+        field("success", &time_and_age(done.at)),
         field("  by", &format::owner(&done.owner)),
         field("  token", &done.token.to_string()),
         field("  result", &format::printable(&result)),
@@ -191,28 +188,15 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
     ]
 }
 
-/// One line of the history: when the hold began, its token, its owner, its length and how it ended.
-/// `by` names someone else who has ended it, as with a break, and `reason` is the text that they or
-/// the holder gave. A plain release has neither.
-fn past_holder_line(past: &PastHolder, kind: Kind) -> String {
-    let mut text = format!(
-        "  {}  {}  {} for {}, {}",
-        humantime::format_rfc3339_seconds(past.from),
-        past.token,
-        format::owner(&past.owner),
-        // The two times may come from the clocks of different hosts. If the end precedes the start,
-        // we show zero.
-        format::duration(past.to.duration_since(past.from).unwrap_or_default()),
-        format::printable(past.ended.as_str()),
-    );
-    if let Some(plain) = format::plain_hold(kind, past.is_run) {
-        text.push_str(&format!(" ({plain})"));
+/// The table of `history` without the current holders, indented below its title.
+fn history_lines(info: &LockInfo) -> Vec<String> {
+    let mut rows = history::past_rows(info);
+    if rows.is_empty() {
+        return Vec::new();
     }
-    if let Some(by) = &past.by {
-        text.push_str(&format!(" by {}", format::printable(by)));
+    rows.insert(0, history::HEADING.map(str::to_owned));
+    for [first, ..] in &mut rows {
+        first.insert_str(0, "  ");
     }
-    if let Some(reason) = &past.reason {
-        text.push_str(&format!(": {}", format::printable(reason)));
-    }
-    text
+    vec!["history".to_owned(), format::table(&rows)]
 }

@@ -3,6 +3,7 @@
 //! Programs should read `--json` instead. The times in a record come from the clocks of other
 //! hosts, so all ages and remaining times here are estimates, and nothing may be decided by them.
 
+use std::io;
 use std::time::{Duration, SystemTime};
 
 use leaselock::inspect::{
@@ -15,15 +16,23 @@ use nix::unistd::{User, getuid};
 use unicode_width::UnicodeWidthStr;
 
 use crate::clock;
-use crate::output::stderr;
+use crate::output::{screen, stderr};
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-/// The width that we assume for a terminal that reports none.
+/// The width that we assume for a file, a pipe, or a terminal that reports none.
 pub(crate) const DEFAULT_COLUMNS: usize = 80;
 /// What a line begins with if it continues the one before.
 const CONTINUATION: &str = "    ";
+/// The space between two columns of a table.
+const GAP: usize = 2;
+/// What the other columns of a table usually need. One column may take the rest of the line.
+const WIDTH_OF_OTHER_COLUMNS: usize = 50;
+/// What a column may take even in a narrow terminal. A time needs this much.
+const MIN_COLUMN_LIMIT: usize = 22;
+/// Where the values of `show` begin.
+const FIELD_NAME_WIDTH: usize = 12;
 
 /// Prints a line to stderr. Unlike `eprintln!`, it neither hangs nor panics if nobody reads it.
 pub(crate) fn print_status(text: &str) {
@@ -62,9 +71,10 @@ pub(crate) fn time_and_age(time: SystemTime) -> String {
     format!("{} ({ago} ago)", humantime::format_rfc3339_seconds(time))
 }
 
-/// A line of `show`: a name and its value. The name is padded, so that the values form a column.
+/// A line of `show`: a name and its value. The name is padded, so that the values form a column, in
+/// which a long one continues on further lines.
 pub(crate) fn field(name: &str, value: &str) -> String {
-    format!("{name:<12}{value}")
+    fold(&format!("{name:<FIELD_NAME_WIDTH$}{value}"), FIELD_NAME_WIDTH, stdout_width())
 }
 
 /// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`]. The
@@ -159,7 +169,8 @@ fn holders_summary(info: &LockInfo) -> String {
         (LockState::Free | LockState::Absent, _) => {
             format!("{name} is free, and our request for it is on its way")
         }
-        // Such as a key that is done, or an unreadable record.
+        (LockState::Done, _) => format!("{name} has succeeded"),
+        // Such as an unreadable record.
         (state, _) => format!("{name} is {state}"),
     }
 }
@@ -294,25 +305,109 @@ pub(crate) fn wrap<'a>(
     lines
 }
 
-/// The lines of a table in which each column is as wide as its content. The cells are made
-/// [`printable`].
-pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
-    let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| printable(cell))).collect();
-    let mut widths = [0; COLUMNS];
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.width().max(*width);
+/// The width that a table has to fit into.
+pub(crate) fn stdout_width() -> usize {
+    screen::size(io::stdout()).map_or(DEFAULT_COLUMNS, |size| columns_or_default(size.columns))
+}
+
+/// Breaks `line` at spaces so that it fits into `width`, and indents the further lines.
+///
+/// A word is never split, because people copy names and paths into other commands. One that is wider
+/// than `width` stands alone on its line, where a terminal wraps it and still copies it whole.
+pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
+    let mut lines = Vec::new();
+    let mut words = line.split(' ');
+    let mut current = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        if word.is_empty() || current.width() + 1 + word.width() <= width {
+            current.push(' ');
+        } else {
+            if !current.trim().is_empty() {
+                lines.push(current.trim_end().to_owned());
+            }
+            // A word that only just fits gets less indentation.
+            let room = width.checked_sub(word.width()).unwrap_or(indent);
+            current = " ".repeat(indent.min(room));
         }
+        current.push_str(word);
+    }
+    lines.push(current.trim_end().to_owned());
+    lines.join("\n")
+}
+
+/// A whole [`Table`] for stdout. The first of the `rows` is its heading.
+pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    Table::new(stdout_width()).lines(rows).join("\n")
+}
+
+/// Lays out rows so that they fit into a width. Each column is as wide as its content, and nothing is
+/// cut off: a cell that does not fit continues on an indented line.
+///
+/// A column whose heading is empty has remarks. They follow the cell before them, and are not aligned.
+pub(crate) struct Table<const COLUMNS: usize> {
+    width: usize,
+    column_widths: [usize; COLUMNS],
+    /// For each column, whether it has remarks. `None` until we have seen the heading.
+    has_remarks: Option<[bool; COLUMNS]>,
+}
+
+impl<const COLUMNS: usize> Table<COLUMNS> {
+    pub(crate) fn new(width: usize) -> Self {
+        Self { width, column_widths: [0; COLUMNS], has_remarks: None }
     }
 
-    let mut lines = Vec::new();
-    for row in &rows {
-        let padded =
-            |(cell, width): (&String, usize)| format!("{cell}{}", " ".repeat(width - cell.width()));
-        let cells: Vec<_> = row.iter().zip(widths).map(padded).collect();
-        lines.push(cells.join("  ").trim_end().to_owned());
+    /// The lines for the next `rows`, whose cells are made [`printable`]. The first row of the first
+    /// call is the heading. A column grows when a later call needs more room.
+    pub(crate) fn lines(&mut self, rows: &[[String; COLUMNS]]) -> Vec<String> {
+        let rows: Vec<_> =
+            rows.iter().map(|row| row.each_ref().map(|cell| printable(cell))).collect();
+        let Some(first) = rows.first() else { return Vec::new() };
+        let has_remarks =
+            *self.has_remarks.get_or_insert_with(|| first.each_ref().map(String::is_empty));
+
+        // One very long cell must not push the later columns of every row off the screen.
+        let limit = self.width.saturating_sub(WIDTH_OF_OTHER_COLUMNS).max(MIN_COLUMN_LIMIT);
+        for row in &rows {
+            for (column_width, cell) in self.column_widths.iter_mut().zip(row) {
+                if cell.width() <= limit {
+                    *column_width = cell.width().max(*column_width);
+                }
+            }
+        }
+        rows.iter().flat_map(|row| self.lines_of_row(row, has_remarks)).collect()
     }
-    lines.join("\n")
+
+    fn lines_of_row(&self, row: &[String; COLUMNS], has_remarks: [bool; COLUMNS]) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut line = row[0].clone();
+        let mut column_start = 0;
+        for (column, cell) in row.iter().enumerate().skip(1) {
+            column_start += self.column_widths[column - 1] + GAP;
+            if cell.is_empty() {
+                continue;
+            }
+            let first_free = line.width() + GAP;
+            let start = if has_remarks[column] { first_free } else { column_start };
+
+            if start + cell.width() > self.width {
+                lines.push(line);
+                let folded = fold(&format!("{CONTINUATION}{cell}"), CONTINUATION.len(), self.width);
+                lines.extend(folded.lines().map(str::to_owned));
+                line = lines.pop().unwrap_or_default();
+                continue;
+            }
+            // The cell before this one is wider than its column.
+            if start < first_free {
+                lines.push(line);
+                line = String::new();
+            }
+            // `format!` would pad by characters, but those of some scripts are two columns wide.
+            line.push_str(&" ".repeat(start - line.width()));
+            line.push_str(cell);
+        }
+        lines.push(line);
+        lines
+    }
 }
 
 /// Whether `NO_COLOR` is unset or empty (see no-color.org). The caller still has to check that it
@@ -359,11 +454,26 @@ pub(crate) fn user_at_host() -> String {
     }
 }
 
+/// The word for how a hold has ended. A record and `--json` have two for a success, depending on
+/// whether it was a run of a key, but to people these mean the same.
+pub(crate) fn end_word(ended: &EndReason) -> &str {
+    match ended {
+        EndReason::Released | EndReason::Finished => "succeeded",
+        other => other.as_str(),
+    }
+}
+
+/// The word for a state. A key that `--json` calls `done` has the same word as its run.
+pub(crate) fn state_word(state: LockState) -> &'static str {
+    if state == LockState::Done { "succeeded" } else { state.as_str() }
+}
+
 /// How a hold has ended, with the reason if there is one, such as `failed: exit 3`.
 pub(crate) fn ending(past: &PastHolder) -> String {
+    let word = end_word(&past.ended);
     match &past.reason {
-        Some(reason) => printable(&format!("{}: {reason}", past.ended)),
-        None => printable(past.ended.as_str()),
+        Some(reason) => printable(&format!("{word}: {reason}")),
+        None => printable(word),
     }
 }
 
@@ -394,6 +504,13 @@ mod tests {
         );
         assert_eq!(cut_before_times(line.to_owned(), 120), line);
         assert!(cut_before_times(line.to_owned(), 1).width() <= 1);
+    }
+
+    #[test]
+    fn fold_breaks_at_spaces_and_splits_no_word() {
+        assert_eq!(fold("note  one two three", 6, 13), "note  one two\n      three");
+        assert_eq!(fold("lock  just/fits/in", 6, 13), "lock\n just/fits/in");
+        assert_eq!(fold("    wider/than/a/line end", 4, 13), "    wider/than/a/line\n    end");
     }
 
     #[test]

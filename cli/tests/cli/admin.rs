@@ -6,7 +6,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::{
-    Running, Sandbox, assert_code, finish, is_stopped, line_of, report, stderr, stdout, wait_until,
+    Running, Sandbox, assert_code, finish, is_stopped, line_of, report, stderr, stdout, unfolded,
+    wait_until,
 };
 
 /// A free, a held and an unreadable lock.
@@ -27,7 +28,7 @@ fn ls_shows_every_lock_and_its_holder() {
     let (sandbox, _held) = sample();
     let output = sandbox.output(&["ls", "--all"]);
     assert_code(&output, 0);
-    let text = stdout(&output);
+    let text = unfolded(&output);
     let rows: Vec<Vec<_>> =
         text.lines().map(|line| line.split_whitespace().take(2).collect()).collect();
     let expected =
@@ -35,7 +36,7 @@ fn ls_shows_every_lock_and_its_holder() {
     assert_eq!(rows, expected, "{text}");
     assert!(text.contains("crew ("), "{text}");
     assert_eq!(stderr(&output), "");
-    let below = stdout(&sandbox.output(&["ls", "etl"]));
+    let below = unfolded(&sandbox.output(&["ls", "etl"]));
     assert!(below.contains("etl/held") && !below.contains("odd"), "{below}");
 }
 
@@ -46,12 +47,12 @@ fn ls_only_counts_what_is_not_in_use() {
         assert_code(&sandbox.output(&["run", "--once", key, "--", "true"]), 0);
     }
     let output = sandbox.output(&["ls"]);
-    let text = stdout(&output);
+    let text = unfolded(&output);
     let names: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["NAME", "etl/held", "odd"]);
     let note = "leaselock: not shown: 1 free lock, 2 keys of --once (add --all)\n";
     assert_eq!(stderr(&output), note);
-    assert_eq!(stdout(&sandbox.output(&["ls", "--all"])).lines().count(), 6);
+    assert_eq!(unfolded(&sandbox.output(&["ls", "--all"])).lines().count(), 6);
     assert_eq!(stderr(&sandbox.output(&["ls", "--quiet"])), "");
 }
 
@@ -101,7 +102,7 @@ fn show_has_all_about_one_lock() {
     assert_eq!(sandbox.state("no/such/lock"), "absent");
     assert_eq!(sandbox.state("odd"), "unreadable");
     let free = stdout(&sandbox.output(&["show", "etl/free"]));
-    assert!(free.contains("released"), "the history: {free}");
+    assert!(free.contains("succeeded"), "the history: {free}");
 }
 
 #[test]

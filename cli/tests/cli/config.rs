@@ -79,7 +79,8 @@ fn write(path: &Path, text: &str) -> PathBuf {
 fn setting(command: &mut Command, key: &str) -> [String; 2] {
     let output = finish(command.arg("config"));
     assert_code(&output, 0);
-    let text = stdout(&output);
+    // A long path continues on a line of its own.
+    let text = stdout(&output).replace("\n ", "  ");
     let row = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).unwrap();
     <[_; 2]>::from(row.rsplit_once("  ").unwrap()).map(|cell| cell.trim().to_owned())
 }

@@ -6,8 +6,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for,
-    wait_until,
+    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, unfolded,
+    wait_for, wait_until,
 };
 
 /// Says `gone`, but never ends. Its child ignores TERM.
@@ -50,7 +50,7 @@ fn check_reads_the_holder_and_the_history_names_the_waiter() {
     assert_eq!(holder["owner"]["label"], "first");
     assert_eq!(holder["owner"]["note"], note);
     assert_eq!(holder["token"].to_string(), line_of(&sandbox.file("token")));
-    let history = stdout(&sandbox.output(&["history", "x"]));
+    let history = unfolded(&sandbox.output(&["history", "x"]));
     assert!(history.contains("(by next on ") && history.contains(": found dead)"), "{history}");
 }
 

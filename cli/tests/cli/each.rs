@@ -97,7 +97,7 @@ fn hosts_share_the_items(backend: Backend) {
 
     let late = start("late").output();
     assert_code(&late, 0);
-    assert!(stderr(&late).contains("job: 20 of 20 items done, 0 of them here"), "{late:?}");
+    assert!(stderr(&late).contains("job: 20 of 20 items succeeded, 0 of them here"), "{late:?}");
     assert_eq!(done(&sandbox), items);
 }
 
@@ -131,7 +131,7 @@ fn failures_are_named_and_the_next_call_tries_only_them() {
     assert_code(&output, 123);
     let printed = stderr(&output);
     assert!(printed.contains(r#"job: gave up "bad one" after 1 attempt: exit 7"#), "{printed}");
-    assert!(printed.contains("1 of 2 items done, 1 of them here, 1 failed"), "{printed}");
+    assert!(printed.contains("1 of 2 items succeeded, 1 of them here, 1 failed"), "{printed}");
     let report = report(&output);
     Schema::read().check("batch", &report);
     assert_eq!((&report["done"], &report["exit_code"]), (&json!(1), &json!(123)));
@@ -596,14 +596,17 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
         let check = ["check", "--succeeded-within", "1h", "job"];
         assert_code(&call(), 123);
 
-        prints(&["show", "job"], 0, "2 of 3 done, 1 failed");
-        prints(&check, 1, "2 of 3 done, 1 failed");
+        prints(&["show", "job"], 0, "2 of 3 succeeded, 1 failed");
+        prints(&check, 1, "2 of 3 succeeded, 1 failed");
         prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
         prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
         prints(&["ls", "--all"], 0, "job/in/shop 17.csv");
         for history in [&["history", "--since", "1h"][..], &["history", "job"]] {
             let printed = prints(history, 0, "job/in/shop 17.csv");
-            assert!(printed.contains("2 of 3 done") && !printed.contains("job/a"), "{printed}");
+            assert!(
+                printed.contains("2 of 3 succeeded") && !printed.contains("job/a"),
+                "{printed}"
+            );
         }
         schema.check("batch summary", &sandbox.show("job"));
         let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
@@ -613,7 +616,7 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
         prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
         go(&sandbox);
         assert_code(&call(), 0);
-        prints(&check, 0, "3 of 3 done");
+        prints(&check, 0, "3 of 3 succeeded");
 
         if !groups.is_empty() {
             prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");
@@ -636,13 +639,14 @@ fn terminal_shows_a_bar_that_leaves_the_output_alone() {
     fs::write(sandbox.file("cmd"), script).unwrap();
     terminal.run("seq 2 | leaselock each job -- sh cmd");
 
-    terminal.wait_to_see("[############------------] 1 of 2 done");
+    terminal.wait_to_see("[############------------] 1 of 2 succeeded");
     go(&sandbox);
     terminal.wait_to_see("\nhalf\n");
     fs::write(sandbox.file("end"), "").unwrap();
 
     let screen = terminal.assert_as_before(0);
-    let lines = "\nout\nhalf whole\nleaselock: job: 2 of 2 items done, 2 of them here\ncode 0\n";
+    let lines =
+        "\nout\nhalf whole\nleaselock: job: 2 of 2 items succeeded, 2 of them here\ncode 0\n";
     assert!(screen.contains(lines), "{screen}");
 }
 

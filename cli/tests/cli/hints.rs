@@ -20,9 +20,9 @@ fn show_and_ls_know_keys() {
     let sandbox = Sandbox::new();
     says(&sandbox, "run --once --retention 60d night -- true", 0, "");
     says(&sandbox, "show night", 0, " 60days\n");
-    says(&sandbox, "history night", 0, "finished");
+    says(&sandbox, "history night", 0, "succeeded");
     says(&sandbox, "ls", 0, "1 key of --once (add --all)");
-    says(&sandbox, "ls --once", 0, "\nnight  done ");
+    says(&sandbox, "ls --once", 0, "\nnight  succeeded ");
     assert_eq!(sandbox.state("night"), "done");
 }
 
@@ -40,6 +40,26 @@ fn timeout_is_refused_because_it_has_two_meanings() {
     for line in ["run --timeout 1s a -- true", "run --timeout=1s a true", "hold --timeout 1s a"] {
         says(&sandbox, line, 64, "--wait limits the wait for a lock, and --max-hold");
     }
+}
+
+#[test]
+fn unknown_option_gets_a_tip_only_for_a_slip() {
+    let sandbox = Sandbox::new();
+    for (line, wrong_guess) in [
+        ("run --retries 3 a -- true", "--metrics"),
+        ("run --force a -- true", "--once"),
+        ("each --once-per @daily a -- true", "--owner"),
+        ("elect --no-wait a -- true", "-- --no-wait"),
+        ("show --xyz a", "-- --xyz"),
+        ("--force run a -- true", "--once"),
+    ] {
+        let text = says(&sandbox, line, 64, "unexpected argument");
+        assert!(!text.contains("tip:") && !text.contains(wrong_guess), "{line}: {text}");
+    }
+    says(&sandbox, "run --tll 5s a -- true", 64, "'--ttl'");
+    says(&sandbox, "run --skip a -- true", 64, "'--skip-if-busy'");
+    says(&sandbox, "--ttl 5s run a -- true", 64, "'run --ttl' exists");
+    says(&sandbox, "escape --xyz", 64, "'-- --xyz'");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout};
+use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded};
 
 /// A lock that was released, then broken, and is held now.
 fn with_a_past() -> (Sandbox, Running) {
@@ -34,12 +34,12 @@ fn history_lists_holders_and_ends() {
     let (sandbox, held) = with_a_past();
     let output = sandbox.output(&["history", "a"]);
     assert_code(&output, 0);
-    let text = stdout(&output);
+    let text = unfolded(&output);
     let lines: Vec<_> = text.lines().collect();
     assert_eq!(lines.len(), 4, "{text}");
     assert!(lines[0].starts_with("FROM"), "{text}");
     for (line, how, who) in
-        [(1, "released", "first ("), (2, "broken", "second ("), (3, "held", "third (")]
+        [(1, "succeeded", "first ("), (2, "broken", "second ("), (3, "held", "third (")]
     {
         assert!(lines[line].contains(how) && lines[line].contains(who), "{text}");
     }

@@ -12,7 +12,7 @@ use nix::pty::openpty;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, wait_for};
+use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded, wait_for};
 
 /// The sorted names in the output of `ls` with these options.
 fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
@@ -50,7 +50,7 @@ fn ls_filters_by_state_and_holder() {
     assert_eq!(listed(&sandbox, &["--holder", "crew"]), ["a", "b"]);
     assert_eq!(listed(&sandbox, &["--holder", "crew", "--stale"]), ["b"]);
     assert_eq!(listed(&sandbox, &["--holder", "Crew"]), [""; 0]);
-    let text = stdout(&sandbox.output(&["ls", "--stale"]));
+    let text = unfolded(&sandbox.output(&["ls", "--stale"]));
     assert_eq!(text.lines().count(), 3, "with a heading: {text}");
     assert_eq!(stdout(&sandbox.output(&["ls", "--holder", "nobody"])), "", "and without");
 }
@@ -150,7 +150,7 @@ fn ls_shows_progress_only_at_a_terminal() {
     let output = sandbox.output(&["ls", "--all", "many/"]);
     assert_code(&output, 0);
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    assert_eq!(stdout(&output).lines().count(), 10_001);
+    assert_eq!(unfolded(&output).lines().count(), 10_001);
 
     // The model is the one record too many. This is here because so many are slow to create.
     let output = sandbox.output(&["ls"]);
@@ -176,8 +176,9 @@ fn long_table_is_printed_before_all_locks_are_read() {
     sandbox.record(&format!("{folder}/00699")).write("damaged meanwhile");
     let rows: Vec<_> = lines.map(Result::unwrap).collect();
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert_eq!(rows.len(), 700);
-    assert!(rows[699].contains(" unreadable "), "{}", rows[699]);
+    assert_eq!(rows.iter().filter(|line| line.starts_with(&folder)).count(), 700);
+    let last = rows.iter().rposition(|line| line.starts_with(&folder)).unwrap();
+    assert!(rows[last + 1].contains(" unreadable "), "{}", rows[last + 1]);
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn since_lists_what_was_used_lately_even_if_it_is_idle() {
     backdate(&sandbox, "old");
 
     let output = sandbox.output(&["ls", "--since", "1d"]);
-    let text = stdout(&output);
+    let text = unfolded(&output);
     let names: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["NAME", "key", "new"]);
     assert_eq!(stderr(&output), "");

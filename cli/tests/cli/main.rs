@@ -79,6 +79,7 @@ mod schema;
 mod screen;
 mod signals;
 mod support;
+mod tables;
 mod terminal;
 mod tree;
 mod unread_log;

@@ -5,7 +5,9 @@ use std::fs;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, wait_until};
+use crate::support::{
+    Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded, wait_until,
+};
 
 fn run(sandbox: &Sandbox, what: &[&str], code: i32) {
     let script = format!("exit {code}");
@@ -100,7 +102,7 @@ fn history_and_ls_show_the_failures_of_the_night() {
 
     let output = sandbox.output(&["history", "--since", "12h", "etl/"]);
     assert_code(&output, 0);
-    let (text, notes) = (stdout(&output), stderr(&output));
+    let (text, notes) = (unfolded(&output), stderr(&output));
     let failures: Vec<_> = text.lines().filter(|line| line.contains(" failed ")).collect();
     assert_eq!(failures.len(), 3, "{text}");
     for (line, (name, code)) in failures.iter().zip([("bad", 3), ("key", 4), ("often", 5)]) {
@@ -116,7 +118,7 @@ fn history_and_ls_show_the_failures_of_the_night() {
     );
     assert_code(&sandbox.output(&["history"]), 64);
 
-    let table = stdout(&sandbox.output(&["ls", "--since", "12h", "etl/"]));
+    let table = unfolded(&sandbox.output(&["ls", "--since", "12h", "etl/"]));
     let row = |name| table.lines().find(|line| line.starts_with(name)).unwrap();
     assert!(!row("etl/good").contains("failed") && row("etl/good").contains("pid"), "{table}");
     assert!(row("etl/bad").ends_with("ago failed: exit 3]"), "{table}");
@@ -143,11 +145,11 @@ fn ls_shows_who_waits_for_whom() {
     let lock = json(&sandbox, "lock", &["ls", "--waiters", "etl/"]);
     assert_eq!(lock["name"], "etl/wanted");
     assert_eq!(lock["waiters"][0]["owner"]["pid"], waiter.pid().as_raw());
-    let table = stdout(&sandbox.output(&["ls", "--waiters"]));
+    let table = unfolded(&sandbox.output(&["ls", "--waiters"]));
     let [_heading, row] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
-    let (_, after_waiter) = row.split_once("  ben (").unwrap();
-    assert!(row.starts_with("etl/wanted ") && after_waiter.contains("  ana ("), "{table}");
-    assert_eq!(stdout(&sandbox.output(&["ls", "--waiters", "other/"])), "");
+    let (_, after_waiter) = row.split_once(" ben (").unwrap();
+    assert!(row.starts_with("etl/wanted ") && after_waiter.contains(" ana ("), "{table}");
+    assert_eq!(unfolded(&sandbox.output(&["ls", "--waiters", "other/"])), "");
 
     fs::write(sandbox.file("go"), "").unwrap();
     for run in holders.into_iter().chain([waiter]) {

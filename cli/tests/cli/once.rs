@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use crate::schema::Schema;
 use crate::support::{
     Outage, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, report, stderr, stdout,
-    wait_until, watchdog_of,
+    unfolded, wait_until, watchdog_of,
 };
 
 /// Adds a line each time it runs.
@@ -347,7 +347,7 @@ fn success_can_be_shown_and_forgotten() {
     let options = ["--owner", "payroll", "--retention", "30days"];
     assert_ended(&run_once(&sandbox, &options, JOB), "completed", 0);
     let text = stdout(&sandbox.output(&["show", "a"]));
-    for part in ["done", "payroll", "{\"exit_code\":0}", "  kept      30days", "finished"] {
+    for part in ["\nsuccess ", "payroll", "{\"exit_code\":0}", "  kept      30days", "succeeded"] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     let shown = sandbox.output(&["show", "a", "--json"]);
@@ -364,7 +364,7 @@ fn success_can_be_shown_and_forgotten() {
         sandbox.output(&["forget", "a", "--expect-token", &token, "--reason", "refund"]);
     assert_code(&forgotten, 0);
     assert!(stdout(&forgotten).contains("it may be run again"), "{}", stdout(&forgotten));
-    let history = stdout(&sandbox.output(&["history", "a"]));
+    let history = unfolded(&sandbox.output(&["history", "a"]));
     assert!(history.contains("forgotten") && history.contains("refund"), "{history}");
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
     assert_eq!(runs(&sandbox), 2);
@@ -423,11 +423,11 @@ fn failed_keys_are_listed_with_totals() {
     sandbox.output(&["run", "lock", "--", "false"]);
 
     let listed = sandbox.output(&["ls", "--failed"]);
-    let table = stdout(&listed);
+    let table = unfolded(&listed);
     let [_heading, row] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
     assert!(row.starts_with("bad   failed"), "{row}");
     assert!(row.ends_with("[once, 1 failed attempt (last: exit 1)]"), "{row}");
-    assert_eq!(stderr(&listed), "leaselock: 3 keys: 2 done, 1 failed\n");
+    assert_eq!(stderr(&listed), "leaselock: 3 keys: 1 failed, 2 succeeded\n");
 
     let plain = stderr(&sandbox.output(&["ls"]));
     assert!(plain.contains("2 keys of --once, 1 failed key"), "{plain}");
@@ -511,7 +511,7 @@ fn all_commands_agree_about_a_running_key() {
     assert_code(&sandbox.output(&["run", "--once", "yesterday", "--", "true"]), 0);
     let _running = hanging(&sandbox);
 
-    let listed = stdout(&sandbox.output(&["ls"]));
+    let listed = unfolded(&sandbox.output(&["ls"]));
     assert!(listed.lines().any(|row| row.contains(" held ") && row.contains("[once]")), "{listed}");
     assert!(!listed.contains("yesterday"), "{listed}");
     let listed = stdout(&sandbox.output(&["ls", "--json"]));
@@ -547,7 +547,7 @@ fn history_says_why_a_run_failed() {
     run_once(&sandbox, &[], "kill -9 $$");
     sandbox.output(&["run", "--once", "a", "--", "no-such-command-anywhere"]);
 
-    let text = stdout(&sandbox.output(&["history", "a"]));
+    let text = unfolded(&sandbox.output(&["history", "a"]));
     let rows: Vec<_> = text.lines().skip(1).collect();
     assert_eq!(rows.len(), 3, "{text}");
     for (row, reason) in rows.iter().zip(["exit 3", "SIGKILL", "exit 127"]) {

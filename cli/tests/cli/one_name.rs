@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use crate::schema::Schema;
-use crate::support::{Sandbox, assert_code, stderr, stdout, wait_until};
+use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded, wait_until};
 
 /// The line of the crontab. Its period is ten years, so that it does not end during a test.
 fn scheduled<'a>(options: &[&'a str], program: &'a str) -> Vec<&'a str> {
@@ -27,7 +27,7 @@ fn run_by_hand_waits_for_the_job_and_does_not_silence_its_alert() {
     assert_code(&sandbox.output(&["run", "etl", "--", "true"]), 0);
 
     assert_code(&sandbox.output(CHECK), 1);
-    let history = stdout(&sandbox.output(&["history", "etl"]));
+    let history = unfolded(&sandbox.output(&["history", "etl"]));
     assert!(history.contains("failed") && history.ends_with("(plain hold)\n"), "{history}");
     assert_code(&sandbox.output(&scheduled(&["--max-attempts", "2"], "true")), 0);
     assert_code(&sandbox.output(CHECK), 0);
@@ -45,7 +45,7 @@ fn acquire_pauses_a_job_that_has_never_run() {
     assert!(stderr(&held_back).contains("maintenance"), "{}", stderr(&held_back));
     let verdict = stdout(&sandbox.output(CHECK));
     assert!(verdict.contains("held back by") && verdict.contains("maintenance"), "{verdict}");
-    let listed = stdout(&sandbox.output(&["ls"]));
+    let listed = unfolded(&sandbox.output(&["ls"]));
     assert!(listed.contains("[once, plain hold]"), "{listed}");
     Schema::read().check("lock", &sandbox.show("etl"));
 
@@ -60,7 +60,7 @@ fn pause_hides_no_failure_and_its_break_erases_no_success() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&scheduled(&[], "false")), 1);
     assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "--handle", "first", "etl"]), 0);
-    assert!(stdout(&sandbox.output(&["ls", "--failed"])).contains("etl"));
+    assert!(unfolded(&sandbox.output(&["ls", "--failed"])).contains("etl"));
     assert_code(&sandbox.output(&["release", "--handle", "first"]), 0);
 
     assert_code(&sandbox.output(&scheduled(&[], "true")), 0);

@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout};
+use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout, unfolded};
 
 /// A job that answers a request to stop with exit code 0.
 const POLITE: &str = "trap 'exit 0' TERM HUP; echo $$ > pid; while :; do sleep 0.05; done";
@@ -82,7 +82,7 @@ fn failure_shows_in_the_history_and_in_the_metrics() {
     let job = ["run", "--metrics=m.prom", "a", "--", "sh", "-c", "exit 3"];
     assert_code(&sandbox.output(&job), 3);
 
-    let history = stdout(&sandbox.output(&["history", "a"]));
+    let history = unfolded(&sandbox.output(&["history", "a"]));
     assert!(history.contains(" failed ") && history.contains("(exit 3)"), "{history}");
     let shown = stdout(&sandbox.output(&["show", "a"]));
     assert!(shown.contains("failed") && shown.contains("exit 3"), "{shown}");

@@ -125,8 +125,8 @@ fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
         "  2  locks",
         "  1  keys of --once",
         "kept 2 objects",
-        "  1  done, and the retention is not over",
-        "  1  done, without a retention (see `leaselock forget`)",
+        "  1  succeeded, and the retention is not over",
+        "  1  succeeded, without a retention (see `leaselock forget`)",
     ];
     assert_eq!(stdout(&output).lines().collect::<Vec<_>>(), expected);
     assert_eq!(store.locks(), ["b/1"]);

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     Running, assert_code, finish, leaselock, line_of, lives, objects, pid_in, report, stderr,
-    stdout, wait_for, wait_until,
+    stdout, unfolded, wait_for, wait_until,
 };
 
 /// Records the current holders, enters, and stays until it may leave.
@@ -520,14 +520,14 @@ fn semaphore_is_listed_and_shown() {
     let other = hall.start("other", &["--limit", "4"]);
     hall.enters("other");
     let waiting = hall.line_up("waiting", &["--limit", "4", "--permits", "3"], 1);
-    let listed = stdout(&hall.output(&["ls"]));
+    let listed = unfolded(&hall.output(&["ls"]));
     let row = listed.lines().find(|line| line.starts_with("a ")).unwrap();
     assert!(row.contains(" held ") && row.contains("one ("), "{row}");
     assert!(
         row.ends_with("[semaphore, 3 of 4 permits, 2 hold it, 1 in the queue]"),
         "{row}: how many"
     );
-    let shown = stdout(&hall.output(&["show", "a"]));
+    let shown = unfolded(&hall.output(&["show", "a"]));
     for part in [
         "semaphore   a\n",
         "state       held (3 of 4 permits)\n",
@@ -550,8 +550,8 @@ fn semaphore_is_listed_and_shown() {
     hall.leaves("other", other);
     hall.enters("waiting");
     hall.leaves("waiting", waiting);
-    let listed = stdout(&hall.output(&["ls", "--all"]));
-    assert!(listed.contains("-  [semaphore, 0 of 4 permits]"), "{listed}");
+    let listed = unfolded(&hall.output(&["ls", "--all"]));
+    assert!(listed.contains(" [semaphore, 0 of 4 permits]"), "{listed}");
 }
 
 #[test]
@@ -562,9 +562,9 @@ fn readers_writers_and_queues_are_listed_and_shown() {
     let other = hall.start("other", &["--shared"]);
     hall.enters("other");
     let writer = hall.line_up("writer", &["--exclusive"], 1);
-    let listed = stdout(&hall.output(&["ls"]));
+    let listed = unfolded(&hall.output(&["ls"]));
     assert!(listed.contains("[rwlock, shared, 2 hold it, 1 in the queue]"), "{listed}");
-    let shown = stdout(&hall.output(&["show", "a"]));
+    let shown = unfolded(&hall.output(&["show", "a"]));
     for part in ["rwlock      a\n", "held (shared)", "  mode      shared\n", ", exclusive, since "]
     {
         assert!(shown.contains(part), "{part:?} is not in {shown}");
@@ -572,15 +572,15 @@ fn readers_writers_and_queues_are_listed_and_shown() {
     hall.leaves("one", one);
     hall.leaves("other", other);
     hall.enters("writer");
-    assert!(stdout(&hall.output(&["ls"])).contains("[rwlock, exclusive]"));
+    assert!(unfolded(&hall.output(&["ls"])).contains("[rwlock, exclusive]"));
     hall.leaves("writer", writer);
 
     let hall = Hall::new();
     let holder = hall.start("holder", &["--fair"]);
     hall.enters("holder");
-    assert!(!stdout(&hall.output(&["ls"])).contains('['), "a plain lock as ever");
+    assert!(!unfolded(&hall.output(&["ls"])).contains('['), "a plain lock as ever");
     let next = hall.line_up("next", &["--fair"], 1);
-    assert!(stdout(&hall.output(&["ls"])).contains("[lock, 1 in the queue]"));
+    assert!(unfolded(&hall.output(&["ls"])).contains("[lock, 1 in the queue]"));
     hall.leaves("holder", holder);
     hall.enters("next");
     hall.leaves("next", next);

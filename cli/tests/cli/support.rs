@@ -372,3 +372,17 @@ pub(crate) fn heart() -> String {
 pub(crate) fn last_beat(sandbox: &Sandbox) -> Duration {
     Duration::from_secs_f64(line_of(&sandbox.file("beat")).parse().unwrap())
 }
+
+/// The table on stdout with each row on one line. Where a row breaks depends on the name of this host.
+pub(crate) fn unfolded(output: &Output) -> String {
+    let mut text = String::new();
+    for line in stdout(output).lines() {
+        if line.starts_with("    ") {
+            text.pop();
+            text += &format!(" {}\n", line.trim_start());
+        } else {
+            text += &format!("{line}\n");
+        }
+    }
+    text
+}

@@ -139,24 +139,25 @@ pub enum BatchState {
     Complete,
 }
 
+/// The word for people, which is `succeeded` where JSON has `complete`.
 impl fmt::Display for BatchState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Unfinished => "unfinished",
             Self::Failed => "failed",
-            Self::Complete => "complete",
+            Self::Complete => "succeeded",
         })
     }
 }
 
-/// Such as `23 of 24 done, 1 failed`.
+/// Such as `23 of 24 succeeded, 1 failed`.
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { total, done, failed, .. } = self;
         match (self.state, done) {
             (BatchState::Unfinished, 0) => write!(f, "a list of {total}, running or stopped")?,
-            (BatchState::Unfinished, _) => write!(f, "at least {done} of {total} done")?,
-            _ => write!(f, "{done} of {total} done")?,
+            (BatchState::Unfinished, _) => write!(f, "at least {done} of {total} succeeded")?,
+            _ => write!(f, "{done} of {total} succeeded")?,
         }
         if *failed > 0 { write!(f, ", {failed} failed") } else { Ok(()) }
     }

@@ -97,9 +97,9 @@ fn bar(progress: Progress) -> String {
     format!("[{:-<BAR_WIDTH$}]", "#".repeat(filled))
 }
 
-/// `120 of 2000 done, 3 failed`
+/// `120 of 2000 succeeded, 3 failed`
 fn counts(progress: Progress) -> String {
-    let mut text = format!("{} of {} done", progress.done, progress.total);
+    let mut text = format!("{} of {} succeeded", progress.done, progress.total);
     if progress.failed > 0 {
         text.push_str(&format!(", {} failed", progress.failed));
     }

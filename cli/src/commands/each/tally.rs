@@ -143,14 +143,14 @@ impl Tally {
             };
             let mut lines: Vec<_> =
                 failures.iter().map(|failure| format!("{prefix}: left {failure}")).collect();
-            lines.push(format!("{prefix}: {cause}, with {ran_here} of {total} done here"));
+            lines.push(format!("{prefix}: {cause}; {ran_here} of {total} succeeded here"));
             lines.push("hint: repeat the command to go on".to_owned());
             return lines;
         };
 
         let mut lines: Vec<_> =
             failures.iter().map(|failure| format!("{prefix}: gave up {failure}")).collect();
-        let mut summary = format!("{prefix}: {done} of {total} done, {ran_here} of them here");
+        let mut summary = format!("{prefix}: {done} of {total} succeeded, {ran_here} of them here");
         if !failures.is_empty() {
             summary.push_str(&format!(", {} failed", failures.len()));
         }

@@ -189,7 +189,7 @@ impl<'a> Listing<'a> {
             if info.kind.is_some_and(|kind| kind != Kind::Once) {
                 return None;
             }
-            *self.keys_by_state.entry(info.state.as_str()).or_default() += 1;
+            *self.keys_by_state.entry(format::state_word(info.state)).or_default() += 1;
         }
         // What fails the filters is not counted, because `--all` would not show it.
         if !passes_filters(self.args, &info) {
@@ -234,7 +234,7 @@ impl<'a> Listing<'a> {
         notes
     }
 
-    /// Such as `2000 keys: 1997 done, 2 failed, 1 held`, which is the progress of a batch. `None`
+    /// Such as `2000 keys: 2 failed, 1 held, 1997 succeeded`, which is the progress of a batch. `None`
     /// unless only keys were listed.
     fn totals(&self) -> Option<String> {
         if self.keys_by_state.is_empty() {

@@ -75,7 +75,7 @@ async fn print_json(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
 /// Prints the table batch by batch, until its end or until the reader has gone. A table without
 /// rows has no heading either.
 async fn print_table(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
-    let mut table = Table::new(terminal_width());
+    let mut table = Table::new(format::stdout_width());
     while let Some(rows) = listing.next_rows().await {
         if rows.is_empty() {
             continue;
@@ -126,7 +126,7 @@ async fn replace_screen(listing: &mut Listing<'_>, size: Size) -> Result<Deliver
     }
     listing.hide_spinner();
 
-    let mut lines = Table::new(terminal_width()).lines(rows);
+    let mut lines = Table::new(format::stdout_width()).lines(rows);
     lines.extend(listing.notes());
     // The heading must not scroll away. We need one row for the cursor, and one for this notice.
     if lines.len() >= height {
@@ -148,11 +148,4 @@ async fn append_round(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
     let mut lines = listing.notes();
     lines.push(String::new());
     stdout::print(&lines.join("\n"))
-}
-
-/// The width that the table has to fit into. There is none in a file or a pipe, where each lock
-/// must stay on one line for tools such as `grep`.
-fn terminal_width() -> Option<usize> {
-    let size = screen::size(io::stdout())?;
-    Some(format::columns_or_default(size.columns))
 }

@@ -1,25 +1,14 @@
 //! The table that `ls` prints for people.
 //!
-//! Each column is as wide as its content. Nothing is ever cut off, because people copy names from
-//! here into other commands. In a terminal, what does not fit continues on an indented line.
-//!
 //! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
 //! column grows when a later batch needs more room.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
-use unicode_width::UnicodeWidthStr;
 
 use crate::clock::{self, Timestamp};
 use crate::output::format;
-
-/// The space between two columns.
-const GAP: &str = "  ";
-/// What the columns after the name usually need. The names get the rest of a terminal's width.
-const WIDTH_AFTER_NAME: usize = 50;
-/// What the names get even in a narrow terminal.
-const MIN_NAME_WIDTH: usize = 16;
 
 /// The cells of one lock or key.
 pub(super) struct Row {
@@ -38,7 +27,7 @@ impl Row {
     pub(super) fn new(info: &LockInfo) -> Self {
         let mut row = Self {
             name: format::printable(&info.name),
-            state: info.state.to_string(),
+            state: format::state_word(info.state).to_owned(),
             age: "-".to_owned(),
             left: "-".to_owned(),
             holder: "-".to_owned(),
@@ -112,20 +101,14 @@ impl Row {
 }
 
 /// What the batches of one table have in common.
-#[derive(Default)]
 pub(super) struct Table {
-    /// The columns of the terminal. Without them, each row is one line.
-    terminal_width: Option<usize>,
+    layout: format::Table<6>,
     has_heading: bool,
-    name_width: usize,
-    state_width: usize,
-    age_width: usize,
-    left_width: usize,
 }
 
 impl Table {
-    pub(super) fn new(terminal_width: Option<usize>) -> Self {
-        Self { terminal_width, ..Self::default() }
+    pub(super) fn new(width: usize) -> Self {
+        Self { layout: format::Table::new(width), has_heading: false }
     }
 
     /// The lines for the next batch of rows, sorted by name. The first batch gets the heading.
@@ -135,40 +118,8 @@ impl Table {
             rows.insert(0, Row::heading());
             self.has_heading = true;
         }
-
-        let width = self.terminal_width.unwrap_or(usize::MAX);
-        for row in &rows {
-            self.widen_for(row, width);
-        }
-        let Self { name_width, state_width, age_width, left_width, .. } = *self;
-
-        let mut lines = Vec::new();
-        for Row { mut name, state, age, left, holder, details } in rows {
-            if name.width() > name_width {
-                lines.push(name);
-                name = String::new();
-            }
-            // `format!` would pad by characters, but those of some scripts are two columns wide.
-            name.push_str(&" ".repeat(name_width - name.width()));
-
-            let columns = format!(
-                "{name}{GAP}{state:state_width$}{GAP}{age:age_width$}{GAP}{left:left_width$}"
-            );
-            lines.extend(format::wrap([&*columns, &*holder, &*details], GAP, width));
-        }
-        lines
-    }
-
-    fn widen_for(&mut self, row: &Row, width: usize) {
-        // One very long name must not push the other columns of every row off the screen. It gets
-        // a line of its own instead.
-        let name_limit = width.saturating_sub(WIDTH_AFTER_NAME).max(MIN_NAME_WIDTH);
-        if row.name.width() <= name_limit {
-            self.name_width = self.name_width.max(row.name.width());
-        }
-        self.state_width = self.state_width.max(row.state.width());
-        self.age_width = self.age_width.max(row.age.width());
-        self.left_width = self.left_width.max(row.left.width());
+        let cells = |row: Row| [row.name, row.state, row.age, row.left, row.holder, row.details];
+        self.layout.lines(&rows.into_iter().map(cells).collect::<Vec<_>>())
     }
 }
 
@@ -234,14 +185,14 @@ mod tests {
             "reports/monthly/2026-11/eu  held   3m 20s  25s   ana (web-1, pid 4444)",
             "日本                        held   3m 20s  25s   ana (web-1, pid 4444)",
         ];
-        assert_eq!(Table::new(Some(80)).lines(rows), expected);
+        assert_eq!(Table::new(80).lines(rows), expected);
     }
 
     #[test]
-    fn long_rows_continue_on_another_line_only_in_a_terminal() {
+    fn long_rows_continue_on_another_line() {
         let name = "x".repeat(60);
         let details = "[semaphore, 3 of 4 permits, 2 hold it, 1 in the queue]";
-        let rows = || vec![held("gpus", details), held(&name, "")];
+        let rows = vec![held("gpus", details), held(&name, "")];
         let expected = [
             "NAME  STATE  AGE     LEFT  HOLDER",
             "gpus  held   3m 20s  25s   ana (web-1, pid 4444)",
@@ -249,13 +200,12 @@ mod tests {
             &name,
             "      held   3m 20s  25s   ana (web-1, pid 4444)",
         ];
-        assert_eq!(Table::new(Some(80)).lines(rows()), expected);
-        assert_eq!(Table::new(None).lines(rows()).len(), 3);
+        assert_eq!(Table::new(80).lines(rows), expected);
     }
 
     #[test]
     fn later_batches_have_no_heading_and_only_widen_columns() {
-        let mut table = Table::new(None);
+        let mut table = Table::new(80);
         assert_eq!(table.lines(vec![held("nightly", "")]).len(), 2);
 
         let mut line = |name| table.lines(vec![held(name, "")]).concat();

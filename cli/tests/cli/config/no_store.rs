@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::{Sandbox, assert_code, finish, report, stderr, stdout};
+use crate::support::{Sandbox, assert_code, finish, report, stderr, stdout, unfolded};
 
 fn without_a_store(sandbox: &Sandbox, arguments: &[&str]) -> Command {
     let mut command = sandbox.leaselock(arguments);
@@ -52,7 +52,7 @@ fn missing_store_causes_one_message() {
     assert!(stderr(&finish(&mut without(&["-q", "run", "a", "--", "true"]))).contains(LOCAL));
     assert!(!stderr(&sandbox.output(&["run", "a", "--", "true"])).contains(LOCAL));
 
-    let printed = stdout(&finish(&mut without(&["config"])));
+    let printed = unfolded(&finish(&mut without(&["config"])));
     assert!(printed.contains("default: local to this user on this machine"), "{printed}");
 }
 
@@ -82,6 +82,6 @@ fn require_store_fails_without_a_store() {
     }
     assert!(!sandbox.file(".local").exists() && !sandbox.file("ran").exists());
     assert_code(&sandbox.output(&["--require-store", "run", "a", "--", "true"]), 0);
-    let printed = stdout(&finish(&mut without(&["config", "--require-store"])));
+    let printed = unfolded(&finish(&mut without(&["config", "--require-store"])));
     assert!(printed.contains("none, but require-store demands one"), "{printed}");
 }

@@ -34,7 +34,7 @@ async fn record_follows_the_batch_from_its_start_to_its_repair() {
         let failed = summary(&world).await.expect("has begun");
         assert_eq!(
             (failed.state, failed.to_string()),
-            (BatchState::Failed, "23 of 24 done, 1 failed".into())
+            (BatchState::Failed, "23 of 24 succeeded, 1 failed".into())
         );
         assert!(!has_succeeded_within_an_hour(&world).await);
 
