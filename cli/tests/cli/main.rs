@@ -80,6 +80,7 @@ mod schema;
 mod screen;
 mod signals;
 mod support;
+mod tables;
 mod terminal;
 mod tree;
 mod unread_log;
