@@ -95,6 +95,26 @@ impl Store {
         self.inner.has_same_records(&other.inner)
     }
 
+    /// Results in the JSON text of the verdicts on the jobs with these `names`, or else on all.
+    #[napi(catch_unwind)]
+    pub fn status(&self, names: Vec<String>, grace_ms: Option<f64>, age_ms: Option<f64>) -> Call {
+        let mut status = self.inner.status().of(names);
+        if let Some(ms) = grace_ms {
+            status = status.grace(options::duration(ms));
+        }
+        if let Some(ms) = age_ms {
+            status = status.succeeded_within(options::duration(ms));
+        }
+        Call::reporting(async move { status.read().await })
+    }
+
+    /// Takes a job or a batch off the list of `status`.
+    #[napi(catch_unwind)]
+    pub fn retire(&self, name: String) -> Call {
+        let store = Rc::clone(&self.inner);
+        Call::new(async move { store.retire(&name).await.map_err(errors::from_library) })
+    }
+
     /// Releases all locks and ends all waits.
     #[napi(catch_unwind)]
     pub fn shutdown(&self) -> Call {

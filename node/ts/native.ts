@@ -28,6 +28,8 @@ export interface NativeCredentialsRequest {
 export interface NativeStore {
   url(): string;
   hasSameRecords(other: NativeStore): boolean;
+  status(names: string[], graceMs: number | undefined, succeededWithinMs: number | undefined): NativeCall<string>;
+  retire(name: string): NativeCall<void>;
   shutdown(): NativeCall<void>;
 }
 

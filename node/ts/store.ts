@@ -22,6 +22,7 @@ import {
   type OncePerOptions,
 } from "./once.js";
 import { LOCK_OPTIONS, type LockOptions, optionsJson } from "./options.js";
+import { type Overview, STATUS_OPTIONS, type StatusOptions } from "./status.js";
 
 function targetOf(kind: Target["kind"], names: readonly string[], stores: readonly NativeStore[]): Target {
   return { kind, names: new Set(names), stores };
@@ -160,6 +161,28 @@ export class Store implements AsyncDisposable {
   each(prefix: string, options?: EachOptions): Each {
     checkName(prefix, "the prefix of each()");
     return new Each(this.#native, prefix, checkOptions(options, EACH_OPTIONS, "each()"));
+  }
+
+  /**
+   * How all jobs of `oncePer` and all batches of `each` are doing, as `leaselock status` shows it. It only reads.
+   *
+   * @param names Only these jobs, or those below a prefix such as "etl/".
+   */
+  async status(names: readonly string[] = [], options?: StatusOptions): Promise<Overview> {
+    if (!Array.isArray(names)) invalid("the names of status()", "an array", names);
+    const checked = Array.from(names, (name) => checkName(name, "each name of status()"));
+    const { graceMs, succeededWithinMs } = checkOptions(options, STATUS_OPTIONS, "status()");
+    return fromJson(await call(() => this.#native.status(checked, graceMs, succeededWithinMs)));
+  }
+
+  /**
+   * Takes a scheduled job or a batch off the list of `status`, until it runs again.
+   *
+   * @throws {LeaselockError} With the code "NotHeld" if it is not on that list.
+   */
+  async retire(name: string): Promise<void> {
+    checkName(name, "the name of retire()");
+    await call(() => this.#native.retire(name));
   }
 
   /** Your own objects in this store, for example to read what was written through a fence. */

@@ -64,9 +64,8 @@ pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> Strin
 }
 
 fn row(job: &Verdict) -> String {
-    let [name, state, strip, age] = table::cells(job).map(|cell| escape(&cell));
+    let [name, state, strip, age, why] = table::cells(job).map(|cell| escape(&cell));
     let class = if job.is_ok { "fine" } else { "attention" };
-    let why = escape(job.why.as_deref().unwrap_or_default());
     let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", end_of(text)));
     let output = output.unwrap_or_default();
     format!(
@@ -77,7 +76,7 @@ fn row(job: &Verdict) -> String {
 
 /// The last lines of some output, as HTML. The cause of a failure is usually among them.
 fn end_of(output: &str) -> String {
-    let lines: Vec<_> = table::last_lines(output).into_iter().map(escape).collect();
+    let lines: Vec<_> = table::last_lines(output).iter().map(|line| escape(line)).collect();
     lines.join("\n")
 }
 
@@ -106,7 +105,9 @@ fn timeline(jobs: &[Verdict], now: SystemTime) -> String {
 
 fn lane(name: &str, host: &str, track: &str) -> String {
     let (name, host) = (escape(name), escape(host));
-    format!("<div class=\"lane\"><b>{name}</b><span>{host}</span><div class=\"track\">{track}</div></div>\n")
+    format!(
+        "<div class=\"lane\"><b>{name}</b><span>{host}</span><div class=\"track\">{track}</div></div>\n"
+    )
 }
 
 fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
@@ -123,7 +124,8 @@ fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
             _ => "succeeded",
         };
         let reason = hold.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        let bar = Bar { from: hold.from, to: hold.to, class, description: format!("{class}{reason}") };
+        let bar =
+            Bar { from: hold.from, to: hold.to, class, description: format!("{class}{reason}") };
         hosts.entry(hold.owner.host.clone()).or_default().push(bar);
     }
 
@@ -186,7 +188,8 @@ impl Window {
         }
         let left = self.percent(bar.from);
         let width = (self.percent(bar.to) - left).max(0.0);
-        let (class, title) = (bar.class, escape(&format!("{} {}", rfc3339(bar.from), bar.description)));
+        let (class, title) =
+            (bar.class, escape(&format!("{} {}", rfc3339(bar.from), bar.description)));
         // A bar is at least 4px wide, and one that has only just begun must not slip off the edge.
         let style = format!("left:min({left:.2}%,100% - 4px);width:{width:.2}%");
         Some(format!("<i class=\"{class}\" style=\"{style}\" title=\"{title}\"></i>"))

@@ -1,45 +1,29 @@
-//! The table of `status`, which fits into 80 columns.
+//! The table of `status`.
 
 use leaselock::each::BatchState;
 use leaselock::status::{PeriodOutcome, Verdict};
-use unicode_width::UnicodeWidthStr;
 
-use crate::output::format::{self, DEFAULT_COLUMNS};
+use crate::output::format::{self, Table};
 
-const HEADER: [&str; 4] = ["JOB", "STATE", "PERIODS", "LAST SUCCESS"];
+const HEADING: [&str; 5] = ["JOB", "STATE", "PERIODS", "LAST SUCCESS", "WHY"];
 pub(super) const LEGEND: &str = "+ success, x failed, > running, . not run";
 
-/// A longer name gets a line of its own, so that the other rows keep their room.
-const MAX_NAME_WIDTH: usize = 24;
 /// How much of a job's output we show. `show` has the rest.
 const OUTPUT_LINES: usize = 3;
-const INDENT: &str = "    ";
+const QUOTE: &str = "    | ";
 
 /// The table of the `shown` jobs, of `total` that were judged.
 pub(super) fn render(shown: &[&Verdict], total: usize) -> String {
-    let rows: Vec<_> = shown.iter().map(|job| cells(job)).collect();
-    let mut widths = HEADER.map(str::len);
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            if cell.width() <= MAX_NAME_WIDTH {
-                *width = cell.width().max(*width);
-            }
-        }
-    }
+    let mut rows = vec![HEADING.map(str::to_owned)];
+    rows.extend(shown.iter().map(|job| cells(job)));
 
-    let mut lines = vec![pad(&HEADER.map(str::to_owned), widths) + "WHY"];
-    for (job, mut row) in shown.iter().zip(rows) {
-        if row[0].width() > MAX_NAME_WIDTH {
-            lines.push(std::mem::take(&mut row[0]));
-        }
-        let start = pad(&row, widths);
-        let why = format::printable(job.why.as_deref().unwrap_or_default());
-        if start.width() + why.width() <= DEFAULT_COLUMNS {
-            lines.push(format!("{start}{why}").trim_end().to_owned());
-        } else {
-            lines.push(start.trim_end().to_owned());
-            lines.extend(indented(&why));
-        }
+    // The output of a job comes between the rows, so we first let the table find the widths of all.
+    let mut table = Table::new(format::stdout_width());
+    table.lines(&rows);
+
+    let mut lines = table.lines(&rows[..1]);
+    for (job, row) in shown.iter().zip(rows[1..].chunks(1)) {
+        lines.extend(table.lines(row));
         lines.extend(end_of_output(job));
     }
 
@@ -51,10 +35,10 @@ pub(super) fn render(shown: &[&Verdict], total: usize) -> String {
     lines.join("\n")
 }
 
-/// The cells of a job below the [`HEADER`].
-pub(super) fn cells(job: &Verdict) -> [String; 4] {
+/// The cells of a job below the [`HEADING`].
+pub(super) fn cells(job: &Verdict) -> [String; 5] {
     let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
-    [format::printable(&job.name), job.health.to_string(), strip(job), age]
+    [job.name.clone(), job.health.to_string(), strip(job), age, job.why.clone().unwrap_or_default()]
 }
 
 /// Such as `5 of 7 need attention`.
@@ -86,29 +70,19 @@ fn sign(outcome: PeriodOutcome) -> char {
     }
 }
 
-fn pad(row: &[String; 4], widths: [usize; 4]) -> String {
-    let mut line = String::new();
-    for (cell, width) in row.iter().zip(widths) {
-        line += cell;
-        line += &" ".repeat(width.saturating_sub(cell.width()) + 2);
-    }
-    line
-}
-
-/// `text` on lines of its own, below the row that it belongs to.
-fn indented(text: &str) -> Vec<String> {
-    let lines = format::wrap(text.split(' '), " ", DEFAULT_COLUMNS - INDENT.len());
-    lines.iter().map(|line| format::cut(format!("{INDENT}{}", line.trim_start()), 0)).collect()
-}
-
 fn end_of_output(job: &Verdict) -> Vec<String> {
-    let lines = last_lines(job.output.as_deref().unwrap_or_default());
-    let quote = |line| format::cut(format!("{INDENT}| {}", format::printable(line)), 0);
-    lines.into_iter().map(quote).collect()
+    // The cause of a failure is often at the end of a line, so we cut none.
+    let quote = |line: &String| {
+        let line = format!("{QUOTE}{}", format::printable(line));
+        format::fold(&line, QUOTE.len(), format::stdout_width())
+    };
+    last_lines(job.output.as_deref().unwrap_or_default()).iter().map(quote).collect()
 }
 
 /// The last lines of a job's output that are not blank.
-pub(super) fn last_lines(output: &str) -> Vec<&str> {
-    let mut lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
-    lines.split_off(lines.len().saturating_sub(OUTPUT_LINES))
+pub(super) fn last_lines(output: &str) -> Vec<String> {
+    let lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
+    let last = &lines[lines.len().saturating_sub(OUTPUT_LINES)..];
+    // A tab is a control character, and would be shown as a replacement.
+    last.iter().map(|line| line.replace('\t', " ")).collect()
 }

@@ -1,0 +1,66 @@
+// What `Store.status` takes and returns.
+
+import { checkDuration } from "./arguments.js";
+import type { BatchSummary } from "./each.js";
+import type { HolderInfo, LockInfo, PastHolder } from "./info.js";
+
+/** When a job counts as late. */
+export interface StatusOptions {
+  /** How long after its time a job may start or end. The default is an hour, or half a period if that is less. */
+  graceMs?: number | undefined;
+  /** How old the last success of a named job may be. A job without a schedule needs this. */
+  succeededWithinMs?: number | undefined;
+}
+
+/** @internal */
+export const STATUS_OPTIONS = { graceMs: checkDuration, succeededWithinMs: checkDuration };
+
+/** The verdicts on some jobs. */
+export interface Overview {
+  /** Whether no job needs attention. */
+  ok: boolean;
+  /** Those that need attention come first. */
+  jobs: Verdict[];
+  /** The names of those that were left out because they are retired. */
+  retired: string[];
+}
+
+/** How one job or batch is doing. */
+export interface Verdict {
+  /** The name of the lock or key, or the prefix of the batch. */
+  name: string;
+  /** Whether it needs no attention. */
+  ok: boolean;
+  /** As in the table of `leaselock status`. */
+  health: "ok" | "running" | "paused" | "late" | "failing" | "overdue" | "absent" | "unreadable";
+  /** The reason for people, such as "TypeError on web-3". */
+  why: string | null;
+  /** The kept output of the failure after which it has not succeeded. */
+  output: string | null;
+  /** The kind of its record. */
+  kind: LockInfo["kind"];
+  /** The state of its record. */
+  state: LockInfo["state"];
+  /** The schedule by which it was judged. */
+  schedule: string | null;
+  /** Up to eight of its latest periods, oldest first. */
+  periods: { start: Date; outcome: "succeeded" | "failed" | "running" | "missed" }[];
+  /** How old its last success may become. It is null if time alone never makes it late. */
+  withinMs: number | null;
+  /** The end of its last success, by the store's clock. */
+  succeededAt: Date | null;
+  /** How long ago that was. */
+  ageMs: number | null;
+  /** That success. */
+  lastSuccess: PastHolder | null;
+  /** The last hold that went wrong, before or after it. */
+  lastFailure: PastHolder | null;
+  /** Up to 16 past holds, oldest first. */
+  history: PastHolder[];
+  /** Who runs it, or has paused it. */
+  holders: HolderInfo[];
+  /** A sentence about the host of the last success, if its clock was wrong. */
+  warning: string | null;
+  /** How it stands, if it is a batch. */
+  batch?: BatchSummary;
+}
