@@ -616,7 +616,7 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
         prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
         go(&sandbox);
         assert_code(&call(), 0);
-        prints(&check, 0, "3 of 3 succeeded");
+        prints(&check, 0, "job  ok     3/3");
 
         if !groups.is_empty() {
             prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");

@@ -86,7 +86,7 @@ pub(in crate::recipes) struct Standing {
     pub(in crate::recipes) first_failure: Option<FirstFailure>,
     pub(in crate::recipes) is_retired: bool,
     /// The store's time of the read.
-    pub(in crate::recipes) read_at: SystemTime,
+    pub(in crate::recipes) now: SystemTime,
 }
 
 /// The first item of the list that has failed. Long texts are cut.
@@ -250,8 +250,8 @@ impl BatchRecord {
             reason: stored.reason,
             token: stored.token.and_then(FencingToken::new),
         });
-        let read_at = self.settings.store.time_of_read(&info).await?;
-        Ok(Some(Standing { summary, first_failure, is_retired: contents.retired, read_at }))
+        let now = self.settings.store.time_of_read(&info).await?;
+        Ok(Some(Standing { summary, first_failure, is_retired: contents.retired, now }))
     }
 
     /// Marks the batch as retired. Returns `false` if there is none, or if it is retired already.

@@ -18,7 +18,7 @@ use crate::recipes::status::verdict::{Health, Verdict};
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
-const USUAL_SKEW: Duration = Duration::from_secs(10);
+pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
 
 /// What the present holder of a job's record is doing.
 #[derive(Clone, Copy)]
@@ -53,7 +53,6 @@ pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
 /// Judges a job without a schedule. Only the age of its last success decides whether it needs attention,
 /// because such a job may be tried often, and fail now and then.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verdict {
-    let now = not_before_write(info, now);
     let mut verdict = facts(info, now);
     verdict.within = Some(within);
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
@@ -79,7 +78,6 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verd
 
 /// Judges a scheduled job by the schedule in its record.
 pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> Verdict {
-    let now = not_before_write(info, now);
     let Some(recorded) = &info.period else {
         return Verdict {
             health: Health::Late,
@@ -149,7 +147,7 @@ fn by_periods(
 /// Judges a batch. `is_active` says whether its workers have written recently.
 pub(super) fn batch(standing: &Standing, is_active: bool, within: Option<Duration>) -> Verdict {
     let summary = &standing.summary;
-    let age = summary.completed_at.map(|at| between(at, standing.read_at));
+    let age = summary.completed_at.map(|at| between(at, standing.now));
     let exceeded = within.filter(|&within| age.is_none_or(|age| age > within));
     let failure = standing.first_failure.as_ref().map(|first| match summary.failed {
         0 | 1 => format!("{}: {}", first.item, first.reason),
@@ -245,11 +243,6 @@ impl<'a> Activity<'a> {
             }
         }
     }
-}
-
-/// If we have had to use our own clock for `now`, it may be behind.
-fn not_before_write(info: &LockInfo, now: SystemTime) -> SystemTime {
-    info.last_modified.map_or(now, |written| now.max(written))
 }
 
 /// The time from `earlier` to `later`, or zero if the clocks disagree about their order.

@@ -11,7 +11,7 @@ mod verdict;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{LockInfo, LockState};
@@ -65,7 +65,7 @@ impl Status {
     /// Asks only about these jobs, and not about all.
     ///
     /// A name that ends with a slash stands for the jobs below it, and so does one that has no record
-    /// of its own. If a name stands for nothing, its verdict is [`Absent`](Health::Absent).
+    /// of its own, unless you give an [age](Self::succeeded_within). If a name stands for nothing, its verdict is [`Absent`](Health::Absent).
     pub fn of(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.names.extend(names.into_iter().map(Into::into));
         self
@@ -122,8 +122,12 @@ impl Status {
                 continue;
             }
 
-            let folder = if is_prefix { name.clone() } else { format!("{name}/") };
-            let listed = self.judge_folder(folder).await?;
+            let listed = match (is_prefix, self.succeeded_within) {
+                (true, _) => self.judge_folder(name.clone()).await?,
+                (false, None) => self.judge_folder(format!("{name}/")).await?,
+                // The caller means one job, for which others below its name must not stand in.
+                (false, Some(_)) => Vec::new(),
+            };
             if listed.is_empty() && !name.is_empty() {
                 add(&mut jobs, judge::absent(name, self.succeeded_within));
             }
@@ -146,13 +150,12 @@ impl Status {
 
     /// `None` if no lock, key or batch has this name.
     async fn judge_named(&self, name: &str) -> Result<Option<Verdict>> {
-        let info = inspect_readable(&self.store.lock(name)).await?;
+        let (info, now) = self.read_record(name).await?;
         if info.state == LockState::Absent {
             let Some(batch) = standing_of(&self.store, name).await? else { return Ok(None) };
             return self.judge_batch(batch, self.succeeded_within).await.map(Some);
         }
 
-        let now = self.store.time_of_read(&info).await?;
         let verdict = match self.succeeded_within {
             Some(within) if info.period.is_none() => judge::by_age(&info, within, now),
             // `forget` erases the schedule of a job until its next call.
@@ -205,11 +208,10 @@ impl Status {
         if !is_marked(&self.store, name).await? {
             return Ok(Listed::Retired(name.to_owned()));
         }
-        let info = inspect_readable(&self.store.lock(name)).await?;
+        let (info, now) = self.read_record(name).await?;
         if info.state == LockState::Absent {
             return Ok(Listed::Judged(Box::new(judge::absent(name, None))));
         }
-        let now = self.store.time_of_read(&info).await?;
         let verdict = judge::by_schedule(&info, self.grace, now);
         Ok(Listed::Judged(Box::new(self.with_output(verdict, &info).await)))
     }
@@ -221,7 +223,7 @@ impl Status {
         if batch.is_retired {
             return Ok(Listed::Retired(prefix.to_owned()));
         }
-        let age = judge::between(batch.summary.updated_at, batch.read_at);
+        let age = judge::between(batch.summary.updated_at, batch.now);
         if batch.summary.state == BatchState::Complete && age > COMPLETE_BATCH_LISTED_FOR {
             return Ok(Listed::Omitted);
         }
@@ -246,6 +248,25 @@ impl Status {
             verdict.output = output.read(token).await.ok().flatten();
         }
         Ok(verdict)
+    }
+
+    /// The record of a job, and the time by which to judge it.
+    async fn read_record(&self, name: &str) -> Result<(LockInfo, SystemTime)> {
+        let mut info = inspect_readable(&self.store.lock(name)).await?;
+        let now = self.store.time_of_read(&info).await?;
+        // If we have had to use our own clock, it may be behind.
+        let now = info.last_modified.map_or(now, |written| now.max(written));
+
+        // Without the store's time, no reader is told that a lease has expired. The clocks of the hosts
+        // prove nothing, but they are good enough to tell people of a crash.
+        if let [holder] = info.holders.as_slice()
+            && holder.remaining.is_none()
+            && holder.ticket.is_none()
+            && judge::between(holder.expires_at, now) > judge::USUAL_SKEW
+        {
+            info.state = LockState::Expired;
+        }
+        Ok((info, now))
     }
 
     /// Adds the output of a failure after which the job has not succeeded. If that cannot be read, the

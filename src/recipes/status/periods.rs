@@ -60,7 +60,7 @@ impl<'a> Periods<'a> {
     /// The latest periods, oldest first. They go back no further than the record remembers, and the
     /// present one is left out while the job may still start.
     pub(super) fn latest(&self, now: SystemTime) -> Result<Vec<PeriodVerdict>> {
-        let first_run = self.runs().next().map_or(self.recorded.start, |run| run.from);
+        let first_run = self.runs().map(|run| run.from).min().unwrap_or(self.recorded.start);
         let known_since = self.info.complete_since.unwrap_or(first_run).min(self.recorded.start);
 
         let mut periods = Vec::new();

@@ -75,7 +75,8 @@ async fn each_period_succeeds_once_at_the_cost_of_one_more_write() {
     assert_eq!(outcome(&second.job(NIGHTLY)).await, "done 06-11T01:30");
 
     let cost = |counts: leaselock_test_support::bucket::Counts| (counts.reads(), counts.writes());
-    assert_eq!(cost(first.connection.counts()), (1, 3));
+    // One of its reads is that of the marker, by which `status` finds the job.
+    assert_eq!(cost(first.connection.counts()), (2, 3));
     assert_eq!(cost(second.connection.counts()), (1, 0));
     let info = first.job(NIGHTLY).inspect().await.expect("reads");
     assert_eq!(info.history.len(), 2, "only the two runs: {:?}", info.history);
@@ -569,7 +570,8 @@ async fn key_is_either_scheduled_or_not() {
 #[tokio::test(start_paused = true)]
 async fn pruning_keeps_the_record_of_a_period() {
     let world = world();
-    run_of(world.job("@yearly").await.start().await).abandon().await.expect("releases");
+    let job = world.job("@yearly").await.listed(false);
+    run_of(job.start().await).abandon().await.expect("releases");
     pass(60 * DAY).await;
 
     let store = world.process(0).await.store;
