@@ -24,7 +24,7 @@ IMPORT = 'case $LEASELOCK_ITEM in *17*) echo "$LEASELOCK_ITEM, line 3: no price"
 
 # For each job: its health, and words of its reason and of its output.
 FAULTS = {
-    "report": ("failing", "exit 1 on web-", "No space left on device"),
+    "report": ("failing", "exit 2 on web-", "No space left on device"),
     "sync/orders": ("overdue", "on web-3", ""),
     "cleanup": ("late", "not started", ""),
     "billing": ("paused", "new schema", ""),
