@@ -80,9 +80,10 @@ class Night:
                 self.start(host, *each, "--", "sh", "-c", IMPORT, items=items)
 
         if number == 1:
-            doomed = self.cron(first, "backup", "touch begun; sleep 3600")
+            doomed = self.cron(first, "backup", f"touch begun; sleep {self.options.period}")
             wait_until(lambda: (self.folder / "begun").exists())
-            doomed.kill()
+            # The watchdog has to die too, or it would free the lock at once.
+            subprocess.run(["pkill", "-KILL", "--session", str(doomed.pid)], check=True)
         self.cron(second, "backup", work)
 
     def status(self, *options):

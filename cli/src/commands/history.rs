@@ -229,8 +229,12 @@ fn time(time: SystemTime) -> String {
 /// The length of a hold. The history only has the time at which a dead holder was removed, which can be
 /// long after its death, so for that we write an upper limit such as `<59s`.
 fn held(length: Duration, may_have_died: bool) -> String {
-    let length = format::duration(length);
-    if may_have_died { format!("<{length}") } else { length }
+    if may_have_died {
+        // Fractions of a second are dropped, which would put the limit below the length.
+        format!("<{}", format::duration(length + Duration::from_secs(1)))
+    } else {
+        format::duration(length)
+    }
 }
 
 /// In parentheses, those `details` that there are, such as a current holder's note, or who has ended a

@@ -139,7 +139,7 @@ fn by_periods(
         && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
     {
         let ago = describe_duration(between(failure.ended_at(), now));
-        verdict.why = Some(format!("{ago} ago: {}", describe_failure(failure)));
+        verdict.why = Some(format!("recovered after a run {ago} ago: {}", describe_failure(failure)));
     }
     Ok(verdict)
 }
@@ -234,7 +234,7 @@ impl<'a> Activity<'a> {
             Self::Idle => None,
             Self::Running(holder) => {
                 let time = describe_duration(between(holder.acquired_at, now));
-                Some(format!("runs for {time} on {}", place(&holder.owner)))
+                Some(format!("has been running for {time} on {}", place(&holder.owner)))
             }
             Self::Crashed(holder) => Some(describe_crash(&holder.owner)),
             Self::Paused(HolderInfo { owner, .. }) => {

@@ -99,7 +99,7 @@ async fn run_is_overdue_only_after_its_period_and_the_grace() {
     assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
     pass(22 * MINUTE).await;
     assert_eq!(row(&world).await, (Health::Overdue, false, ">...".into()));
-    assert!(verdict(&world).await.why.expect("has a reason").starts_with("runs for 3"));
+    assert!(verdict(&world).await.why.expect("has a reason").contains("running for 3"));
 }
 
 #[tokio::test(start_paused = true)]
