@@ -21,8 +21,8 @@ export interface Overview {
   ok: boolean;
   /** Those that need attention come first. */
   jobs: Verdict[];
-  /** The names of those that were left out because they are retired. */
-  retired: string[];
+  /** The names of those that were left out because they are retired, or are batches that are long complete. */
+  omitted: string[];
 }
 
 /** How one job or batch is doing. */

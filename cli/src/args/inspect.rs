@@ -98,7 +98,7 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Only these jobs and batches, or those below a prefix such as etl/
+    /// Only these jobs and batches, and those below them
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<String>,
     /// How long after its time a job may start, or end
@@ -107,9 +107,9 @@ pub(crate) struct StatusArgs {
     /// stopped after this time without a write.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// How old the last success of a NAME without a schedule may be
+    /// How old the last success of each NAME may be
     ///
-    /// Allow for how often the job runs and for how much its length varies, such as 26h for a daily
+    /// A job without a schedule needs this. Allow for how often the job runs and for how much its length varies, such as 26h for a daily
     /// job. For a key of --once, a plain `run` of its name is no success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,

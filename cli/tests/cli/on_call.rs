@@ -101,6 +101,41 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
 }
 
 #[test]
+fn status_has_the_latest_reason_of_a_batch_that_fails_again_or_halts() {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.file("items"), "a\nb\n").unwrap();
+    let each = |options: &[&str], word: &str| {
+        let script = format!("echo {word}; echo {}; exit 1", "long".repeat(30));
+        let arguments =
+            [&["each", "--keep-output"], options, &["--", "sh", "-c", &script]].concat();
+        let items = fs::File::open(sandbox.file("items")).unwrap();
+        assert!(!sandbox.leaselock(&arguments).stdin(items).output().unwrap().status.success());
+    };
+    let assert_failing = |name, word| {
+        let output = sandbox.output(&["status", name]);
+        assert_code(&output, 1);
+        let table = stdout(&output);
+        assert!(table.contains("failing") && table.contains(word), "{table}");
+        assert!(table.lines().all(|line| line.len() <= 80), "{table}");
+    };
+
+    for word in ["first", "second"] {
+        each(&["import"], word);
+        assert_failing("import", word);
+    }
+    assert_code(&sandbox.output(&["retire", "import"]), 0);
+    assert_code(&sandbox.output(&["status"]), 0);
+    each(&["import"], "third");
+    assert_failing("import/", "third");
+
+    assert_code(&sandbox.output(&["forget", "--force", "import"]), 0);
+    assert!(stdout(&sandbox.output(&["status", "import"])).contains("absent"));
+
+    each(&["--max-failures", "1", "halted"], "fourth");
+    assert_failing("halted", "fourth");
+}
+
+#[test]
 fn status_fits_80_columns_and_passes_no_escape_sequence() {
     let sandbox = Sandbox::new();
     let name = "analytics/warehouse/nightly-rebuild-of-all-tables";

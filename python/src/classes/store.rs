@@ -397,7 +397,7 @@ impl Store {
     ///     if not overview:
     ///         alert([job["name"] for job in overview["jobs"] if not job["ok"]])
     ///
-    /// It is a dict with "ok", "jobs" and the names of the "retired". Each job
+    /// It is a dict with "ok", "jobs" and the names of the "omitted". Each job
     /// has the fields of `leaselock status --json`, such as "health" and "why".
     ///
     /// `grace` is how long after its time a job may start or end: by default an

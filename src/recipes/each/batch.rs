@@ -335,7 +335,8 @@ impl Batch {
     }
 
     fn on_failure(&mut self, running: Running, reason: String) {
-        let failure = self.failure(running.index, running.attempt, reason);
+        let mut failure = self.failure(running.index, running.attempt, reason);
+        failure.token = self.own_tokens.get(&running.index).copied();
         self.failed_here.insert(running.index, failure);
         self.failed_attempts += 1;
         if let Some(team) = &self.team {

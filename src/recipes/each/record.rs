@@ -307,12 +307,22 @@ impl Contents {
             // An empty list must not hide the failures of the last one.
             return !items.is_empty();
         }
+        // A batch that runs again returns to the list of `status`.
+        if self.retired {
+            return true;
+        }
         let is_from_this_call = |token| FencingToken::new(token) > at_start;
         if report.is_success() && report.ran_here > 0 && !is_from_this_call(self.completed_by) {
             return true;
         }
 
         let (stored, ours) = ((self.done, self.failed), (report.done, report.failures.len()));
+        // The same item has failed again, perhaps for another reason.
+        let stored_token = self.first_failure.as_ref().and_then(|failure| failure.token);
+        let our_token = report.failures.first().and_then(|failure| failure.token);
+        if ours == stored && our_token.map(FencingToken::get) > stored_token {
+            return true;
+        }
         let has_seen_all = report.done + report.failures.len() == report.total;
         if is_from_this_call(self.token) || !has_seen_all {
             // Another worker may have finished an item after we gave it up. So the numbers with more

@@ -87,7 +87,7 @@ pub struct Failure {
     pub attempts: u32,
     /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
     pub reason: String,
-    /// The token of that attempt, if this worker has read it from the item's record.
+    /// The token of that attempt, if this worker knows it.
     #[serde(skip)]
     pub(super) token: Option<FencingToken>,
 }

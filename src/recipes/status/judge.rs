@@ -10,7 +10,7 @@ use leaselock::clock::WallTime;
 use leaselock::inspect::{
     EndReason, HolderInfo, Kind, LockInfo, LockState, Owner, PastHolder, PeriodInfo,
 };
-use leaselock::{Error, Result};
+use leaselock::{Error, ErrorKind, Result};
 
 use crate::recipes::each::{BatchState, Standing};
 use crate::recipes::status::periods::Periods;
@@ -19,6 +19,9 @@ use crate::recipes::status::verdict::{Health, Verdict};
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
 pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
+
+/// How far ahead of us the period of a record may begin. Calls of `once_per` have the same limit.
+const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
 
 /// What the present holder of a job's record is doing.
 #[derive(Clone, Copy)]
@@ -95,6 +98,11 @@ fn by_periods(
     grace: Option<Duration>,
     now: SystemTime,
 ) -> Result<Verdict> {
+    // Its callers refuse to run, and the success in the record would count until that time.
+    if between(now, recorded.start) > MAX_LEAD {
+        let message = "a wrong clock has put its period into the future; `forget` mends that";
+        return Err(Error::new(ErrorKind::UnreadableRecord, message));
+    }
     let periods = Periods::new(info, recorded, grace)?;
     let mut verdict = facts(info, now);
     verdict.schedule = Some(recorded.schedule.clone());
@@ -110,7 +118,8 @@ fn by_periods(
     // A second attempt is the normal answer to a failure, so it raises no alarm while it runs. But a job
     // that fails in each period must not look well whenever it is running.
     let failure = open_failure(info);
-    let is_retrying = is_running && recorded.missed == 0;
+    let has_missed_a_period = recorded.missed > 0;
+    let is_retrying = is_running && !has_missed_a_period;
     let is_failing =
         (failure.is_some() && !is_retrying) || matches!(activity, Activity::Crashed(_));
 
@@ -123,6 +132,7 @@ fn by_periods(
         _ if is_late => Health::Late,
         _ => Health::Ok,
     };
+    // An alert compares the age of the last success with this, so we express the deadline as an age.
     let allowed_until = if verdict.is_ok { deadline } else { UNIX_EPOCH };
     verdict.within = Some(between(verdict.succeeded_at.unwrap_or(UNIX_EPOCH), allowed_until));
 
@@ -139,7 +149,8 @@ fn by_periods(
         && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
     {
         let ago = describe_duration(between(failure.ended_at(), now));
-        verdict.why = Some(format!("recovered after a run {ago} ago: {}", describe_failure(failure)));
+        verdict.why =
+            Some(format!("recovered after a run {ago} ago: {}", describe_failure(failure)));
     }
     Ok(verdict)
 }
@@ -155,16 +166,16 @@ pub(super) fn batch(standing: &Standing, is_active: bool, within: Option<Duratio
     });
 
     let (health, why) = match (summary.state, exceeded) {
-        (BatchState::Failed, _) => (Health::Failing, failure),
+        // An unfinished batch only has failures if a worker has stopped at its limit on them.
+        _ if summary.failed > 0 => (Health::Failing, failure),
         (BatchState::Unfinished, _) if !is_active => {
-            let stop = "its workers have stopped before the end".to_owned();
-            (Health::Late, join([Some(stop), failure]))
+            (Health::Late, Some("its workers have stopped before the end".to_owned()))
         }
         (_, Some(within)) => {
             (Health::Late, Some(format!("has not succeeded within {}", describe_duration(within))))
         }
-        (BatchState::Unfinished, None) => (Health::Running, failure),
-        (BatchState::Complete, None) => (Health::Ok, None),
+        (BatchState::Unfinished, None) => (Health::Running, None),
+        (_, None) => (Health::Ok, None),
     };
     let is_ok = matches!(health, Health::Ok | Health::Running);
 

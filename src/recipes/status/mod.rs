@@ -9,12 +9,12 @@ mod judge;
 mod periods;
 mod verdict;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use leaselock::inspect::{LockInfo, LockState};
+use leaselock::inspect::{Kind, LockInfo, LockState};
 use leaselock::once::{Forget, JOB_MARKER};
 use leaselock::{Error, ErrorKind, Result, Store};
 
@@ -43,12 +43,11 @@ pub struct Status {
     succeeded_within: Option<Duration>,
 }
 
-/// What has become of a job that a listing has shown.
-enum Listed {
-    Judged(Box<Verdict>),
-    Retired(String),
-    /// It is an old batch, or its record has gone.
-    Omitted,
+/// A job or a batch that a listing has shown.
+struct Listed {
+    name: String,
+    /// `None` if it is [omitted](Overview::omitted).
+    verdict: Option<Verdict>,
 }
 
 impl fmt::Debug for Status {
@@ -64,8 +63,8 @@ impl Status {
 
     /// Asks only about these jobs, and not about all.
     ///
-    /// A name that ends with a slash stands for the jobs below it, and so does one that has no record
-    /// of its own, unless you give an [age](Self::succeeded_within). If a name stands for nothing, its verdict is [`Absent`](Health::Absent).
+    /// A name stands for the job of that name and for all below it, and one that ends with a slash only
+    /// for the latter. If it stands for nothing, its verdict is [`Absent`](Health::Absent).
     pub fn of(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.names.extend(names.into_iter().map(Into::into));
         self
@@ -80,8 +79,8 @@ impl Status {
         self
     }
 
-    /// How old the last success of a [named](Self::of) job may be if it has no schedule. A lock and a
-    /// key of `once` need this, and a batch may have it.
+    /// How old the last success of each [named](Self::of) job may be. A job without a schedule needs this,
+    /// unless it is a batch. A name then stands for one job, and not for those below it.
     ///
     /// The success of a lock is a release that has reported no trouble, so call
     /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error. That of a key is
@@ -93,92 +92,106 @@ impl Status {
 
     /// Judges the jobs, and writes nothing.
     ///
-    /// It sends up to three requests for each job. Unless every name is that of a job, it also lists
+    /// It sends a few requests for each job. Without an [age](Self::succeeded_within) it also lists
     /// names, which takes a request for each thousand, so in a large store ask about a prefix.
     ///
     /// # Errors
     /// A job that needs attention is no error: look at [`Overview::is_ok`].
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a named job needs
-    ///   [`succeeded_within`](Self::succeeded_within), or that is zero.
+    ///   [`succeeded_within`](Self::succeeded_within), or that is zero, or is given for a prefix.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), only for a named job.
     /// - [`InvalidName`](ErrorKind::InvalidName), or an error of the store.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn read(&self) -> Result<Overview> {
-        if self.succeeded_within.is_some_and(|age| age.is_zero()) {
-            let message = "no job can have succeeded within a time of zero";
-            return Err(Error::new(ErrorKind::InvalidOptions, message));
-        }
-
-        let mut jobs = BTreeMap::new();
-        let mut retired = Vec::new();
         let everything = [String::new()];
         let names = if self.names.is_empty() { &everything } else { self.names.as_slice() };
-        for name in names {
-            let is_prefix = name.is_empty() || name.ends_with('/');
-            if !is_prefix && let Some(verdict) = self.judge_named(name).await? {
-                add(&mut jobs, verdict);
-                continue;
-            }
+        self.check_age(names)?;
 
-            let listed = match (is_prefix, self.succeeded_within) {
-                (true, _) => self.judge_folder(name.clone()).await?,
-                (false, None) => self.judge_folder(format!("{name}/")).await?,
-                // The caller means one job, for which others below its name must not stand in.
-                (false, Some(_)) => Vec::new(),
+        let mut jobs = BTreeMap::new();
+        let mut omitted = BTreeSet::new();
+        for name in names {
+            let named = if is_prefix(name) { Vec::new() } else { self.judge_named(name).await? };
+            let listed = match self.succeeded_within {
+                Some(_) => Vec::new(),
+                None if is_prefix(name) => self.judge_folder(name.clone()).await?,
+                None => self.judge_folder(format!("{name}/")).await?,
             };
-            if listed.is_empty() && !name.is_empty() {
+            if !name.is_empty() && named.is_empty() && listed.iter().all(|it| it.name == *name) {
                 add(&mut jobs, judge::absent(name, self.succeeded_within));
             }
-            for job in listed {
-                match job {
-                    Listed::Judged(verdict) => add(&mut jobs, *verdict),
-                    Listed::Retired(name) => retired.push(name),
-                    Listed::Omitted => {}
+
+            for verdict in named {
+                add(&mut jobs, verdict);
+            }
+            for Listed { name, verdict } in listed {
+                if let Some(verdict) = verdict {
+                    add(&mut jobs, verdict);
+                } else {
+                    omitted.insert(name);
                 }
             }
         }
 
-        retired.retain(|name| !jobs.contains_key(name));
-        retired.sort();
-        retired.dedup();
+        let omitted = omitted.into_iter().filter(|name| !jobs.contains_key(name)).collect();
         let mut jobs: Vec<_> = jobs.into_values().collect();
-        jobs.sort_by_key(|job| (job.is_ok, job.health == Health::Ok));
-        Ok(Overview { is_ok: jobs.iter().all(|job| job.is_ok), jobs, retired })
+        jobs.sort_by_key(rank);
+        Ok(Overview { is_ok: jobs.iter().all(|job| job.is_ok), jobs, omitted })
     }
 
-    /// `None` if no lock, key or batch has this name.
-    async fn judge_named(&self, name: &str) -> Result<Option<Verdict>> {
-        let (info, now) = self.read_record(name).await?;
-        if info.state == LockState::Absent {
-            let Some(batch) = standing_of(&self.store, name).await? else { return Ok(None) };
-            return self.judge_batch(batch, self.succeeded_within).await.map(Some);
-        }
-
-        let verdict = match self.succeeded_within {
-            Some(within) if info.period.is_none() => judge::by_age(&info, within, now),
-            // `forget` erases the schedule of a job until its next call.
-            None if info.period.is_none() && !is_marked(&self.store, name).await? => {
-                let message = format!("{name:?} has no schedule that would say when it is late");
-                let hint = "say how old its last success may be, in the option succeeded_within \
-                            (--succeeded-within for the command)";
-                return Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint));
-            }
-            _ => judge::by_schedule(&info, self.grace, now),
+    fn check_age(&self, names: &[String]) -> Result<()> {
+        let Some(age) = self.succeeded_within else { return Ok(()) };
+        let message = if age.is_zero() {
+            "no job can have succeeded within a time of zero"
+        } else if names.iter().any(|name| is_prefix(name)) {
+            "jobs without a schedule cannot be listed, so an age needs the name of each, not a prefix"
+        } else {
+            return Ok(());
         };
-        Ok(Some(self.with_output(verdict, &info).await))
+        Err(Error::new(ErrorKind::InvalidOptions, message))
+    }
+
+    /// The verdicts on the lock or key, and on the batch, that have this name.
+    async fn judge_named(&self, name: &str) -> Result<Vec<Verdict>> {
+        let mut verdicts = Vec::new();
+        let (info, now) = self.read_record(name).await?;
+        if info.state != LockState::Absent {
+            let verdict = self.judge_named_record(&info, now).await?;
+            verdicts.push(self.with_output(verdict, &info).await);
+        }
+        if let Some(batch) = standing_of(&self.store, name).await? {
+            verdicts.push(self.judge_batch(batch, self.succeeded_within).await?);
+        }
+        Ok(verdicts)
+    }
+
+    async fn judge_named_record(&self, info: &LockInfo, now: SystemTime) -> Result<Verdict> {
+        if let Some(within) = self.succeeded_within {
+            let by_age = judge::by_age(info, within, now);
+            if info.period.is_none() || !by_age.is_ok {
+                return Ok(by_age);
+            }
+        }
+        // `forget` erases the schedule of a job until its next call, but not its marker.
+        if info.period.is_some() || is_marked(&self.store, &info.name).await? {
+            return Ok(judge::by_schedule(info, self.grace, now));
+        }
+        let message = format!("{:?} has no schedule that would say when it is late", info.name);
+        let hint = "say how old its last success may be, in the option succeeded_within \
+                    (--succeeded-within for the command)";
+        Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
     async fn judge_folder(&self, folder: String) -> Result<Vec<Listed>> {
         let mut names = self.store.listing(folder).names();
-        let mut signs = Vec::new();
+        let mut found = Vec::new();
         while let Some(listed) = names.try_next().await? {
             let is_batch = matches!(Part::of(&listed.name), Some((_, Part::Batch)));
             if let Some((name, last)) = listed.name.rsplit_once('/')
                 && (is_batch || last == JOB_MARKER)
             {
-                signs.push((name.to_owned(), is_batch));
+                found.push((name.to_owned(), is_batch));
             }
         }
 
@@ -186,7 +199,7 @@ impl Status {
             let status = self.clone();
             async move { status.judge_listed(name, is_batch).await }
         };
-        stream::iter(signs).map(judge).buffered(CONCURRENT_JOBS).boxed().try_collect().await
+        stream::iter(found).map(judge).buffered(CONCURRENT_JOBS).boxed().try_collect().await
     }
 
     async fn judge_listed(&self, name: String, is_batch: bool) -> Result<Listed> {
@@ -195,50 +208,41 @@ impl Status {
         } else {
             self.judge_listed_job(&name).await
         };
-        match outcome {
+        let verdict = match outcome {
             // One bad record must not hide how the other jobs are doing.
             Err(error) if error.kind() == ErrorKind::UnreadableRecord => {
-                Ok(Listed::Judged(Box::new(judge::unreadable(&name, &error))))
+                Some(judge::unreadable(&name, &error))
             }
-            outcome => outcome,
-        }
+            outcome => outcome?,
+        };
+        Ok(Listed { name, verdict })
     }
 
-    async fn judge_listed_job(&self, name: &str) -> Result<Listed> {
+    async fn judge_listed_job(&self, name: &str) -> Result<Option<Verdict>> {
         if !is_marked(&self.store, name).await? {
-            return Ok(Listed::Retired(name.to_owned()));
+            return Ok(None);
         }
         let (info, now) = self.read_record(name).await?;
         if info.state == LockState::Absent {
-            return Ok(Listed::Judged(Box::new(judge::absent(name, None))));
+            return Ok(Some(judge::absent(name, None)));
         }
         let verdict = judge::by_schedule(&info, self.grace, now);
-        Ok(Listed::Judged(Box::new(self.with_output(verdict, &info).await)))
+        Ok(Some(self.with_output(verdict, &info).await))
     }
 
-    async fn judge_listed_batch(&self, prefix: &str) -> Result<Listed> {
-        let Some(batch) = standing_of(&self.store, prefix).await? else {
-            return Ok(Listed::Omitted);
-        };
-        if batch.is_retired {
-            return Ok(Listed::Retired(prefix.to_owned()));
-        }
+    async fn judge_listed_batch(&self, prefix: &str) -> Result<Option<Verdict>> {
+        let Some(batch) = standing_of(&self.store, prefix).await? else { return Ok(None) };
         let age = judge::between(batch.summary.updated_at, batch.now);
-        if batch.summary.state == BatchState::Complete && age > COMPLETE_BATCH_LISTED_FOR {
-            return Ok(Listed::Omitted);
+        let is_old = batch.summary.state == BatchState::Complete && age > COMPLETE_BATCH_LISTED_FOR;
+        if batch.is_retired || is_old {
+            return Ok(None);
         }
-        Ok(Listed::Judged(Box::new(self.judge_batch(batch, None).await?)))
+        self.judge_batch(batch, None).await.map(Some)
     }
 
     async fn judge_batch(&self, batch: Standing, within: Option<Duration>) -> Result<Verdict> {
-        // Workers write the batch's own record only at their start and end. In between they write
-        // those of items or groups, and a listing shows when.
-        let grace = self.grace.unwrap_or(DEFAULT_GRACE);
-        let mut is_active = false;
-        if batch.summary.state == BatchState::Unfinished {
-            let listing = self.store.listing(format!("{}/", batch.summary.prefix));
-            is_active = listing.since(grace).names().try_next().await?.is_some();
-        }
+        let is_unfinished = batch.summary.state == BatchState::Unfinished;
+        let is_active = is_unfinished && self.has_recent_writes(&batch.summary.prefix).await?;
 
         let mut verdict = judge::batch(&batch, is_active, within);
         if let Some(failure) = batch.first_failure
@@ -248,6 +252,19 @@ impl Status {
             verdict.output = output.read(token).await.ok().flatten();
         }
         Ok(verdict)
+    }
+
+    /// Whether workers of the batch have written within the grace. They write its own record only at their
+    /// start and end. In between they write those of items or groups, and a listing shows when.
+    async fn has_recent_writes(&self, prefix: &str) -> Result<bool> {
+        let listing = self.store.listing(format!("{prefix}/"));
+        let mut names = listing.since(self.grace.unwrap_or(DEFAULT_GRACE)).names();
+        while let Some(listed) = names.try_next().await? {
+            if listed.name.rsplit_once('/').is_some_and(|(folder, _)| folder == prefix) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The record of a job, and the time by which to judge it.
@@ -282,6 +299,7 @@ impl Status {
 
 /// Takes the scheduled job or the batch `name` off the list.
 pub(crate) async fn retire(store: &Store, name: &str) -> Result<()> {
+    store.validate_name(Kind::Once, name)?;
     let marker = store.once(marker_of(name));
     let is_job = is_marked(store, name).await?;
     if is_job {
@@ -298,9 +316,22 @@ pub(crate) async fn retire(store: &Store, name: &str) -> Result<()> {
 /// A name can be judged twice, for example as a scheduled job and as the batch that this job runs. It
 /// gets one verdict, which must not hide a fault.
 fn add(jobs: &mut BTreeMap<String, Verdict>, verdict: Verdict) {
-    if jobs.get(&verdict.name).is_none_or(|earlier| earlier.is_ok) {
+    if jobs.get(&verdict.name).is_none_or(|earlier| rank(&verdict) < rank(earlier)) {
         jobs.insert(verdict.name.clone(), verdict);
     }
+}
+
+/// The lower it is, the more a job matters to the reader.
+fn rank(job: &Verdict) -> u8 {
+    match (job.is_ok, job.health) {
+        (false, _) => 0,
+        (true, Health::Running | Health::Paused) => 1,
+        (true, _) => 2,
+    }
+}
+
+fn is_prefix(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/')
 }
 
 fn marker_of(name: &str) -> String {

@@ -41,6 +41,7 @@ impl<'a> Periods<'a> {
         if self.info.done.is_some() {
             return Ok(self.recorded.end);
         }
+        // The recorded period has had no success. If earlier ones had none either, we have to go back.
         match self.info.last_success() {
             Some(success) if self.recorded.missed > 0 => Ok(self.period_of(success)?.end()),
             _ => Ok(self.recorded.start),

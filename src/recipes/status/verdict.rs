@@ -20,8 +20,9 @@ pub struct Overview {
     /// First the jobs that need attention, then those that are running or paused, and then the rest.
     /// Each of these is sorted by name.
     pub jobs: Vec<Verdict>,
-    /// The names of those that were left out because they are [retired](crate::Store::retire), sorted.
-    pub retired: Vec<String>,
+    /// The names of those that were left out, sorted: [retired](crate::Store::retire) jobs and batches, and
+    /// batches that were forgotten or have been complete for a week.
+    pub omitted: Vec<String>,
 }
 
 /// How one job or batch is doing.

@@ -86,8 +86,8 @@ fn set_gauges(overview: &Overview) {
         let limit = job.within.map_or(f64::INFINITY, |within| within.as_secs_f64());
         metrics::set(metrics::SUCCESS_LIMIT, &job.name, limit);
     }
-    // A series stays in the file, so the alert of a retired job would go on firing.
-    for name in &overview.retired {
+    // A series stays in the file, so the alert of a job that has left the list would go on firing.
+    for name in &overview.omitted {
         metrics::set(metrics::LAST_SUCCESS, name, 0.0);
         metrics::set(metrics::SUCCESS_LIMIT, name, f64::INFINITY);
     }

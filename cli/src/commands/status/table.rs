@@ -2,6 +2,7 @@
 
 use leaselock::each::BatchState;
 use leaselock::status::{PeriodOutcome, Verdict};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::output::format::{self, Table};
 
@@ -70,13 +71,23 @@ fn sign(outcome: PeriodOutcome) -> char {
     }
 }
 
+/// The cause of a failure is often at the end of a line, so we wrap long ones and cut none. Unlike a name,
+/// this text may be split anywhere.
 fn end_of_output(job: &Verdict) -> Vec<String> {
-    // The cause of a failure is often at the end of a line, so we cut none.
-    let quote = |line: &String| {
-        let line = format!("{QUOTE}{}", format::printable(line));
-        format::fold(&line, QUOTE.len(), format::stdout_width())
-    };
-    last_lines(job.output.as_deref().unwrap_or_default()).iter().map(quote).collect()
+    let width = format::stdout_width();
+    let mut lines = Vec::new();
+    for text in last_lines(job.output.as_deref().unwrap_or_default()) {
+        let mut line = QUOTE.to_owned();
+        for character in format::printable(&text).chars() {
+            if line.width() + character.width().unwrap_or(0) > width {
+                lines.push(line);
+                line = QUOTE.to_owned();
+            }
+            line.push(character);
+        }
+        lines.push(line);
+    }
+    lines
 }
 
 /// The last lines of a job's output that are not blank.

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use leaselock::ErrorKind;
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
-use leaselock::status::{Health, Overview, PeriodOutcome, Verdict};
+use leaselock::status::{Health, Overview, PeriodOutcome, Status, Verdict};
 use leaselock_test_support::bucket::{Fate, Line, Verb};
 use object_store::ObjectStoreExt;
 
@@ -161,11 +161,40 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 
     store.retire("job").await.expect("retires");
     let list = overview(&world).await;
-    assert!(list.is_ok && list.jobs.is_empty() && list.retired == ["job"], "{list:?}");
+    assert!(list.is_ok && list.jobs.is_empty() && list.omitted == ["job"], "{list:?}");
     assert_eq!(store.retire("job").await.expect_err("is retired").kind(), ErrorKind::NotHeld);
 
     succeed(&job).await;
     assert_eq!(verdict(&world).await.health, Health::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn named_job_hides_neither_an_age_nor_its_batch_nor_the_jobs_below_it() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let store = world.process(0).await.store;
+    let is_ok = async |status: Status| status.of(["job"]).read().await.expect("reads").is_ok;
+    succeed(&world.job("@daily").await).await;
+    pass(2 * HOUR).await;
+    assert!(is_ok(store.status()).await && is_ok(store.status().succeeded_within(3 * HOUR)).await);
+    assert!(!is_ok(store.status().succeeded_within(HOUR)).await);
+    let of_prefix = store.status().of(["job/"]).succeeded_within(HOUR).read().await;
+    assert_eq!(of_prefix.expect_err("lists no locks").kind(), ErrorKind::InvalidOptions);
+
+    fail(&store.once_per("job/part", Schedule::parse("@hourly", None).expect("is valid"))).await;
+    assert!(!is_ok(store.status()).await);
+
+    let failing = async |_: &str, _: &_| Err::<(), _>("bad");
+    drop(store.each("job").max_attempts(1).run(["a"], failing).await.expect("runs"));
+    assert!(!is_ok(store.status().succeeded_within(3 * HOUR)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_in_a_period_of_the_future_is_no_all_clear() {
+    let world = World::starting_at("2026-10-01T00:00:05Z");
+    let a_year_ahead = world.process(365 * 24 * 3600).await;
+    succeed(&a_year_ahead.job("@daily").store_clock(false)).await;
+
+    assert_eq!(verdict(&world).await.health, Health::Unreadable);
 }
 
 #[tokio::test(start_paused = true)]
