@@ -6,7 +6,7 @@ use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, FencingToken};
 
 fn token(value: u64) -> FencingToken {
-    FencingToken::new(value).unwrap()
+    FencingToken::new(value).expect("is a token")
 }
 
 #[tokio::test]
