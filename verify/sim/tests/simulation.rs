@@ -29,7 +29,9 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// 74,001,510: the checker overlooked the sign of a call that had waited for the work of a key, and was still
 /// removing that. 75,103,969 and 75,112,787: `lost()` of an overdue lease completed up to a second after its
 /// maximum hold. 75,104,993: a process that only wrote a key judged its retention by an old time of the store.
+/// 75,213,983: the checker took a new entry for the guard's own, which a person had deleted with the record.
 const REGRESSIONS: &[u64] = &[
+    75_213_983,
     75_103_969,
     75_104_993,
     75_112_787,
