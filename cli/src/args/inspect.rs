@@ -113,10 +113,10 @@ pub(crate) struct StatusArgs {
     /// job. For a key of --once, a plain `run` of its name is no success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
-    /// Print a line of JSON for each job, with the verdict in `ok`
+    /// Print a line of JSON for each job
     #[arg(long)]
     pub(crate) json: bool,
-    /// Print a web page with the table and a timeline of the runs
+    /// Print a web page, with a timeline of the runs
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
 }
