@@ -425,8 +425,8 @@ impl Store {
         }))
     }
 
-    /// Takes a scheduled job or a batch off the list of `Store.status`, until it
-    /// runs again. Raises `NotHeld` if it is not on that list.
+    /// Takes a scheduled job or a batch off the list of `Store.status`, until
+    /// it runs again. Raises `NotHeld` if it is not on that list.
     fn retire(&self, py: Python<'_>, name: String) -> PyResult<Call> {
         let store = self.shared.get_or_reopen(py)?;
         Ok(Call::new(async move { store.retire(&name).await }, values::to_python))
