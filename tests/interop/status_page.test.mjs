@@ -44,7 +44,10 @@ async function open(html, width) {
 }
 
 test("the bad night has a bar for each kind of hold, also on a phone", async () => {
-  for (const [width, picture] of [[PHONE, "bad-night-phone"], [DESKTOP, "bad-night"]]) {
+  for (const [width, picture] of [
+    [PHONE, "bad-night-phone"],
+    [DESKTOP, "bad-night"],
+  ]) {
     const page = await open(readFileSync("target/bad-night.html", "utf8"), width);
     // The address of a temporary store means nothing to the readers of README.
     await page.evaluate(() => document.querySelector("h1 + p").replaceChildren());
