@@ -58,7 +58,7 @@
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
 //!   [`lead_until`](election::Election::lead_until) runs a service that can shut down gracefully.
-//! - [`Store::check`], [`Listing::history`] and [`Store::waiters`]: whether a job has succeeded in time,
+//! - [`Store::status`], [`Listing::history`] and [`Store::waiters`]: which jobs need attention,
 //!   what ran last night, and who waits.
 //! - [`Store::prune`]: deletes the records of names that are no longer used.
 //! - [`block_on`]: all of this in programs without async.

@@ -1,6 +1,8 @@
 //! Writes times and durations in the forms that all results of the library have.
 
-use std::time::{Duration, SystemTime};
+#[cfg(feature = "schedule")]
+use std::time::Duration;
+use std::time::SystemTime;
 
 use leaselock::clock::WallTime;
 use serde::{Serialize, Serializer};
@@ -15,6 +17,7 @@ pub(super) fn rfc3339_or_null<S: Serializer>(
 }
 
 /// Serialises a duration as whole milliseconds, and `None` as null. For `#[serde(serialize_with)]`.
+#[cfg(feature = "schedule")]
 pub(super) fn ms<S: Serializer>(
     duration: &(impl Copy + Into<Option<Duration>>),
     serializer: S,
