@@ -54,7 +54,6 @@ impl Checker {
         self.judge_not_late(now, lock, id);
         let group = self.calls[call].group;
         let acquisition = self.locks[lock].acquisitions.get(&id);
-        let entered = acquisition.map(|acquisition| acquisition.applied);
         let is_its = |acquisition: &Acquisition| match group {
             Some(group) => {
                 acquisition.handoff.as_ref().is_some_and(|handoff| handoff.group == group)
@@ -71,7 +70,7 @@ impl Checker {
             process,
             user,
             id,
-            entered,
+            began: now,
             ttl,
             observer,
             status,
@@ -378,7 +377,7 @@ impl Checker {
         let both = || [acquisition, with].into_iter().flatten();
         // After a person has deleted the record, a stale listing can admit the guard's old ticket again.
         // We then only know the new entry, but the guard's own has left.
-        let was_replaced = acquisition.map(|acquisition| acquisition.applied) != guard.entered;
+        let was_replaced = both().any(|acquisition| acquisition.applied > guard.began);
         let left = was_replaced || both().any(|acquisition| acquisition.left.is_some());
         let word = format!("{reason:?}");
         let word = word.split([' ', '{']).next().unwrap_or_default();

@@ -113,8 +113,8 @@ pub(crate) struct TrackedGuard {
     pub(crate) process: usize,
     pub(crate) user: usize,
     pub(crate) id: HolderId,
-    /// When its entry came into the record. After a deletion, another entry can have the same id.
-    pub(crate) entered: Option<Time>,
+    /// When its holder got it. An entry that came into the record later is not its own.
+    pub(crate) began: Time,
     pub(crate) ttl: Duration,
     pub(crate) observer: Observer,
     pub(crate) status: LeaseStatus,
