@@ -10,7 +10,7 @@ use leaselock::once::{Forget, Once, Outcome, Start};
 use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::quorum::Quorum;
 use leaselock::{Break, ErrorKind, LockGuard, Store};
-use leaselock_test_support::bucket::{Bucket, Verb};
+use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
 
 use super::once::start_run;
@@ -168,26 +168,6 @@ async fn hold_neither_lengthens_nor_shortens_a_retention() {
 
         assert!(matches!(call(&world.key().await, 2).await, Outcome::Ran(2)));
     }
-}
-
-#[tokio::test]
-async fn retention_ends_for_a_process_whose_read_is_overtaken_by_its_own_renewal() {
-    let world = World::new();
-    drop(call(&world.key().await.retention(HOUR), 1).await);
-    let holder = world.process().await;
-    let guard = holder.lock("job").ttl(3 * HOUR).acquire().await.expect("is free");
-    world.clock.advance(2 * HOUR);
-    world.bucket.delay_each_way(&world.clock, |request| match request.verb {
-        Verb::Get => Duration::from_millis(100),
-        _ => Duration::from_millis(10),
-    });
-
-    let key = holder.once("job");
-    let (start, renewal) =
-        world.clock.passing(async { tokio::join!(key.try_start(), guard.renew()) }).await;
-
-    renewal.expect("renews");
-    assert_eq!(start.expect_err("has expired").kind(), ErrorKind::Busy);
 }
 
 #[tokio::test]

@@ -16,8 +16,10 @@ use crate::machine::{
 };
 use crate::protocol::expiry::{takeover_delay, ticket};
 use crate::protocol::testing::{admitted, listed, without_first_holder};
-use crate::record::{EndReason, HolderEntry, Kind, Mode, PendingBreak, Record, Ticket};
-use crate::storage::{Read, WriteOutcome};
+use crate::record::{
+    EndReason, HolderEntry, Kind, Mode, OnceResult, PendingBreak, Record, StoredResult, Ticket,
+};
+use crate::storage::{Read, StoreTimeBounds, WriteOutcome};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::Owner;
 use crate::types::time::{BootTime, ClockReading};
@@ -344,6 +346,33 @@ fn lost_lease_is_never_written_again() {
 
     talk.expect_no_action();
     assert_eq!(talk.machine.release(guard, ReleaseKind::Release), None);
+}
+
+#[test]
+fn retention_is_not_judged_by_the_time_of_a_read_before_our_own_writes() {
+    let mut talk = Conversation::new();
+    let runner = HolderEntry::acquired(id(99), token(7), TTL, START.wall, Owner::default());
+    let result = StoredResult::Missing("none".to_owned());
+    let mut record = Record::free(Kind::Once, 1, token(7));
+    record.done = Some(Box::new(OnceResult::new(&runner, result, None, Some(SECOND), START.wall)));
+    talk.acquire(1, Wait::Forever);
+    talk.expect_read();
+    let mut read = talk.read_of(&record);
+    read.last_modified = Some(START.wall);
+    read.now = Some(StoreTimeBounds { at_least: START.wall, at_most: START.wall, at: START.boot });
+    talk.respond(Response::Read(Ok(read)));
+    let held = talk.expect_write_and_apply();
+
+    // The renewal of the plain hold overtakes the caller's read.
+    let caller = talk.begin(AcquireRequest { kind: Kind::Once, ..request(2, Wait::Try) });
+    talk.expect_read();
+    talk.pass(TTL / 2);
+    talk.expect_write_and_apply();
+    let stale = talk.read_of(&held);
+    talk.respond(Response::Read(Ok(stale)));
+
+    talk.expect_read();
+    assert!(talk.reply_to(caller).is_none(), "the result has expired");
 }
 
 #[test]
