@@ -161,7 +161,7 @@ fn merged_table(history: &History) -> String {
 /// The name of a key, with its `item` as it was in the list if it has one.
 fn shown_name(key: &str, item: Option<&str>) -> String {
     match (key.rsplit_once('/'), item) {
-        (Some((prefix, _)), Some(item)) => format::printable(&format!("{prefix}/{item}")),
+        (Some((prefix, _)), Some(item)) => format!("{prefix}/{item}"),
         _ => key.to_owned(),
     }
 }

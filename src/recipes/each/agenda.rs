@@ -209,8 +209,9 @@ impl Agenda {
         self.busy.len()
     }
 
-    /// Whether there is hope to find an item that nobody has tried, after the one that is next. It
-    /// fades with each one that was left, or a repetition would read all items before it runs one.
+    /// Whether to look on for an item that nobody has tried, and leave the next one to others. We stop
+    /// after a few, because in a repeated call all items have been tried, and we would read each of them
+    /// before we ran one.
     pub(super) fn may_find_new(&self) -> bool {
         self.queue.len() > 1 && self.busy.len() < FEW
     }

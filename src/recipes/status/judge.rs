@@ -231,7 +231,7 @@ fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
 impl<'a> Activity<'a> {
     fn of(info: &'a LockInfo) -> Self {
         let Some(holder) = info.holders.first() else { return Self::Idle };
-        let is_plain_hold = info.kind == Some(Kind::Once) && !holder.is_run;
+        let is_plain_hold = info.kind.is_some_and(|kind| !holder.counts_for(kind));
         match (info.state == LockState::Expired, is_plain_hold) {
             (false, false) => Self::Running(holder),
             (false, true) => Self::Paused(holder),

@@ -131,7 +131,7 @@ fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
 
     for holder in &job.holders {
         let (class, to) = match job.state {
-            _ if kind == Kind::Once && !holder.is_run => ("paused", holder.expires_at.min(now)),
+            _ if !holder.counts_for(kind) => ("paused", holder.expires_at.min(now)),
             LockState::Expired => ("died", holder.expires_at),
             _ => ("running", now),
         };

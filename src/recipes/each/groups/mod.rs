@@ -309,8 +309,8 @@ impl Groups {
         self.lock(group).try_acquire().await
     }
 
-    /// Takes in a `checkpoint` that is in the store. Returns whether `group` is finished, and must
-    /// then not be called for it again.
+    /// Counts the progress in a `checkpoint` that the store has, and returns whether `group` is finished.
+    /// Do not call it again for a finished group.
     fn note(&mut self, group: usize, checkpoint: &Checkpoint) -> bool {
         self.count_done(group, checkpoint);
         if self.layout.open_members(group, checkpoint).count() > 0 {
