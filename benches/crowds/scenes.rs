@@ -1,4 +1,4 @@
-//! The scenes of the table of crowds in `docs/internals/performance.md`.
+//! The scenes of `benches/run.sh crowds`, some of which `docs/internals/performance.md` shows.
 
 use crate::simulation::StoreModel::{Gcs, S3, Strict};
 use crate::simulation::{Primitive, StoreModel, Workload};

@@ -32,25 +32,18 @@ pub fn all(summary: &Summary<'_>) -> Vec<String> {
 }
 
 const COMPETITORS: &[&str] = &[
-    "The first rows of this table show leaselock on a directory and on local servers that stand \
-     in for the clouds. *Create/delete* is the simplest possible lock on a bucket: create an \
-     object to acquire it, and delete the object to release it. It has no figure for a takeover, \
-     because a holder that crashes keeps that lock forever. The other rows are locks that need a \
-     server. leaselock has its default settings, and all figures are medians.",
-    "The columns about *tasks* measure async tasks inside one process. When such tasks share a \
-     lock, leaselock passes it from one task to the next without any request to the store. In \
-     the column about *processes*, 8 separate processes each hold the lock for 5 ms at a time. \
-     The *fairness* in brackets (Jain's index) is 1 if all 8 get the lock equally often, and \
-     falls to 1/8 if one gets it every time.",
-    "*Hand-off* is the time from a release until a waiting process has the lock. In this \
-     measurement, the holder keeps the lock for about 200 ms before it releases it. The table \
-     gives the median, and the longest time in brackets. For leaselock, Redis and Redlock (a \
-     lock over several Redis servers), this time depends on how often the waiter asks for the \
-     lock. leaselock asks often at first, and less often as its wait grows. Here the Redis client \
-     asks every 100 ms, and the Redlock client pauses for up to 300 ms between attempts.",
-    "*Takeover* is the time from killing the holder with SIGKILL until the next process has the \
-     lock. Leases last 3 s here, or 4 s in ZooKeeper. PostgreSQL is so quick because it sees \
-     the holder's connection close, which it would not see if the holder's host lost power.",
+    "*Create/delete* is the simplest possible lock on a bucket: create an object to acquire it, \
+     and delete the object to release it. A holder that crashes keeps that lock forever. \
+     leaselock has its default settings, and all figures are medians.",
+    "*Tasks* run inside one process, where leaselock passes a lock on without a request. The 8 \
+     *processes* each hold the lock for 5 ms at a time. *Fairness* is 1 if all get the lock \
+     equally often, and 1/8 if one gets it every time.",
+    "*Hand-off* is the time from a release, after a hold of about 200 ms, until a waiting \
+     process has the lock. It depends on how often the waiter asks, which Redis's client does \
+     every 100 ms here, and Redlock's after up to 300 ms.",
+    "*Takeover* is the time from killing the holder until the next process has the lock. Leases \
+     last 3 s here, or 4 s in ZooKeeper. PostgreSQL sees the holder's connection close, which \
+     it would not if the host lost power.",
 ];
 
 fn competitors(summary: &Summary<'_>) -> Table {
@@ -89,11 +82,8 @@ fn competitors(summary: &Summary<'_>) -> Table {
 }
 
 const RAW_REQUESTS: &[&str] =
-    &["This table shows how much time leaselock adds to the requests that any lock on a store \
-     needs. Acquiring and releasing take one write each, plus one read if the process has not \
-     used the lock before. Each figure is leaselock's time to acquire and release, divided by the \
-     time that those requests take without leaselock. A ratio of 1 means that leaselock adds \
-     nothing."];
+    &["Each figure is leaselock's time to acquire and release, divided by the time that the same \
+     requests take without leaselock."];
 
 fn raw_requests(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
@@ -112,12 +102,10 @@ fn raw_requests(summary: &Summary<'_>) -> Table {
     table
 }
 
-const LATENCY: &[&str] =
-    &["A real bucket is further away than an emulator on the same host. To imitate that, a proxy \
-     in front of ministack, the emulator of S3, delays each request. The table shows median \
-     times for each delay. Two rows include the time to open the store, which a short program \
-     such as a cron job has to do on every run. The row that creates and deletes an object \
-     shows the simplest possible lock, for comparison. All other rows show leaselock."];
+const LATENCY: &[&str] = &[
+    "Here a proxy in front of ministack delays each request, and the times are medians. A short \
+     program such as a cron job has to open the store on every run.",
+];
 
 fn latency(summary: &Summary<'_>) -> Table {
     let measured = summary.competitors("latency", "warm").into_iter();
@@ -151,19 +139,12 @@ fn latency(summary: &Summary<'_>) -> Table {
 }
 
 const CONTENTION: &[&str] = &[
-    "Here 8 processes want one lock all the time, and release it as soon as they have it. The \
-     rows marked *fair* use a fair lock, which serves waiters in their order of arrival.",
-    "The store is ministack, an emulator of S3, behind a proxy that imitates a cloud in one of \
-     four ways. In the rows marked *50 ms*, the proxy delays each request by 50 ms, and does \
-     not limit writes. For *S3*, it delays each request by 60 ms, and accepts 15 writes a \
-     second to one object. *Strict S3* is the same, except that writes which the store refuses \
-     also count towards that limit. For *GCS* (Google Cloud Storage), it delays each request by \
-     500 ms, and accepts one write a second.",
-    "The rows marked *baton* use no lock, and are there for comparison. The processes take turns \
-     in a fixed order, like runners in a relay, and each ends its turn with one write that names \
-     the next process. These rows show how many turns a second the store allows if a turn costs \
-     only one write. A relative rate of 1 means that a lock is as fast as the baton. Fairness is \
-     1 if all processes get equally many turns.",
+    "Here 8 processes want one lock all the time, and release it at once. In the rows marked \
+     *50 ms*, a proxy only delays each request. For *S3*, it delays by 60 ms, and accepts 15 \
+     writes a second to one object. On *strict S3*, refused writes count towards that limit \
+     too. For *GCS*, it delays by 500 ms, and accepts one write a second.",
+    "The *baton* is no lock, and shows what the store allows: the processes take turns in a \
+     fixed order, and each ends its turn with one write.",
 ];
 
 fn contention(summary: &Summary<'_>) -> Table {
@@ -197,11 +178,8 @@ fn contention(summary: &Summary<'_>) -> Table {
 }
 
 const SHARED: &[&str] =
-    &["Here 100 tasks of one process all acquire the same lock at the same moment, and later all \
-     release it together. They are either the *readers* of a read-write lock, or each takes one \
-     of the *permits* of a semaphore. Each request to the store takes 50 ms. A cell gives the \
-     number of requests for all 100 tasks, and in brackets the seconds that they took. There can \
-     be far fewer requests than tasks, because one write carries the changes of many tasks."];
+    &["Here 100 tasks of one process acquire the same lock together, and each request takes 50 \
+     ms. One write carries the changes of many tasks."];
 
 fn shared(summary: &Summary<'_>) -> Table {
     let title = "requests of all 100 tasks (seconds taken)";
@@ -209,17 +187,13 @@ fn shared(summary: &Summary<'_>) -> Table {
 }
 
 const IN_MEMORY: &[&str] =
-    &["Here the tasks of one process take turns with one lock in a store that is kept in memory. \
-     There is no network and no disk, so the table shows the speed of the library itself. \
-     Fairness is 1 if all tasks get equally many turns."];
+    &["Here the tasks of one process take turns with one lock in a store that is kept in memory."];
 
 fn in_memory(summary: &Summary<'_>) -> Table {
     cases(summary, "in_memory", "acquisitions per s (fairness)", ["rate_per_s", "jain"])
 }
 
-const HELD: &[&str] =
-    &["Here one process holds 10,000 locks. A cell gives the bytes of memory that each lock \
-     takes, and in brackets the requests per second that are needed to keep all the locks."];
+const HELD: &[&str] = &["Here one process holds 10,000 locks."];
 
 fn held(summary: &Summary<'_>) -> Table {
     let title = "bytes per lock (requests per s for all locks)";
