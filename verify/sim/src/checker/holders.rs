@@ -55,7 +55,8 @@ impl Checker {
         let tracked = &mut self.locks[lock];
         tracked.largest_limit = tracked.largest_limit.max(after.limit);
         let is_free = before.is_some_and(|before| before.holders.is_empty());
-        // A forced break that has found the lock free still empties the queue if a waiter beats it.
+        // A forced break that has found the lock free still empties the queue if a waiter beats it:
+        // see "Order of arrival" in docs/reference/bounds.md.
         let breaks_nobody = before
             .is_some_and(|before| before.holders == after.holders && before.breaks == after.breaks);
         if writer.operator && (is_free || breaks_nobody) {

@@ -139,8 +139,8 @@ impl Checker {
             vacancy.unaware.and_then(|id| tracked.acquisitions.get(&id)?.handoff.as_ref());
         let waiter = self.calls.iter().find(|call| {
             let host = &hosts[call.process];
-            // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
-            // not put the check off until the lease has ended.
+            // "Waits for a free lock" in docs/reference/bounds.md allows the next two delays. But a
+            // waiter must not put the check of the store off until the lease has ended.
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
             let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
@@ -213,7 +213,8 @@ impl Checker {
                 due = due.max(vacancy.due + step * 2);
             }
 
-            // Its owner may have given it up, and have failed to delete or close it.
+            // Its owner may have given it up, and have failed to delete or close it. It then delays the
+            // others until it expires: see "Order of arrival" in docs/reference/bounds.md.
             let renewal = self.tickets.last_renewal(id);
             let ttl = self.tickets.ttl(id);
             let has_left = self.tickets.is_over(id);

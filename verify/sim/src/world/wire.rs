@@ -109,7 +109,8 @@ impl World {
         let plan = Arc::clone(&self.plan);
         let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
-        // One process runs the check, and the others wait for it by reading its claim.
+        // One process runs the check, and the others wait for it by reading its claim: see "Waits for a
+        // free lock" in docs/reference/bounds.md.
         if operation.is_check() || operation.key().ends_with(".leaselock/checking") {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
@@ -367,7 +368,7 @@ impl World {
             return None;
         }
         // After a timeout the sender reads the record back, and if that has changed again, it cannot tell
-        // its write from one that has lost the race.
+        // its write from one that has lost the race: see "Unequal distances" in docs/reference/bounds.md.
         if request.applied && request.route.plain && !sender.is_closed() {
             self.checker.write_won(process, request.operation.key());
         }
