@@ -64,6 +64,7 @@ mod world;
 pub use checker::Violation;
 pub use counts::Counts;
 pub use options::{Mutant, Options};
+pub use process::seeded_runtime;
 pub use report::{missing, table};
 pub use shrink::{Shrunk, shrink};
 pub use sim::{Outcome, run};

@@ -179,7 +179,7 @@ fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) ->
 /// and wakes the lists in turn. A shutdown wakes several tasks that way, and their order changed
 /// the rest of the run in a few of 100,000 seeds.
 #[cfg(tokio_unstable)]
-fn seeded_runtime(seed: u64) -> Builder {
+pub fn seeded_runtime(seed: u64) -> Builder {
     let mut builder = Builder::new_current_thread();
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     builder
@@ -187,7 +187,7 @@ fn seeded_runtime(seed: u64) -> Builder {
 
 /// This build of tokio takes no seed. Nearly all runs repeat anyway, and `main` prints a warning.
 #[cfg(not(tokio_unstable))]
-fn seeded_runtime(_seed: u64) -> Builder {
+pub fn seeded_runtime(_seed: u64) -> Builder {
     Builder::new_current_thread()
 }
 

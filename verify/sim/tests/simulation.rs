@@ -3,7 +3,8 @@
 
 use std::process::Command;
 
-use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink};
+use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, seeded_runtime, shrink};
+use tokio::sync::{mpsc, watch};
 
 /// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 259: the
 /// store's time was carried forward too long. …600,000,094: an admitted waiter never polled. …600,009,161: a
@@ -149,22 +150,40 @@ fn a_seed_repeats_in_any_order_and_with_a_timeline() {
     assert_eq!(forwards, backwards);
 }
 
-/// Each of these seeds has a shutdown, which wakes several tasks at once. We compare whole timelines,
-/// because the digest ignores the order of the events of one instant.
+/// The order in which a process's runtime wakes 32 tasks that wait at one `watch` channel.
+fn order_of_waking(seed: u64) -> Vec<usize> {
+    let runtime = seeded_runtime(seed).build().expect("needs nothing from the system");
+    runtime.block_on(async {
+        let (wake, woken) = watch::channel(());
+        let (report, mut reports) = mpsc::unbounded_channel();
+        for task in 0..32 {
+            let (mut woken, report) = (woken.clone(), report.clone());
+            tokio::spawn(async move {
+                woken.changed().await.expect("the sender lives");
+                report.send(task).expect("the receiver lives");
+            });
+        }
+        drop(report);
+
+        // Tasks start in their order, so all the others are waiting when this one runs.
+        let waker = tokio::spawn(async move { wake.send_replace(()) });
+        waker.await.expect("does not panic");
+
+        let mut order = Vec::new();
+        while let Some(task) = reports.recv().await {
+            order.push(task);
+        }
+        order
+    })
+}
+
+/// A shutdown wakes several tasks in this way. Their order changes a run only for a rare seed, and for
+/// another one after each change to the library, so a comparison of whole runs could not fail.
 #[test]
 #[ignore = "needs a seeded tokio: ./test simulation-tests"]
-fn a_seed_repeats_although_tokio_wakes_tasks_in_a_random_order() {
-    let options = Options { timeline: true, ..Options::default() };
-    let timeline = |seed| run(seed, &options).timeline.expect("was asked for").to_string();
-
-    for seed in [13, 19, 19_753, 72_003, 93_865] {
-        let first = timeline(seed);
-        assert!(first.contains("shuts down"), "seed {seed} has no shutdown");
-        for _ in 0..10 {
-            // `assert_eq!` would print thousands of lines.
-            assert!(timeline(seed) == first, "seed {seed} gave two different runs");
-        }
-    }
+fn the_seed_decides_in_which_order_tokio_wakes_tasks() {
+    assert_eq!(order_of_waking(1), order_of_waking(1));
+    assert_ne!(order_of_waking(1), order_of_waking(2));
 }
 
 #[test]
