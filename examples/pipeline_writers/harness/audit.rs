@@ -1,6 +1,7 @@
 //! Compares the table with the acknowledged batches, and the workers of each partition with each other.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::process::Config;
@@ -8,7 +9,7 @@ use super::supervisor::{Event, History};
 use crate::source::{ROWS, Rows, text};
 use crate::table::{Error, Table};
 
-/// For a busy host, and for stores whose clock shows whole seconds.
+/// For the hand-over of partitions, and for stores whose clock shows whole seconds.
 const SLACK: Duration = Duration::from_secs(5);
 
 /// The result of a run. Its text form is a summary with a conclusion.
@@ -24,6 +25,8 @@ pub(crate) struct Audit {
     /// Partitions with two workers at once.
     contested: u64,
     longest_gap: Duration,
+    /// The longest part of a gap in which neither the host nor the store was slow.
+    longest_stall: Duration,
     pub(crate) failures: Vec<String>,
 }
 
@@ -44,7 +47,7 @@ impl Audit {
                 }
                 Event::Killed { .. } => audit.kills += 1,
                 Event::Frozen { .. } => audit.freezes += 1,
-                Event::Thawed { .. } => {}
+                Event::Thawed { .. } | Event::Delayed { .. } => {}
             }
         }
         for (partition, mut rows) in (0..).zip(acknowledged) {
@@ -58,7 +61,7 @@ impl Audit {
             audit.failures.push(format!("{} partitions had two workers at once", audit.contested));
         }
         // The lease of a dead worker, and one interval of renewals.
-        if audit.longest_gap > config.ttl * 4 / 3 + SLACK {
+        if history.has_stalled || audit.longest_stall > config.ttl * 4 / 3 + SLACK {
             audit.failures.push("a partition had no worker for too long".to_owned());
         }
         Ok(audit)
@@ -86,13 +89,47 @@ impl Audit {
         }
         // The rows were read before `confirm`, and so before any later worker got the partition.
         self.contested += u64::from(!acknowledged.is_sorted_by_key(|rows| rows.token));
+
+        let delays = delays(&history.events);
         let mut last = acknowledged.first().map_or(history.from, |rows| rows.read_at);
         for at in acknowledged.iter().map(|rows| rows.read_at).chain([history.to]) {
             self.longest_gap = self.longest_gap.max(at.saturating_sub(last));
+            self.longest_stall = self.longest_stall.max(longest_without_delay(last..at, &delays));
             last = at;
         }
         Ok(())
     }
+}
+
+/// The times in which the host or the store was slow, in the order of their beginnings.
+fn delays(events: &[(usize, Event)]) -> Vec<Range<Duration>> {
+    let mut delays = Vec::new();
+    for (writer, event) in events {
+        let Event::Delayed { from, to } = event else { continue };
+        let delay = *from..*to;
+        // A writer also reports its own freeze. That lasts until the others have taken over, so it
+        // would excuse them however long they take.
+        let is_freeze = events.iter().any(|(other, event)| {
+            other == writer && matches!(event, Event::Thawed { at } if delay.contains(at))
+        });
+        if !is_freeze {
+            delays.push(delay);
+        }
+    }
+    delays.sort_by_key(|delay| delay.start);
+    delays
+}
+
+/// The length of the longest part of `gap` that has none of the sorted `delays` in it. Each delay can cost
+/// a worker its leases, so the time for a takeover starts again after it.
+fn longest_without_delay(gap: Range<Duration>, delays: &[Range<Duration>]) -> Duration {
+    let mut longest = Duration::ZERO;
+    let mut calm_since = gap.start;
+    for delay in delays.iter().take_while(|delay| delay.start < gap.end) {
+        longest = longest.max(delay.start.saturating_sub(calm_since));
+        calm_since = calm_since.max(delay.end);
+    }
+    longest.max(gap.end.saturating_sub(calm_since))
 }
 
 impl fmt::Display for Audit {
@@ -103,7 +140,9 @@ impl fmt::Display for Audit {
         writeln!(f, "{kills:>8} writers killed, {freezes} frozen")?;
         writeln!(f, "{refused:>8} late writes refused")?;
         let gap = longest_gap.as_secs_f64();
-        writeln!(f, "{gap:>8.1} s at most between two batches of a partition\n")?;
+        writeln!(f, "{gap:>8.1} s at most between two batches of a partition")?;
+        let stall = self.longest_stall.as_secs_f64();
+        writeln!(f, "{stall:>8.1} s at most while the host and the store were quick\n")?;
         match &self.failures[..] {
             [] if *refused == 0 && kills + freezes > 0 => {
                 write!(f, "Correct, but no late write was refused. Use a larger --seconds.")
@@ -111,5 +150,35 @@ impl fmt::Display for Audit {
             [] => write!(f, "Correct: every acknowledged row is in the table once."),
             failures => write!(f, "WRONG: {}.", failures.join("; ")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delayed(from: u64, to: u64) -> Event {
+        Event::Delayed { from: Duration::from_secs(from), to: Duration::from_secs(to) }
+    }
+
+    /// The stall in seconds, if a partition has no batch from second 10 to second 30.
+    fn stall(events: &[(usize, Event)]) -> u64 {
+        let gap = Duration::from_secs(10)..Duration::from_secs(30);
+        longest_without_delay(gap, &delays(events)).as_secs()
+    }
+
+    #[test]
+    fn only_delays_within_a_gap_excuse_it() {
+        assert_eq!(stall(&[]), 20);
+        assert_eq!(stall(&[(0, delayed(1, 9)), (0, delayed(35, 40))]), 20);
+        assert_eq!(stall(&[(0, delayed(22, 23))]), 12);
+        assert_eq!(stall(&[(0, delayed(14, 15)), (1, delayed(5, 27))]), 3);
+    }
+
+    #[test]
+    fn a_freeze_is_no_excuse() {
+        let thawed = Event::Thawed { at: Duration::from_secs(30) };
+        assert_eq!(stall(&[(0, thawed.clone()), (0, delayed(9, 31))]), 20);
+        assert_eq!(stall(&[(0, thawed), (1, delayed(9, 31))]), 0);
     }
 }

@@ -14,7 +14,7 @@ usage: pipeline_writers [--writers N] [--partitions N] [--seconds S] [--store UR
 
   --writers N     number of processes, 1 to 64 (4)
   --partitions N  number of partitions, at least one for each writer (12)
-  --seconds S     duration of the run (5)
+  --seconds S     least duration of the run (5)
   --store URL     file:///directory, s3://bucket/prefix, az://… or gs://…; each run uses a
                   new prefix (a new temporary directory)
   --ttl S         TTL of leases, 1 to 60 (1)

@@ -9,8 +9,8 @@ use leaselock::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::now;
 use super::supervisor::Event;
+use super::{now, sleep};
 use crate::seats::{Partition, Worker};
 use crate::source::Source;
 use crate::table::{Error, Table};
@@ -59,11 +59,29 @@ pub(crate) async fn run() -> Result<(), Error> {
     let worker = Worker::new(store.clone(), config.partitions, config.ttl);
     tokio::select! {
         result = worker.run(append) => result?,
+        () = report_delays(&table, config.ttl) => {}
         _ = stop => {}
     }
     // Waits for the releases, so that other workers need not wait for the leases to expire.
     store.shutdown().await;
     Ok(())
+}
+
+/// Reports each time that the host or the store is too slow for leases of `ttl`, and never ends. It uses
+/// no lock, so a fault of the locks cannot pass for such a delay.
+async fn report_delays(table: &Table, ttl: Duration) {
+    // A request for a lease times out after a sixth of the TTL.
+    let (pause, timeout) = (ttl / 4, ttl / 6);
+    loop {
+        let from = now();
+        sleep(pause).await;
+        let path = format!("probes/{}-{}", std::process::id(), from.as_micros());
+        let written = table.objects.put_new(path, "probe").await;
+        let to = now();
+        if written.is_err() || to > from + pause + timeout {
+            Event::Delayed { from, to }.report();
+        }
+    }
 }
 
 /// Obeys the lines of the supervisor: `freeze` and `stop`.

@@ -16,8 +16,8 @@ use crate::source::Rows;
 use crate::table::Error;
 
 const TICK: Duration = Duration::from_millis(20);
-/// The time for writers to take over at the end, and to stop.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for writers to take over at the end, and to stop. Even a very busy host needs far less.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What happened to a writer. Writers report their events on standard output, one per line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,11 @@ pub(crate) enum Event {
         partition: u32,
     },
     Failed(String),
+    /// The host or the store was so slow that the writer may have lost its leases.
+    Delayed {
+        from: Duration,
+        to: Duration,
+    },
     Frozen {
         at: Duration,
     },
@@ -51,6 +56,8 @@ impl Event {
 pub(crate) struct History {
     pub(crate) from: Duration,
     pub(crate) to: Duration,
+    /// Whether the run was given up, because some partition had no worker for [`TIMEOUT`].
+    pub(crate) has_stalled: bool,
     pub(crate) events: Vec<(usize, Event)>,
 }
 
@@ -64,6 +71,8 @@ struct Supervisor<'a> {
     last_fault: Duration,
     next_fault: Duration,
     frozen: Option<usize>,
+    /// Whether a writer has been thawed. A run with `--chaos` proves nothing before that.
+    has_thawed: bool,
 }
 
 struct Writer {
@@ -72,7 +81,8 @@ struct Writer {
     input: ChildStdin,
 }
 
-/// Runs the writers for `options.time`. All of them have ended when this returns.
+/// Runs the writers for `options.time`, and then until each partition has had another batch. All of them
+/// have ended when this returns.
 pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<History, Error> {
     let (lines, mut received) = unbounded_channel();
     let from = now();
@@ -85,12 +95,15 @@ pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<Hist
         last_fault: from,
         next_fault: from + config.ttl,
         frozen: None,
+        has_thawed: false,
     };
     for number in 0..options.writers {
         let writer = this.start(number).await?;
         this.writers.push(writer);
     }
+    let end = from + options.time;
     let (mut to, mut running) = (None, options.writers);
+    let mut has_stalled = false;
     while running > 0 {
         tokio::select! {
             Some((number, line)) = received.recv() => match line {
@@ -106,22 +119,26 @@ pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<Hist
             },
             () = sleep(TICK) => {}
         }
-        let (end, is_served) = (from + options.time, this.is_served());
+        let needs_faults = options.chaos && (now() < end || !this.has_thawed);
+        let is_done = !needs_faults && this.is_served_since(this.last_fault.max(end));
         match to {
-            None if now() >= end && (is_served || now() >= end + TIMEOUT) => {
+            None if is_done || now() >= end + TIMEOUT => {
                 to = Some(now());
+                has_stalled = !is_done;
                 for writer in &mut this.writers {
                     // An error means that the writer was killed.
                     let _ = writer.input.write_all(b"stop\n").await;
                 }
             }
-            None if options.chaos && is_served && now() < end => this.inject_fault().await?,
+            None if needs_faults && this.is_served_since(this.last_fault) => {
+                this.inject_fault().await?;
+            }
             Some(to) if now() > to + TIMEOUT => return Err("a writer did not stop".into()),
             Some(_) => drop(this.thaw()),
             None => {}
         }
     }
-    Ok(History { from, to: to.unwrap_or_else(now), events: this.events })
+    Ok(History { from, to: to.unwrap_or_else(now), has_stalled, events: this.events })
 }
 
 impl Supervisor<'_> {
@@ -161,9 +178,8 @@ impl Supervisor<'_> {
         self.events.push((writer, event));
     }
 
-    /// Whether all partitions have workers, since the last fault and in the last moments.
-    fn is_served(&self) -> bool {
-        let since = self.last_fault.max(now().saturating_sub(self.config.ttl / 2));
+    /// Whether each partition has an acknowledged batch that was read after `since`.
+    fn is_served_since(&self, since: Duration) -> bool {
         self.served.iter().all(|served| *served > since)
     }
 
@@ -178,7 +194,9 @@ impl Supervisor<'_> {
         }
         let number = fastrand::usize(0..self.writers.len());
         let writer = &mut self.writers[number];
-        match fastrand::u8(0..4) {
+        // A busy host may have time for only one fault, so the first is the one that needs the fence.
+        let fault = if self.has_thawed { fastrand::u8(0..4) } else { 2 };
+        match fault {
             0 => {
                 kill_process(writer.pid, Signal::KILL)?;
                 self.last_fault = now();
@@ -199,6 +217,8 @@ impl Supervisor<'_> {
 
     fn thaw(&mut self) -> bool {
         let Some(writer) = self.frozen.take() else { return false };
+        self.has_thawed = true;
+        self.last_fault = now();
         self.events.push((writer, Event::Thawed { at: now() }));
         kill_process(self.writers[writer].pid, Signal::CONT).is_ok()
     }
