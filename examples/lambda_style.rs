@@ -10,14 +10,16 @@ use leaselock::clock::{Clock, SystemClock};
 use leaselock::{ErrorKind, Lock, LockGuard, Store};
 
 const STATE: &str = "examples/lambda_style/state";
+/// Longer than a call, even on a busy host. If the platform never calls this instance again, others wait
+/// this long.
+const TTL: Duration = Duration::from_secs(6);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
     let default = format!("file://{}", directory.path().display());
     let store = leaselock::open(std::env::args().nth(1).unwrap_or(default)).await?;
-    // Longer than a call. If the platform never calls this instance again, others wait this long.
-    let lock = store.lock("examples/lambda_style").ttl(Duration::from_secs(1)).auto_renew(false);
+    let lock = store.lock("examples/lambda_style").ttl(TTL).auto_renew(false);
 
     println!("first call:");
     let mut guard = call(&store, &lock, None, "first").await?;
@@ -25,8 +27,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     freeze(Duration::from_millis(300)).await;
     println!("second call:");
     guard = call(&store, &lock, guard, "second").await?;
-    println!("(frozen for longer than the lease)");
-    freeze(Duration::from_millis(1500)).await;
+    println!("(frozen until the lease has ended)");
+    freeze(TTL).await;
     println!("third call:");
     guard = call(&store, &lock, guard, "third").await?;
 
@@ -34,7 +36,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let guard = guard.ok_or("the third call should keep the lock")?;
     let mut state = guard.fence(&store.objects()).claim(STATE).await?;
     println!("  held: {}, and about to write", guard.is_held());
-    freeze(Duration::from_millis(1500)).await;
+    freeze(TTL).await;
     let other = lock.clone().acquire().await?;
     let mut newer = other.fence(&store.objects()).claim(STATE).await?;
     newer.put("written by another instance").await?;
@@ -69,7 +71,7 @@ async fn call(
             if let Some(guard) = lost {
                 println!("  token {} expired during the freeze", guard.token());
             }
-            let guard = match lock.acquire_timeout(Duration::from_secs(10)).await {
+            let guard = match lock.acquire_timeout(TTL * 5).await {
                 Err(error) if error.kind() == leaselock::ErrorKind::Busy => {
                     println!("  busy: another call does the work");
                     return Ok(None);

@@ -62,7 +62,7 @@ async fn candidate(url: &str, name: &'static str) -> leaselock::Result<Election>
     let store = leaselock::open(url).await?;
     let address = Payload::from_serialize(&format!("{name}.example:8080"))?;
     // Short, for this example. With the default, a dead leader is replaced after 30 s.
-    let ttl = Duration::from_secs(1);
+    let ttl = Duration::from_secs(6);
     Ok(store.election("orders").ttl(ttl).owner(name).payload(address))
 }
 

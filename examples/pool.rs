@@ -71,13 +71,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let everything = store.lock_all(DATABASES).acquire().await?;
-    let refused = acquire_any(&store, &DATABASES, 3 * PAUSE).await.err().map(|error| error.kind());
+    let refused = acquire_any(&store, &DATABASES, 20 * PAUSE).await.err().map(|error| error.kind());
     assert_eq!(refused, Some(ErrorKind::Busy), "a full pool must time out");
     println!("the full pool timed out");
     everything.release().await?;
 
     // To others, a detached lease looks like a crash: nobody renews or releases it.
-    let doomed = store.lock(DATABASES[0]).ttl(Duration::from_secs(1)).auto_renew(false);
+    let doomed = store.lock(DATABASES[0]).ttl(Duration::from_secs(3)).auto_renew(false);
     doomed.acquire().await?.detach().await?;
     let guard = acquire_any(&store, &DATABASES[..1], PATIENCE).await?;
     println!("{} is back after its holder crashed", guard.name());

@@ -23,6 +23,8 @@ use tokio::process::Command;
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
 const WORKERS: usize = 4;
+/// Long enough that a busy host does not cost a worker its lease.
+const TTL: Duration = Duration::from_secs(10);
 /// No wait is longer, even without one of the stores.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -78,14 +80,16 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     }
     let increments = || shared.increments.load(Ordering::SeqCst);
     pause(time / 3).await;
+    while increments() == 0 && shared.failed.load(Ordering::SeqCst) == 0 {
+        pause(Duration::from_millis(100)).await;
+    }
     let before = increments();
-    println!("three stores: {before} increments; now one store fails");
-    let back = stores.interrupt_one(time / 3).await?;
-    pause(time / 3).await;
-    let without = increments() - before;
-    println!("two stores: {without} increments");
-    back.await??;
-    println!("the third store is back");
+    println!("three stores: {before} increments");
+    // On a busy host, a short outage may pass without any increment, so we then try a longer one.
+    let mut without = increments_during_outage(stores, &shared, time / 3).await?;
+    if without == 0 {
+        without = increments_during_outage(stores, &shared, ACQUIRE_TIMEOUT).await?;
+    }
     pause(time / 3).await;
     shared.stopped.store(true, Ordering::SeqCst);
     for worker in workers {
@@ -109,6 +113,19 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     check(without > 0, "no increment without one store".into());
     check(all_take_part(stores).await?, "the third store does not take part again".into());
     Ok(violations)
+}
+
+/// Lets one store fail for `time`, and returns the number of increments that the workers made meanwhile.
+async fn increments_during_outage(stores: &Stores, shared: &Shared, time: Duration) -> Result<u64> {
+    println!("now one store fails");
+    let back = stores.interrupt_one(time).await?;
+    let before = shared.increments.load(Ordering::SeqCst);
+    pause(time).await;
+    let during = shared.increments.load(Ordering::SeqCst) - before;
+    println!("two stores: {during} increments");
+    back.await??;
+    println!("the third store is back");
+    Ok(during)
 }
 
 async fn work(lock: QuorumLock, checker: ExclusionChecker, shared: Arc<Shared>) {
@@ -222,7 +239,7 @@ impl Stores {
                 }
             }
         }
-        Ok(Quorum::new(stores)?.lock("examples/quorum").ttl(Duration::from_secs(3)))
+        Ok(Quorum::new(stores)?.lock("examples/quorum").ttl(TTL))
     }
 
     /// Stops the first store, and starts it again after `time`. The returned task ends then.
