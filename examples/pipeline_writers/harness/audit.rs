@@ -9,7 +9,7 @@ use super::supervisor::{Event, History};
 use crate::source::{ROWS, Rows, text};
 use crate::table::{Error, Table};
 
-/// For the hand-over of partitions, and for stores whose clock shows whole seconds.
+/// For stores whose clock shows whole seconds.
 const SLACK: Duration = Duration::from_secs(5);
 
 /// The result of a run. Its text form is a summary with a conclusion.
@@ -60,8 +60,10 @@ impl Audit {
         if audit.contested > 0 {
             audit.failures.push(format!("{} partitions had two workers at once", audit.contested));
         }
-        // The lease of a dead worker, and one interval of renewals.
-        if history.has_stalled || audit.longest_stall > config.ttl * 4 / 3 + SLACK {
+        // A successor watches a dead worker's seat for one TTL, and then its partition for another. Its
+        // pauses add about one more. The rest is for its requests, each of which may take
+        // a sixth of the TTL without counting as a delay.
+        if history.has_stalled || audit.longest_stall > config.ttl * 6 + SLACK {
             audit.failures.push("a partition had no worker for too long".to_owned());
         }
         Ok(audit)
