@@ -55,7 +55,7 @@ def lives(process):
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Passes connections on to MinIO, and notes them in `connections`. The caller runs `serve_forever`."""
+    """Passes connections on to MinIO. The caller runs `serve_forever`."""
 
     daemon_threads = True
     request_queue_size = 256
@@ -63,7 +63,6 @@ class Relay(socketserver.ThreadingTCPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), RelayedConnection)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
-        self.connections = []
 
     def before_sending(self, data):
         """Gets each piece that a client has sent. MinIO sees it only when this returns."""
@@ -71,7 +70,6 @@ class Relay(socketserver.ThreadingTCPServer):
 
 class RelayedConnection(socketserver.BaseRequestHandler):
     def handle(self):
-        self.server.connections.append(self.client_address)
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(ENDPOINT).port)) as store:
             for side in (store, self.request):
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

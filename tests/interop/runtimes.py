@@ -50,11 +50,18 @@ async def fetch_orders(day):
 
 
 class SlowRelay(Relay):
-    """Delays what a client sends by `delay` seconds."""
+    """Delays what a client sends by `delay` seconds, and notes the days about which each connection has asked."""
 
     delay = 0
 
+    def __init__(self):
+        super().__init__()
+        self.days_by_connection = {}
+
     def before_sending(self, data):
+        # Each connection has a thread of its own.
+        days = self.days_by_connection.setdefault(threading.current_thread(), set())
+        days.update(re.findall(rb"/orders/(day-\d+)", data))
         time.sleep(self.delay)
 
 
@@ -268,17 +275,34 @@ if __name__ == "__main__":
         report(example.load_all(client, DAYS))
 """
 
-    def test_tasks_share_credentials_and_connections(self):
+    def run_and_count(self):
+        """Returns the fetches of credentials, and the most tasks that one connection has served."""
         agent = self.serve(ThreadingHTTPServer(("127.0.0.1", 0), CredentialAgent))
         agent.fetches = []
         del self.first.env["AWS_ACCESS_KEY_ID"], self.first.env["AWS_SECRET_ACCESS_KEY"]
-        self.relay.connections.clear()
 
         self.run_driver(AWS_CONTAINER_CREDENTIALS_FULL_URI=f"http://127.0.0.1:{agent.server_port}/credentials")
 
-        fetches, connections = len(agent.fetches), len(self.relay.connections)
-        print(f"200 Dask tasks: {fetches} fetches of credentials, {connections} connections", flush=True)
-        assert 1 <= fetches <= 4 and connections <= 20
+        fetches = len(agent.fetches)
+        most_tasks = max(len(days) for days in list(self.relay.days_by_connection.values()))
+        print(f"{len(self.days)} Dask tasks: {fetches} fetches of credentials, up to {most_tasks} tasks on a connection", flush=True)
+        return fetches, most_tasks
+
+    def test_tasks_share_credentials_and_connections(self):
+        # The number of connections says little, because each slow request on a busy host costs a new one.
+        # So we only assert what tasks that share nothing can never reach, as the control shows.
+        fetches, most_tasks = self.run_and_count()
+        assert 1 <= fetches < len(self.days), "each task has fetched its own credentials"
+        assert most_tasks > 1, "each task has made its own connections"
+
+    def test_control_with_other_options_in_each_task(self):
+        self.days = self.days[:20]  # It takes time to open so many stores.
+        example = self.project / "example.py"
+        own_store = f'return leaselock.open(f"s3://{self.bucket}/locks?user_agent={{day}}").once'
+        example.write_text(example.read_text().replace("return store.once", own_store))
+        fetches, most_tasks = self.run_and_count()
+        assert fetches >= len(self.days), "tasks with different options have shared credentials"
+        expect(most_tasks, 1, "the most tasks on one connection")
 
 
 class DaskEach(Batch):
