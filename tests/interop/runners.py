@@ -11,10 +11,12 @@ import re
 import shlex
 import shutil
 import signal
+from datetime import UTC, datetime, timedelta
 
 import psutil
 
 from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, TwoHosts, expect, lines, lives, main, wait_for
+from shifted_clock import ShiftedClock
 
 PAGE = (ROOT / "docs/tasks/job-runners.md").read_text()
 #: The first code block below each heading.
@@ -197,6 +199,8 @@ class Snakemake(Runner):
         self.await_notes(second, "runs", 2)
 
 
+#: The second block of the recipe for beat.
+BEAT_SETTINGS = re.search(r"^### Celery beat\n(?:(?!^##).)*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
 BEAT = """
 import os, time
 from celery import Celery, schedules, signals
@@ -220,7 +224,7 @@ class Beat(Runner):
     def prepare(self):
         super().prepare()
         self.start_redis()
-        self.write("tasks.py", BEAT)
+        self.write("tasks.py", BEAT + BEAT_SETTINGS)
 
     def start(self, host):
         return host.start(*shlex.split(self.recipe, comments=True))
@@ -260,6 +264,65 @@ class Beat(Runner):
         self.change_recipe("leaselock .* -- ")
         self.start(self.first)
         self.start(self.second).runs_until("a repeated task", self.has_repeated)
+
+
+BEAT_IN_BERLIN = """
+import os
+from celery import Celery, schedules, signals
+from shop import note
+
+app = Celery()
+app.config_from_object({"CELERY_TIMEZONE": "Europe/Berlin"}, namespace="CELERY")
+app.conf.beat_schedule = {
+    "load": {"task": "load", "schedule": schedules.crontab(hour=2, minute=30)},
+    "tick": {"task": "tick", "schedule": 1},
+}
+loads = 0
+
+@signals.after_task_publish.connect
+def sent(sender, **_):
+    global loads
+    note(f"{sender}s", "sent")
+    if sender == "load":
+        loads += 1
+    if loads == 3:
+        os._exit(1)  # Three copies prove the fault, and thousands would only slow the other tests down.
+"""
+#: It is 02:10 in Berlin for the second time. The night is in the past, so every database of zones agrees on it.
+IN_THE_REPEATED_HOUR = datetime(2024, 10, 27, 1, 10, tzinfo=UTC)
+
+
+class BeatWhenClocksGoBack(Runner):
+    """The application has the zone of Berlin and a task at 02:30. Another task ticks, to show that beat is at work."""
+
+    title, environment = "Celery beat", "Celery"
+
+    def prepare(self):
+        super().prepare()
+        self.start_redis()
+        self.clock = ShiftedClock(self.folder / "clock")
+        # Only Celery gets this clock, because MinIO would refuse a request with such a date.
+        variables = shlex.join(f"{name}={value}" for name, value in self.clock.environment.items())
+        self.change_recipe("celery -A", f"env {variables} celery -A")
+
+    def start_beat(self, settings):
+        self.write("tasks.py", BEAT_IN_BERLIN + settings)
+        self.clock.skip(IN_THE_REPEATED_HOUR - datetime.now(UTC))
+        return self.first.start(*shlex.split(self.recipe, comments=True))
+
+    def loads_after_more_ticks(self, beat):
+        self.await_notes(beat, "ticks", len(self.notes("ticks")) + 3)
+        return len(self.notes("loads"))
+
+    def test_the_task_is_sent_once(self):
+        beat = self.start_beat(BEAT_SETTINGS)
+        expect(self.loads_after_more_ticks(beat), 0, "copies before the task is due")
+        self.clock.skip(timedelta(minutes=80))  # To 02:30 in UTC.
+        self.await_notes(beat, "loads", 1)
+        expect(self.loads_after_more_ticks(beat), 1, "copies after the task was due")
+
+    def test_control_in_the_local_zone(self):
+        self.await_notes(self.start_beat(settings=""), "loads", 3)
 
 
 class Queue(Runner):
@@ -333,6 +396,15 @@ class Celery(Queue):
 
     def overlook(self, worker):
         """The visibility timeout passes by itself."""
+
+    def test_a_reused_id_has_the_same_key(self):
+        self.write("recipe.py", self.recipe)
+        self.finish()
+        worker = self.start_worker(self.first)
+        for count in (1, 2):
+            self.second.run("python", "-c", "import tasks; tasks.app.send_task('recipe.load', task_id='sync-42')")
+            self.await_notes(worker, "results", count)
+        expect(self.notes("runs"), ["first"], "runs")
 
 
 RQ = """
@@ -510,4 +582,4 @@ class PrefectTasks(Scheduled):
         self.expect_a_rival_to_get_in(self.start_a_run(Prefect.script))
 
 
-main(Beat, Rq, Celery, Dbt, Snakemake, Dagster, Prefect, PrefectTasks)
+main(Beat, BeatWhenClocksGoBack, Rq, Celery, Dbt, Snakemake, Dagster, Prefect, PrefectTasks)

@@ -34,7 +34,7 @@ class ShiftedClock:
         self.environment = {"LD_PRELOAD": str(library), "SHIFTED_CLOCK": str(self.skips)}
 
     def skip(self, duration):
-        """Moves the clock forward, also for processes that are running."""
+        """Moves the clock forward, or back if `duration` is negative, also for processes that are running."""
         # We take the real time from a file, because Python's clock is shifted too if a shell has already
         # called us. That time advances in coarse ticks, so the pause keeps it clear of all earlier files.
         time.sleep(0.05)
