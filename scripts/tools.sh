@@ -147,17 +147,17 @@ install_prometheus() {
     )
 }
 
-# Unpacks Debian's cron and the source of robfig/cron in target/schedulers. Installing cron would start it.
-install_schedulers() (
-    local folder=$repository/target/schedulers wanted=(cron golang-github-robfig-cron-dev) package
-    is_installed "$folder" "${wanted[@]}" && return
+# Unpacks Debian's cron in target/cron. Installing it would start it.
+install_cron() (
+    local folder=$repository/target/cron
+    is_installed "$folder" cron && return
     rm -rf "$folder"
     mkdir -p "$folder"
     cd "$folder" || exit
     ((EUID != 0)) || apt-get update >/dev/null
-    apt-get download "${wanted[@]}"
-    for package in *.deb; do dpkg-deb --extract "$package" .; done
-    mark_installed "$folder" "${wanted[@]}"
+    apt-get download cron
+    dpkg-deb --extract cron_*.deb .
+    mark_installed "$folder" cron
 )
 
 # Puts a `wine` first in PATH that runs without address randomisation, as do all of its children.

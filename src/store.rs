@@ -191,7 +191,9 @@ impl Store {
     /// A call also puts the job on the list of [`status`](Self::status): see [`Once::listed`].
     ///
     /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
-    /// firing time, it is for the coming period instead, and waits for that beyond its timeout.
+    /// firing time, it is for the coming period instead, and waits for that beyond its timeout. If
+    /// your scheduler makes up for missed runs, use [`once`](Self::once) with the time of the run in
+    /// the key, because all those calls would fall into one period.
     ///
     /// Beside the errors of [`Once::start`], a call can fail with these:
     /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: its period has ended while it

@@ -138,6 +138,9 @@ export class Store implements AsyncDisposable {
    * ends fails with the code `Busy`. If the clocks of the host and the store are far apart and name different periods, it
    * fails with `UnfitStore`.
    *
+   * If your scheduler makes up for missed runs, use `once` with the time of the run in the key, because all those calls
+   * would fall into one period.
+   *
    * @param schedule A cron expression such as "30 1 * * *", a word such as "@daily", or a duration such as "10m".
    */
   oncePer(

@@ -21,8 +21,9 @@
 //!
 //! # When the clocks change
 //!
-//! Schedulers disagree about the hour that is missing or repeated. Our rules give each firing that
-//! a user expects a period of its own, whichever scheduler makes it:
+//! Schedulers disagree about the hour that is missing or repeated, and no rule suits them all. A
+//! firing that falls into the period of an earlier one is skipped, so prefer UTC, or a time of day
+//! well away from the change. Our rules are these:
 //!
 //! - A **missing** time starts its period when the clocks jump. Only a schedule whose hour is `*`,
 //!   or a duration of at most an hour, just goes on.
@@ -30,7 +31,7 @@
 //!   minute or hour begins with `*`, or if it is a duration below a day. A fixed time such as
 //!   `30 2 * * *` starts only one, so a scheduler that fires twice does not run the job twice.
 //!
-//! `docs/reference/schedules.md` has the expressions, and what the real schedulers do.
+//! `docs/reference/schedules.md` has the expressions, and how other schedulers read them.
 
 // `Pattern` finds times on a wall clock, and knows no zones. `Zone` divides time into stretches in
 // which that clock runs evenly. The two searches below walk through these stretches and apply the

@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
-"""Compares the firings of real schedulers with our periods, on the nights when the clocks change.
+"""Compares the firings of Debian's cron and systemd with our periods, on the nights when the clocks change.
 
     tests/interop/schedulers.py PERIODS PACKAGES [--without-cron]
 
-PERIODS is the program of examples/periods.rs, and PACKAGES the folder with Debian's unpacked packages.
-`./test schedulers` installs these, croniter and Go.
+PERIODS is the program of examples/periods.rs, and PACKAGES the folder with Debian's unpacked package of cron.
+`./test schedulers` builds the one and unpacks the other.
 """
 
-import importlib.metadata
 import os
 import re
 import subprocess
@@ -18,10 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
-from croniter import croniter
-
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[1] / "docs/reference/schedules.md"
 HOUR = 3600
 #: Seconds.
 PATIENCE = 600
@@ -49,8 +45,6 @@ EXPRESSIONS = {
     "45 0-23 * * *": "00..23:45",
     "0 12 */2 * 0": None,
 }
-#: The user of these expects a run at each firing in the repeated hour. The others name times of day.
-RHYTHMS = {"*/20 2 * * *", "0 */2 * * *", "0 * * * *", "30 * * * *", "45 0-23 * * *"}
 #: More than any expression has in a night.
 FIRINGS = 25
 
@@ -91,25 +85,6 @@ SANTIAGO_BACK = Night("America/Santiago", seconds("2024-04-06T23:00-04:00"))
 NIGHTS = [
     *(BERLIN_FORWARD, NEW_YORK_FORWARD, LORD_HOWE_FORWARD, SANTIAGO_FORWARD),
     *(BERLIN_BACK, NEW_YORK_BACK, LORD_HOWE_BACK, SANTIAGO_BACK),
-]
-
-#: The columns of the page's two tables.
-TABLES = [
-    [
-        (BERLIN_FORWARD, "30 2 * * *"),
-        (BERLIN_FORWARD, "0 2,3 * * *"),
-        (BERLIN_FORWARD, "30 * * * *"),
-        (SANTIAGO_FORWARD, "0 0 * * *"),
-        (LORD_HOWE_FORWARD, "30 1 * * *"),
-        (LORD_HOWE_FORWARD, "0 12 * * *"),
-    ],
-    [
-        (BERLIN_BACK, "30 2 * * *"),
-        (BERLIN_BACK, "30 * * * *"),
-        (BERLIN_BACK, "45 0-23 * * *"),
-        (SANTIAGO_BACK, "30 23 * * *"),
-        (LORD_HOWE_BACK, "0 12 * * *"),
-    ],
 ]
 
 
@@ -185,33 +160,6 @@ class Systemd:
         return [time for time in times if time < night.end]
 
 
-class Croniter:
-    name = "croniter"
-    version = importlib.metadata.version("croniter")
-
-    def firings(self, night):
-        return {expression: self.times(night, expression) for expression in EXPRESSIONS}
-
-    def times(self, night, expression):
-        iterator = croniter(expression, night.local(night.start))
-        times = [int(iterator.get_next(float)) for _ in range(FIRINGS)]
-        assert times[-1] >= night.end, times
-        return [time for time in times if time < night.end]
-
-
-class Robfig:
-    name = "robfig/cron"
-
-    def __init__(self, packages, folder):
-        self.version = debian_version(packages, "golang-github-robfig-cron-dev")
-        self.program = folder / "robfig"
-        settings = {"GO111MODULE": "off", "GOPATH": str(packages / "usr/share/gocode"), "GOCACHE": str(packages / "go-cache")}
-        output("go", "build", "-o", self.program, HERE / "robfig_cron.go", **settings)
-
-    def firings(self, night):
-        return by_expression(output(self.program, night.zone, str(night.start), str(night.end), *EXPRESSIONS))
-
-
 def periods(program, night, expression):
     """Our periods, as ranges of seconds."""
     limits = [datetime.fromtimestamp(time, UTC).isoformat() for time in (night.start, night.end)]
@@ -219,82 +167,40 @@ def periods(program, night, expression):
     return [range(*map(seconds, line.split(" to "))) for line in lines]
 
 
-def is_surplus(night, expression, time, previous):
-    """Whether a user would not want this firing to run the job, after the previous one has run it."""
-    local, before = night.local(time), night.local(previous)
-    is_same_minute = time // 60 == previous // 60
-    is_same_time_of_day = (local.hour, local.minute) == (before.hour, before.minute) and expression not in RHYTHMS
-    hours = expression.split()[1]
-    is_wrong_hour = hours.isdigit() and local.hour != int(hours)
-    return is_same_minute or is_same_time_of_day or is_wrong_hour
-
-
 def check_firings(name, night, expression, times, ours):
-    """Each firing starts a period, but a surplus one shares that of the firing before it. Returns how many do."""
-    surplus = 0
-    for previous, time in zip([None, *times], times, strict=False):
+    """Each firing starts a period. cron fires twice in one minute for a missing time and the next, which share theirs."""
+    for time in times:
         (period,) = (period for period in ours if time in period)
         what = f"{name} fires {expression!r} at {night.local(time)}, in the period from {night.local(period.start)}"
-        if previous and is_surplus(night, expression, time, previous):
-            assert previous in period, f"{what}, so the job runs twice"
-            surplus += 1
-        else:
-            assert time - period.start < 60, f"{what}, which is not its own"
-    return surplus
+        assert time - period.start < 60, f"{what}, which is not its own"
 
 
-def check_page(name, firings):
-    """Compares the rows of the page's tables, unless these are about another version."""
-    page = PAGE.read_text()
-    for columns in TABLES:
-        cells = []
-        for night, expression in columns:
-            times = firings[night][expression]
-            if expression in RHYTHMS:
-                times = [time for time in times if abs(time - night.change) < HOUR]
-            cells.append(", ".join(f"{night.local(time):%H:%M}" for time in times) or "none")
-        row = f"| {' | '.join([name, *cells])} |"
-        if f"| {name} |" in page:
-            assert row in page.splitlines(), f"{PAGE} lacks the row\n{row}"
-        else:
-            print(f"NOT COMPARED, because the page has another version: {row}")
-
-
-def check_day_fields(name, firings):
-    """10 March is a Sunday, but not an odd day. The page says that only Debian's cron needs both."""
-    times = firings[NEW_YORK_FORWARD].get("0 12 */2 * 0")
-    assert times is None or len(times) == (0 if name == Cron.name else 1), (name, times)
+def check_day_fields(cron):
+    """schedules.md says that cron requires both day fields if one is a step. 10 March is a Sunday, but not an odd day."""
+    firings = cron[NEW_YORK_FORWARD]
+    assert firings["0 12 * * 0"] and not firings["0 12 */2 * 0"], firings
 
 
 def main():
     program, packages = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
-    has_cron = sys.argv[3:] != ["--without-cron"]
     ours = {night: {expression: periods(program, night, expression) for expression in EXPRESSIONS} for night in NIGHTS}
-    # The first period has begun before the night.
-    starts = {night: {expression: [period.start for period in found[1:]] for expression, found in ours[night].items()} for night in NIGHTS}
-    unused = {(night, expression, start) for night in NIGHTS for expression, times in starts[night].items() for start in times}
-    check_page("our periods", starts)
 
     with tempfile.TemporaryDirectory() as folder:
-        schedulers = [Systemd(), Croniter(), Robfig(packages, Path(folder))]
-        if has_cron:
+        schedulers = [Systemd()]
+        if sys.argv[3:] != ["--without-cron"]:
             schedulers.append(Cron(packages, Path(folder)))
         for scheduler in schedulers:
             name = f"{scheduler.name} {scheduler.version}"
             firings = {night: scheduler.firings(night) for night in NIGHTS}
-            total = surplus = 0
+            total = 0
             for night in NIGHTS:
                 assert len(firings[night]["30 * * * *"]) >= 17, f"{name} has hardly fired: {firings[night]}"
                 for expression, times in firings[night].items():
+                    check_firings(name, night, expression, times, ours[night][expression])
                     total += len(times)
-                    surplus += check_firings(name, night, expression, times, ours[night][expression])
-                    unused -= {(night, expression, time - time % 60) for time in times}
-            check_page(name, firings)
-            check_day_fields(scheduler.name, firings)
-            print(f"{name}: {total - surplus} firings have a period of their own, and {surplus} surplus ones have none")
-
-    # Such a period would be reported as skipped everywhere. Some are needed only by Debian's cron.
-    assert not (has_cron and unused), f"no scheduler fires at the start of these periods: {unused}"
+            if isinstance(scheduler, Cron):
+                check_day_fields(firings)
+            print(f"{name}: each of {total} firings is at the start of a period")
 
 
 if __name__ == "__main__":

@@ -284,6 +284,8 @@ impl Store {
     /// A period lasts from one firing time to the next. leaselock starts
     /// nothing: let your scheduler call `run`, on as many hosts as you like.
     /// Runs never overlap, and each finds its period in `ScheduledRun.period`.
+    /// If your scheduler makes up for missed runs, use `once` with the time of
+    /// the run in the key, because all those calls would fall into one period.
     ///
     /// A call up to 30 seconds before a firing time, and within a tenth of the
     /// period, waits for that time beyond its `timeout`. A call that is still
