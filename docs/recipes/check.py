@@ -2,10 +2,11 @@
 """Tests the recipes for schedulers and shells: docs/recipes/check.py [LEASELOCK]
 
 Runs the commands from the files unchanged, as cron, a CI system or a scheduler would run them. A directory replaces the
-bucket, and small scripts replace the work. Each recipe also gets a job that fails, and one that is stopped. Needs PyYAML.
+bucket, and small scripts replace the work. Each recipe also gets a job that fails, and one that is stopped. Needs git and PyYAML.
 tests/interop/recipes.py tests the recipes that wrap other programs with those programs.
 """
 
+import itertools
 import json
 import os
 import pathlib
@@ -20,6 +21,7 @@ import sys
 import tempfile
 import time
 import types
+from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 
@@ -74,6 +76,10 @@ class Sandbox:
         )
         self.output = ended.stdout + ended.stderr
         return ended.returncode
+
+    def git(self, *arguments):
+        code = self.run(["git", "-c", "user.name=Ana", "-c", "user.email=ana@example.com", *arguments])
+        expect(code, 0, f"git {shlex.join(arguments)}")
 
     def lines(self):
         return self.ledger.read_text().splitlines() if self.ledger.exists() else []
@@ -148,7 +154,7 @@ def recipe(check):
 POLITE = """trap 'exit 0' TERM INT; touch started; for _ in $(seq 600); do sleep 0.1; done; exit 1"""
 
 
-def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops_group=False, prelude=""):
+def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops_group=False, prelude="", new_sandbox=Sandbox):
     """Runs `command` with a program `job` that fails, and then with one that is stopped.
 
     A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
@@ -164,12 +170,12 @@ def fails_and_stops(command, job, lock, *, is_once=False, is_retried=True, stops
         expect(sandbox.run(command), 0 if is_retried else GAVE_UP, f"the call of {job} after one that {ended}")
         expect((sandbox.folder / "repeated").exists(), is_retried, f"whether {job} runs again after it {ended}")
 
-    sandbox = Sandbox()
+    sandbox = new_sandbox()
     sandbox.script(job, f"{prelude}\nexit 3")
     expect(sandbox.run(command) != 0, True, f"whether the failure of {job} reaches the caller")
     check_what_follows(sandbox, "failed")
 
-    sandbox = Sandbox()
+    sandbox = new_sandbox()
     sandbox.script(job, f"{prelude}\n{POLITE}")
     running = sandbox.start(command)
     wait_for((sandbox.folder / "started").exists, f"{job} to start")
@@ -326,8 +332,63 @@ def elect_loop():
         expect(sandbox.last_end("web"), "interrupted", "the lock once the loop has exited")
 
 
+class Project(Sandbox):
+    """A repository with the branch `main`, and the store and the ledger that all of its jobs in CI share."""
+
+    def __init__(self):
+        super().__init__()
+        self.git("init", "--initial-branch=main")
+
+    def commit(self, *names):
+        """Adds a commit for each name, with that name as its message and its tag."""
+        for name in names:
+            self.git("commit", "--allow-empty", "--message", name)
+            self.git("tag", name)
+
+    def runner(self, commit):
+        """A host with a shallow checkout of this commit, whose work writes the commit's name into the ledger."""
+        runner = Runner(self)
+        runner.git("init")
+        runner.git("remote", "add", "origin", f"file://{self.folder}")
+        runner.git("fetch", "--depth=1", "origin", commit)
+        runner.git("checkout", "FETCH_HEAD")
+        for work in ("migrate", "deploy"):
+            runner.script(work, f'echo "{work} {commit}" >>"{self.ledger}"')
+        return runner
+
+
+class Runner(Sandbox):
+    """A host that runs a job of a project."""
+
+    def __init__(self, project):
+        super().__init__()
+        # The project's folder lasts only as long as something refers to it.
+        self.project = project
+        self.ledger = project.ledger
+        self.env |= {"LEASELOCK_STORE": project.store, "CI_JOB_ID": "17"}
+        shutil.copy(RECIPES / "unless-superseded", self.folder)
+
+    def run(self, command, env=None):
+        """Runs a command, and returns its exit code. Its output goes to the file `log`, where it can be read meanwhile."""
+        variables = [f"{name}={value}" for name, value in (env or {}).items()]
+        return self.start(["env", *variables, *command]).wait(60)
+
+    def is_waiting(self):
+        return "leaselock: waiting" in (self.folder / "log").read_text()
+
+
+def new_runner():
+    """A runner for the only commit of a new project."""
+    project = Project()
+    project.commit("first")
+    return project.runner("first")
+
+
 def steps(workflow, job):
+    """The steps that run a script. The actions before them stand for what a Runner has from the start."""
     job = workflow["jobs"][job]
+    actions = [step.get("uses", "").partition("@")[0] for step in job["steps"][:2]]
+    expect(actions, ["actions/checkout", "OWNER/leaselock"], "the first steps of a workflow")
     expect(job["env"]["LEASELOCK_STORE"], BUCKET, "the store of a workflow")
     return [step for step in job["steps"] if "run" in step]
 
@@ -389,7 +450,7 @@ def github(sandbox, all_steps):
 
 @recipe
 def github_actions():
-    sandbox = Sandbox()
+    sandbox = new_runner()
     sandbox.stub("deploy")
     workflow = yaml.safe_load(text("github-actions.yml"))
     expect(github(sandbox, steps(workflow, "deploy")), {"Deploy, one at a time": 0}, "the deployment")
@@ -397,12 +458,12 @@ def github_actions():
     [step] = steps(workflow, "deploy")
     cancel(sandbox, step, "deploy")
     expect(sandbox.state("deploy/production"), "free", "the lock after a cancelled run")
-    fails_and_stops(step_command(sandbox, step), "deploy", "deploy/production")
+    fails_and_stops(step_command(sandbox, step), "deploy", "deploy/production", new_sandbox=new_runner)
 
 
 @recipe
 def github_actions_with_several_steps():
-    sandbox = Sandbox()
+    sandbox = new_runner()
     sandbox.stub("migrate")
     sandbox.stub("deploy")
     all_steps = steps(yaml.safe_load(text("github-actions-steps.yml")), "release")
@@ -433,43 +494,163 @@ def github_actions_with_several_steps():
     expect((code, sandbox.last_end("deploy/production")), (0, "interrupted"), "the lock after a cancelled run")
 
 
+def gitlab_shell(job, part):
+    return ["bash", "-eo", "pipefail", "-c", "\n".join(job.get(part, []))]
+
+
+def after_script(sandbox, job, status):
+    expect(sandbox.run(gitlab_shell(job, "after_script"), env={"CI_JOB_STATUS": status}), 0, "after_script")
+
+
+def gitlab(sandbox, job):
+    """Runs a job as the runner does, and returns its exit code."""
+    code = sandbox.run(gitlab_shell(job, "script"))
+    after_script(sandbox, job, "failed" if code else "success")
+    return code
+
+
 @recipe
 def gitlab_ci():
-    sandbox = Sandbox()
+    sandbox = new_runner()
     jobs = yaml.safe_load(text("gitlab-ci.yml"))
     expect(jobs["variables"]["LEASELOCK_STORE"], BUCKET, "the store of the pipeline")
-
-    sandbox.env["CI_JOB_ID"] = "17"
-
-    def shell(name, part):
-        return ["bash", "-eo", "pipefail", "-c", "\n".join(jobs[name].get(part, []))]
-
-    def after_script(name, status):
-        expect(sandbox.run(shell(name, "after_script"), env={"CI_JOB_STATUS": status}), 0, "after_script")
-
-    def run(name):
-        code = sandbox.run(shell(name, "script"))
-        after_script(name, "failed" if code else "success")
-        return code
+    deploy, release = jobs["deploy"], jobs["release"]
 
     for name in ("deploy", "migrate"):
         sandbox.stub(name)
-    expect(run("deploy"), 0, "the deployment")
+    expect(gitlab(sandbox, deploy), 0, "the deployment")
     expect(sandbox.lines(), ["deploy production held=deploy/production"], "deployments")
-    expect(run("release"), 0, "a successful release")
+    expect(gitlab(sandbox, release), 0, "a successful release")
     sandbox.stub("migrate", code=1)
-    expect(run("release"), 1, "a failed release")
+    expect(gitlab(sandbox, release), 1, "a failed release")
     expect(sandbox.last_end("deploy/production"), "failed", "the lock after a failure")
 
     # The runner cancels a job by a signal to its process group.
     sandbox.script("migrate", POLITE)
-    running = sandbox.start(shell("release", "script"))
+    running = sandbox.start(gitlab_shell(release, "script"))
     wait_for((sandbox.folder / "started").exists, "migrate to start")
     os.killpg(running.pid, signal.SIGTERM)
     running.wait(60)
-    after_script("release", "canceled")
+    after_script(sandbox, release, "canceled")
     expect(sandbox.last_end("deploy/production"), "interrupted", "the lock after a cancelled job")
-    fails_and_stops(shell("deploy", "script"), "deploy", "deploy/production", stops_group=True)
+    fails_and_stops(gitlab_shell(deploy, "script"), "deploy", "deploy/production", stops_group=True, new_sandbox=new_runner)
+
+
+class Deployment:
+    """One job of the recipes for CI. `work` names the programs that it runs if it deploys."""
+
+    def __init__(self, file, job, work):
+        self.file, self.job, self.work = file, job, work
+
+    def succeeds(self, runner):
+        recipe = yaml.safe_load(text(self.file))
+        if self.file == "gitlab-ci.yml":
+            return gitlab(runner, recipe[self.job]) == 0
+        return not any(github(runner, steps(recipe, self.job)).values())
+
+    def expect(self, runner, outcome, what):
+        """Runs the job. It must be `deployed`, or else do no work and be `skipped` or have `failed`."""
+        runner.clear()
+        has_succeeded = self.succeeds(runner)
+        work_done = [line.split()[0] for line in runner.lines()]
+        expected = (outcome != "failed", self.work if outcome == "deployed" else [])
+        expect((has_succeeded, work_done), expected, f"{self.file}, {self.job}: the success and the work of {what}")
+
+
+DEPLOYMENTS = [
+    Deployment("github-actions.yml", "deploy", ["deploy"]),
+    Deployment("github-actions-steps.yml", "release", ["migrate", "deploy"]),
+    Deployment("gitlab-ci.yml", "deploy", ["deploy"]),
+    Deployment("gitlab-ci.yml", "release", ["migrate", "deploy"]),
+]
+
+
+@recipe
+def commits_in_every_order():
+    # All three are pushed before the first arrives, so this also shows that a commit without a job holds nobody back.
+    commits = ["v1", "v2", "v3"]
+    for deployment, order in itertools.product(DEPLOYMENTS, itertools.permutations(commits)):
+        project = Project()
+        project.commit(*commits)
+        for position, commit in enumerate(order):
+            is_newest_so_far = commit == max(order[: position + 1])
+            deployment.expect(project.runner(commit), "deployed" if is_newest_so_far else "skipped", f"{commit} in {order}")
+
+
+@recipe
+def commits_that_wait_for_the_lock():
+    for deployment in DEPLOYMENTS:
+        project = Project()
+        project.commit("v1", "v2", "v3")
+        waiters = [project.runner("v1"), project.runner("v2")]
+        newest = project.runner("v3")
+        with ThreadPoolExecutor() as pool:
+            # The newest commit begins only when the others wait, so a job that asked before it had the lock would deploy.
+            with project.held("deploy/production"):
+                jobs = [pool.submit(deployment.succeeds, waiter) for waiter in waiters]
+                for waiter in waiters:
+                    wait_for(waiter.is_waiting, "a job to wait for the lock")
+                code = newest.run(["./unless-superseded", "main", "deploy/production", "./deploy"])
+            expect([code, *(job.result() for job in jobs)], [0, True, True], f"{deployment.file}: the ends of a burst")
+        expect(project.lines(), ["deploy v3"], f"{deployment.file}: the work of a burst")
+
+
+@recipe
+def repeated_deployments():
+    for deployment in DEPLOYMENTS:
+        project = Project()
+        project.commit("v1", "v2")
+        old, broken = project.runner("v1"), project.runner("v2")
+        deployment.expect(old, "deployed", "the first commit")
+        broken.script(deployment.work[0], "exit 3")
+        deployment.expect(broken, "failed", "a deployment that fails")
+        deployment.expect(old, "skipped", "an old job after a deployment that is half done")
+        deployment.expect(project.runner("v2"), "deployed", "the repeat of a failed job")
+        deployment.expect(project.runner("v2"), "deployed", "the repeat of a successful job")
+
+
+@recipe
+def force_pushes_and_merges():
+    deployment = DEPLOYMENTS[0]
+    project = Project()
+    project.commit("v1", "v2")
+    deployment.expect(project.runner("v2"), "deployed", "the newest commit")
+    project.git("reset", "--hard", "v1")
+    deployment.expect(project.runner("v1"), "deployed", "the commit to which the branch was set back")
+    project.commit("v3")
+    deployment.expect(project.runner("v3"), "deployed", "the commit that replaces another")
+    deployment.expect(project.runner("v2"), "failed", "the commit that was replaced")
+
+    project.git("switch", "--create", "feature", "v3")
+    project.commit("feature-1")
+    deployment.expect(project.runner("feature-1"), "failed", "a commit of another branch")
+
+    # A shallow checkout of v2 does not know that v1 came before it, and would find v1 among what the merge has added.
+    project = Project()
+    project.commit("v1")
+    deployment.expect(project.runner("v1"), "deployed", "the first commit")
+    project.commit("v2")
+    project.git("switch", "--create", "feature", "v1")
+    project.commit("feature-1")
+    project.git("switch", "main")
+    project.git("merge", "--no-edit", "feature")
+    deployment.expect(project.runner("v2"), "deployed", "a commit before a merge")
+
+
+@recipe
+def deployments_whose_questions_fail():
+    deployment = DEPLOYMENTS[0]
+    calls = [("git", word) for word in ("fetch", "rev-parse", "merge-base", "rev-list")]
+    calls += [("leaselock", word) for word in ("ls", "--once")]
+    project = Project()
+    project.commit("v1")
+    for program, word in calls:
+        runner = project.runner("v1")
+        real = pathlib.Path(shutil.which(program, path=runner.env["PATH"])).resolve()
+        (runner.bin / program).unlink(missing_ok=True)
+        runner.script(program, f'case " $* " in *" {word} "*) exit 128 ;; esac\nexec {real} "$@"')
+        deployment.expect(runner, "failed", f"a job in which {program} {word} fails")
+    deployment.expect(project.runner("v1"), "deployed", "a job in which nothing fails")
 
 
 @recipe

@@ -4,7 +4,7 @@ on: workflow_dispatch
 jobs:
   release:
     # Do not use `container:`. A cancelled run does not stop processes in containers.
-    runs-on: RUNNER-WITH-LEASELOCK
+    runs-on: ubuntu-24.04
     # If the runner dies, the lease expires after its TTL.
     timeout-minutes: 60
     env:
@@ -15,18 +15,19 @@ jobs:
     # exec: a cancelled run signals only the first process of a step. A shell would leave the work running.
     steps:
       - uses: actions/checkout@v4
+      - uses: OWNER/leaselock@v0.1.0
       - name: Acquire the lock
         id: lock
         run: |
           exec leaselock acquire --require-store --wait 15m --ttl 20m \
             --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
       - name: Migrate
-        run: exec ./migrate production
+        run: exec ./unless-superseded main deploy/production ./migrate production
       # If the lock was lost, this fails with 120, and the deployment does not run.
       - name: Renew the lease
         run: leaselock renew --handle lease.json --owner "run $GITHUB_RUN_ID"
       - name: Deploy
-        run: exec ./deploy production
+        run: exec ./unless-superseded main deploy/production ./deploy production
       # Also runs after a failure or cancellation. Fails with 121 if the lock was lost.
       - name: Release the lock
         if: ${{ always() && steps.lock.outcome == 'success' }}

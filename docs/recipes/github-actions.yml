@@ -6,7 +6,7 @@ on:
 jobs:
   deploy:
     # Do not use `container:`. A cancelled run does not stop processes in containers.
-    runs-on: RUNNER-WITH-LEASELOCK
+    runs-on: ubuntu-24.04
     permissions:
       contents: read
       id-token: write
@@ -17,9 +17,11 @@ jobs:
       AWS_REGION: eu-central-1
     steps:
       - uses: actions/checkout@v4
+      - uses: OWNER/leaselock@v0.1.0
       - name: Deploy, one at a time
         # exec: a cancelled run signals only the first process of a step.
         run: |
           exec leaselock run --require-store --wait 30m --max-hold 1h \
             --owner deploy --note "run $GITHUB_RUN_ID of $GITHUB_REPOSITORY" \
-            deploy/production -- ./deploy production
+            deploy/production -- \
+            ./unless-superseded main deploy/production ./deploy production

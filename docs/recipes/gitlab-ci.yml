@@ -1,11 +1,14 @@
-# .gitlab-ci.yml
+# .gitlab-ci.yml. The image needs leaselock and git.
 variables:
   LEASELOCK_STORE: s3://BUCKET/PREFIX
 
 deploy:
   image: IMAGE-WITH-LEASELOCK
+  rules:
+    - if: $CI_COMMIT_BRANCH == "main"
   script:
-    - leaselock run --require-store --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production -- ./deploy production
+    - leaselock run --require-store --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production --
+      ./unless-superseded main deploy/production ./deploy production
   retry:
     max: 2
     # 69: the store was unreachable. 75: the lock was busy for 30 minutes.
@@ -13,11 +16,13 @@ deploy:
 
 release:
   image: IMAGE-WITH-LEASELOCK
+  rules:
+    - if: $CI_COMMIT_BRANCH == "main"
   script:
     - leaselock acquire --require-store --wait 15m --ttl 20m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
-    - ./migrate production
+    - ./unless-superseded main deploy/production ./migrate production
     - leaselock renew --handle lease.json --owner "job $CI_JOB_ID"
-    - ./deploy production
+    - ./unless-superseded main deploy/production ./deploy production
     - leaselock release --handle lease.json
   # Also runs after a failure. GitLab ignores its exit code, so `script` needs its own release.
   after_script:
