@@ -103,12 +103,11 @@ def open(  # noqa: A001 (leaselock.open)
     - create: for a `file://` URL, create the directory if it is missing. Never
       do that for a network share: if it is not mounted, each host would get its
       own locks.
-    - check: test that the store is safe for locks. A safe store can refuse a
-      write because the object has changed since it was read (a conditional
-      write). Without that ability, two holders could get the same lock. The
-      first lock on a new prefix waits for the test, which takes up to about 30
-      round trips to the store. That time does not count towards the lock's
-      `timeout`. After 30 days the test is repeated in the background.
+    - check: test that the store cannot give a lock to two holders. The
+      first lock on a new prefix waits for the test, which takes up to about
+      30 round trips to the store. That time does not count towards the
+      lock's `timeout`. After 30 days the test is repeated in the
+      background.
 
     It is cheap to open a store in each task, or to pass a store to a task. If a
     process calls `open` again with the same arguments and environment

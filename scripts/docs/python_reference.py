@@ -58,16 +58,42 @@ def keywords_of(options):
     return [keyword for base in bases_of(options) for keyword in keywords_of(base)] + own
 
 
-def signature(name, function):
+def link_to(title):
+    return f"[`{title}`](#{title.lower().replace('.', '')})"
+
+
+#: The keyword arguments that the page has spelled out, each with the title of the method that takes them.
+SHOWN_KEYWORDS = {}
+
+
+def keywords_and_home(title, keywords):
+    """Returns the keywords to spell out, and the title of an earlier method that has all the others, if any."""
+    homes = [home for home, shown in SHOWN_KEYWORDS.items() if shown <= set(keywords)]
+    SHOWN_KEYWORDS[title] = set(keywords)
+    if not homes:
+        return keywords, None
+    home = max(homes, key=lambda home: len(SHOWN_KEYWORDS[home]))
+    return [keyword for keyword in keywords if keyword not in SHOWN_KEYWORDS[home]], home
+
+
+def signature(title, function):
+    """The signature as Markdown, for a title such as `Store.lock`."""
+    name = title.rpartition(".")[2]
+    home = None
     arguments = re.sub(r"^(self|cls)(: [^,]+)?(, )?", "", ast.unparse(function.args))
     if unpacked := re.search(r"\*\*\w+: Unpack\[(\w+)\]", arguments):
-        keywords = dict.fromkeys(keywords_of(DEFINITIONS[unpacked[1]]))
-        star = [] if "*," in arguments else ["*"]
-        arguments = arguments.replace(unpacked[0], ", ".join([*star, *(f"{keyword}=…" for keyword in keywords)]))
+        keywords, home = keywords_and_home(title, dict.fromkeys(keywords_of(DEFINITIONS[unpacked[1]])))
+        parts = [f"{keyword}=…" for keyword in keywords]
+        if parts and "*," not in arguments:
+            parts.insert(0, "*")
+        if home:
+            parts.append("**options")
+        arguments = arguments.replace(unpacked[0], ", ".join(parts))
     is_constructor = function.name in ("__new__", "__init__")
     result = f" -> {ast.unparse(function.returns)}" if function.returns and not is_constructor else ""
     prefix = "async " if isinstance(function, ast.AsyncFunctionDef) else ""
-    return f"{prefix}{name}({arguments}){result}"
+    options = f", with the options of {link_to(home)}" if home else ""
+    return f"`{prefix}{name}({arguments}){result}`{options}"
 
 
 def prose(thing):
@@ -98,27 +124,44 @@ def members_of(definition):
     return members
 
 
+#: For each member that the page has shown, by its name and docstring, the class under which it stands.
+SHOWN_MEMBERS = {}
+
+
+def member_sections(kind, members):
+    """Yields a link for the members that an earlier class has too, and a section for each of the others."""
+    sections, shared = [], {}
+    for member, function in members.items():
+        if member.endswith("_async") and member.removesuffix("_async") in members:
+            continue
+        title, text = f"{kind.__name__}.{member}", prose(getattr(kind, member))
+        home = SHOWN_MEMBERS.setdefault((member, text), kind.__name__)
+        if home != kind.__name__:
+            shared.setdefault(home, []).append(f"`{member}`")
+            continue
+        if "property" in map(ast.unparse, function.decorator_list):
+            form = f"`{member}: {ast.unparse(function.returns)}`"
+        else:
+            form = signature(title, function)
+        if f"{member}_async" in members:
+            form += f", and `{member}_async`"
+        sections.append(f"### {title}\n\n{form}\n\n{text}")
+
+    for home, names in shared.items():
+        yield f"It shares these members with {link_to(home)}: {', '.join(names)}."
+    yield from sections
+
+
 def class_sections(kind):
     name, definition = kind.__name__, DEFINITIONS[kind.__name__]
     yield f"## {name}\n\n{prose(kind)}"
     for node in definition.body:
         if isinstance(node, FUNCTIONS) and node.name in ("__new__", "__init__"):
-            yield f"`{signature(name, node)}`"
+            yield signature(name, node)
     for base in bases_of(definition):
         if base.name in leaselock.__all__:
-            yield f"It also has all members of [`{base.name}`](#{base.name.lower()})."
-
-    members = members_of(definition)
-    for member, function in members.items():
-        if member.endswith("_async") and member.removesuffix("_async") in members:
-            continue
-        if "property" in map(ast.unparse, function.decorator_list):
-            form = f"`{member}: {ast.unparse(function.returns)}`"
-        else:
-            form = f"`{signature(member, function)}`"
-        if f"{member}_async" in members:
-            form += f", and `{member}_async`"
-        yield f"### {name}.{member}\n\n{form}\n\n{prose(getattr(kind, member))}"
+            yield f"It also has all members of {link_to(base.name)}."
+    yield from member_sections(kind, members_of(definition))
 
 
 def module_sections(module):
@@ -129,7 +172,7 @@ def module_sections(module):
     yield f"## {module.__name__}\n\n{prose(module)}"
     for function in filter(inspect.isfunction, things):
         name = function.__name__
-        yield f"### {module.__name__}.{name}\n\n`{signature(name, DEFINITIONS[name])}`\n\n{prose(function)}"
+        yield f"### {module.__name__}.{name}\n\n{signature(name, DEFINITIONS[name])}\n\n{prose(function)}"
     classes.sort(key=lambda kind: FIRST.index(kind.__name__) if kind.__name__ in FIRST else len(FIRST))
     for kind in classes:
         if kind not in errors:
@@ -137,8 +180,11 @@ def module_sections(module):
     if errors:
         yield f"## Exceptions\n\n{prose(leaselock.errors)}"
     for kind in errors:
-        bases = " and ".join(f"`{base.__name__}`" for base in kind.__bases__)
-        yield f"### {kind.__name__}\n\n{prose(kind)}\n\nIt derives from {bases}."
+        yield f"### {kind.__name__}\n\n{prose(kind)}"
+        for base in kind.__bases__:
+            # The section begins by saying that all derive from LeaselockError.
+            if base not in (leaselock.LeaselockError, Exception):
+                yield f"It is also a `{base.__name__}`."
 
 
 def main():

@@ -13,9 +13,8 @@ use crate::state::lock_spec::AnyLock;
 
 /// Chooses one leader among several processes, the candidates.
 /// `Store.election` makes it. It is a `Lock` whose holder is the leader, so
-/// `with election as guard:` waits until this process is the leader. Each
-/// new leader gets a larger number than the leader before it. This number
-/// is called the term, and you find it in `guard.token`.
+/// `with election as guard:` waits until this process is the leader.
+/// `guard.token` is its term, a number that grows with each new leader.
 #[pyclass(frozen, extends = Lock, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Election;

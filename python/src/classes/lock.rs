@@ -68,7 +68,6 @@ const CALLER_OF_WRAPPER: i32 = 2;
 ///     @store.lock("etl/nightly")
 ///     def nightly(day): ...
 ///
-/// Creating a `Lock` writes nothing to the store; only acquiring it does.
 /// In asyncio, use `async with`.
 #[pyclass(frozen, subclass, weakref, module = "leaselock")]
 #[derive(Debug)]
@@ -332,9 +331,8 @@ impl Lock {
     }
 
     /// Takes over a held lock from another process, and returns a `Guard` for
-    /// it. The other process must first have called `Guard.detach`, which
-    /// returns a dict. Pass that dict's entry "holder" as the argument
-    /// `holder`.
+    /// it. Pass the entry "holder" of the dict that `Guard.detach` returned
+    /// there.
     fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
         let lock = single_record(py, &self.spec, "resume")?;
         let holder = parse_holder(holder)?;
@@ -345,10 +343,9 @@ impl Lock {
         }))
     }
 
-    /// Releases a lock that another process has acquired and left held for
-    /// you. That process called `Guard.detach`, which keeps the lock held and
-    /// returns a dict. Pass that dict's entry "holder" as `holder`. You need
-    /// not call `resume` first, and it is safe to repeat the call.
+    /// Releases a lock that another process has left held with `Guard.detach`.
+    /// Pass the entry "holder" of the dict which that returned. You need not
+    /// call `resume` first, and it is safe to repeat the call.
     fn release_detached(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
         let lock = single_record(py, &self.spec, "release_detached")?;
         let holder = parse_holder(holder)?;

@@ -118,8 +118,10 @@ impl Objects {
     /// returns None, nothing is written.
     ///
     /// Returns what was written. Raises `Conflict` if other processes keep
-    /// changing the object before this call can write it. Do not use it on
-    /// objects that are also written through a `Fence`.
+    /// changing the object before this call can write it. After `Unconfirmed`
+    /// the change may have been applied, so do not repeat it blindly: a counter
+    /// could count twice. Do not use this method on objects that are also
+    /// written through a `Fence`.
     fn update(&self, py: Python<'_>, path: String, change: Py<PyAny>) -> PyResult<Py<PyAny>> {
         let work = self.update_future(py, path, change)?;
         Call::map_output(work, |py, outcome| outcome.into_python(py)).wait(py)

@@ -192,9 +192,9 @@ impl NativeOnce {
 
     /// Erases the recorded success, so that the next caller runs the work
     /// again. As `expect`, pass the fencing token of the run that succeeded,
-    /// which `inspect` shows. Or pass `force=True` to erase the success no
-    /// matter which run recorded it. `reason` says why you do this, and `by`
-    /// says who you are. Both go into the key's history.
+    /// which `inspect` shows. Or pass `force=True` to erase that of any run.
+    /// `reason` and `by` tell the key's history why you do this and who you
+    /// are.
     ///
     /// If the key has failed instead, this resets its count of attempts, and
     /// `expect` is the token of its last failure.

@@ -8,8 +8,8 @@ use crate::convert::errors;
 use crate::convert::values::{self, Seconds};
 use crate::interpreter::forks::ForkLocal;
 
-/// Shows how far a call of `Store.prune` has come. Create one with
-/// `leaselock.PruneProgress()`, and pass it as the argument `progress`.
+/// Shows how far a call of `Store.prune` has come. Pass it as the argument
+/// `progress`.
 #[pyclass(frozen, weakref, module = "leaselock")]
 pub(crate) struct PruneProgress {
     /// It has a mutex, which a thread of the parent may have held at the moment of a fork.

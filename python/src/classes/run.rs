@@ -51,15 +51,13 @@ pub(crate) struct ScheduledRun {
 
 /// One attempt at a piece of work that should run only once. You get a
 /// `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
-/// If you discard the `Run` without calling `finish`, the next caller runs
-/// the work again.
+/// If you discard the `Run` instead, the next caller runs the work again.
 #[pyclass(frozen, subclass, extends = Leased, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// The key of the work, which is the same in every attempt. Some services,
-    /// such as payment providers, recognise a repeated request by an
-    /// idempotency key. If the work calls such a service, use `key` as the
-    /// idempotency key.
+    /// The key of the work, which is the same in every attempt. Pass it as the
+    /// idempotency key to a service that recognises repeated requests, such as
+    /// a payment provider.
     #[pyo3(get)]
     key: String,
     /// The fencing token of the run: a number that is larger for each new

@@ -110,10 +110,8 @@ impl Store {
     }
 
     /// The lock `name`, such as "payments/42". This sends no request: use the
-    /// result in a `with` block, or call its `acquire`.
-    ///
-    /// A lock is held as a lease, which expires unless it is renewed, so that a
-    /// crash cannot leave it busy forever. Times are seconds or timedeltas.
+    /// result in a `with` block, or call its `acquire`. Times are seconds or
+    /// timedeltas.
     ///
     /// Every other kind of lock takes the same options. If one of them cannot
     /// work there, such as `payload` for a reader, the acquisition raises
@@ -229,9 +227,8 @@ impl Store {
     /// to that piece of work. For example, `store.once("pay/42").run(pay)`
     /// calls `pay` unless it has already succeeded under that key.
     ///
-    /// You can also use it as a decorator. With `@store.once("pay/{order}")`,
-    /// each call uses the function's argument `order` to build the key. A call
-    /// with `order=42` has the key "pay/42".
+    /// You can also use it as a decorator. With `@store.once("pay/{order}")`, a
+    /// call with `order=42` has the key "pay/42".
     ///
     /// Commit inside the work. If a transaction around the call is rolled back,
     /// the work's writes are gone, but the key stays done.
@@ -349,8 +346,7 @@ impl Store {
     }
 
     /// Returns `Objects`, with which you read and write your own data files
-    /// (objects) in this store. For example, you can read a file that you wrote
-    /// through `Guard.fence`.
+    /// (objects) in this store. That includes those of `Guard.fence`.
     fn objects(&self) -> Objects {
         Objects::new(Arc::clone(&self.shared))
     }
