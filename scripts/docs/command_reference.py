@@ -14,12 +14,16 @@ INTRODUCTION = """\
 # Command reference
 
 This page has what `--help` prints for `leaselock` and for each of its subcommands. What several of them share is
-listed only once, so the options of every command and the exit codes are in the first section. For a summary that fits
-on a screen, use `-h`. If you are new to the command, begin with its [tutorial](../start/command.md).
+listed only once, so the options of every command and the exit codes of errors are in the first section. For a summary
+that fits on a screen, use `-h`. If you are new to the command, begin with its [tutorial](../start/command.md).
 """
 
 #: The site shows this many columns without scrolling.
 COLUMNS = 88
+#: About as many words as a reader needs to follow a link.
+WORDS_OF_A_LINK = 10
+#: The help's pointer to the first section, which the introduction gives once.
+POINTER = re.compile(r"(?m)^  `leaselock --help` lists the codes of (other )?errors\.\n")
 #: A heading of the help, and the indented or empty lines below it.
 SECTION = re.compile(r"(?m)^(\w.*):\n((?:(?: .*)?\n)*)")
 #: The line with an option's names, and its description.
@@ -39,6 +43,10 @@ def read_help(command, words):
     return "".join(f"{line.rstrip()}\n" for line in text.splitlines())
 
 
+def command_names(commands):
+    return re.findall(r"(?m)^  (\w\S*)", commands)
+
+
 def without_repetitions(help_text, title, homes):
     """Returns the rest of the help, and for each earlier command the names of what it has already shown.
 
@@ -54,8 +62,9 @@ def without_repetitions(help_text, title, homes):
         return ""
 
     def shorten_option(option):
-        # Only the options of `run` become links. Others that repeat, such as --json, are shorter than one.
-        if homes.get(option[0].strip(), title) != "leaselock run":
+        # An option such as a plain --json is shorter than a link, unless it joins the link to `run`.
+        is_short = len(option[0].split()) < WORDS_OF_A_LINK
+        if is_short and homes.setdefault(option[0].strip(), title) != "leaselock run":
             return option[0]
         return once(option[0], f"`{option[1]}`")
 
@@ -63,12 +72,16 @@ def without_repetitions(help_text, title, homes):
         heading, body = section.groups()
         if heading == "Options of every command":
             return section[0] if title == "leaselock" else ""
+        if heading == "Commands":
+            # Each of these lines would come again as the first of its command's section.
+            names = textwrap.fill(", ".join(command_names(body)), COLUMNS, initial_indent="  ", subsequent_indent="  ")
+            return f"{heading}:\n{names}\n\n"
         if OPTION.match(body):
             rest = OPTION.sub(shorten_option, body)
             return f"{heading}:\n{rest}" if rest.strip() else ""
         return section[0] if heading == "Arguments" else once(section[0], f'"{heading}"')
 
-    return SECTION.sub(shorten_section, help_text).strip(), shared
+    return POINTER.sub("", SECTION.sub(shorten_section, help_text)).strip(), shared
 
 
 def sections(command, words, homes):
@@ -82,7 +95,7 @@ def sections(command, words, homes):
         yield textwrap.fill(sentence, 120, break_on_hyphens=False) + "\n"
 
     commands = dict(SECTION.findall(help_text)).get("Commands", "")
-    for name in re.findall(r"(?m)^  (\w\S*)", commands):
+    for name in command_names(commands):
         if name != "help":
             yield from sections(command, [*words, name], homes)
 

@@ -9,6 +9,7 @@ import { createRequire } from "node:module";
 
 const ts = createRequire(import.meta.url)("typescript");
 const DECLARATIONS = new URL("../../node/dist/", import.meta.url);
+const JSON_PAGE = readFileSync(new URL("../../docs/reference/json.md", import.meta.url), "utf8");
 const PAGE = new URL("../../docs/reference/node.md", import.meta.url);
 
 const INTRODUCTION = `\
@@ -19,10 +20,23 @@ const INTRODUCTION = `\
 This page has the types of the package \`leaselock\` with their comments, as your editor shows them. If you are new to
 the package, begin with its [tutorial](../start/node.md) and its [README](../../node/README.md). The
 [glossary](glossary.md) explains the words, and [Options](options.md) has the details of each option,
-under its name in Python.`;
+under its name in Python. A type without a declaration below its heading is an interface.`;
 
 /** What most readers look for. The others follow in alphabetical order, and the errors come last. */
 const FIRST = ["open", "Store", "Lock", "Guard", "OwnedGuard", "Once", "Run"];
+
+/** The interfaces that are objects of the command's JSON output, whose page explains their fields. */
+const JSON_OBJECTS = {
+  BatchSummary: "batch summary",
+  Completed: "done",
+  HolderInfo: "holder",
+  LockInfo: "lock",
+  Owner: "owner",
+  PastHolder: "past holder",
+  PeriodInfo: "period",
+  Verdict: "verdict",
+  WaiterInfo: "waiter",
+};
 
 function parse(name) {
   return ts.createSourceFile(name, readFileSync(new URL(name, DECLARATIONS), "utf8"), ts.ScriptTarget.Latest, true);
@@ -57,6 +71,10 @@ function exportsOf(entry) {
 
 /** The text of a declaration on one line, without its members and comments. */
 function signature(node) {
+  // The branches of a conditional type say less than its comment.
+  if (ts.isTypeAliasDeclaration(node) && ts.isConditionalTypeNode(node.type)) {
+    return `type ${nameOf(node)}<${node.typeParameters.map(nameOf).join(", ")}>`;
+  }
   const end = node.members ? node.members.pos - 1 : node.end;
   return node
     .getSourceFile()
@@ -83,7 +101,21 @@ function prose(node) {
 }
 
 function describe(overloads) {
-  return overloads.flatMap((node) => [`\`${signature(node)}\``, prose(node)]);
+  return overloads.flatMap((node) => {
+    const repeatsHeading = signature(node) === `interface ${nameOf(node)}`;
+    return repeatsHeading ? [prose(node)] : [`\`${signature(node)}\``, prose(node)];
+  });
+}
+
+/** The fields with their types, and a link to the object of json.md that explains them all. */
+function describeAsJson(properties, object) {
+  const section = JSON_PAGE.split(`\n### ${object}\n`)[1].split("\n#")[0];
+  for (const property of properties) {
+    const field = nameOf(property).replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+    assert(section.includes(`\`${field}\``), `json.md does not explain the field ${field} of "${object}"`);
+  }
+  const fields = properties.map((property) => `\`${signature(property)}\``).join(", ");
+  return `Its fields are [as in JSON](json.md#${object.replaceAll(" ", "-")}): ${fields}.`;
 }
 
 function isCallable(member) {
@@ -101,10 +133,14 @@ function* paragraphsOf(name) {
     (member) => !hasModifier(member, "private", "protected") && !nameOf(member).startsWith("#"),
   );
   const properties = members.filter((member) => !isCallable(member));
-  yield properties
-    .map((property) => [`- \`${signature(property)}\``, prose(property)].filter(Boolean).join(": "))
-    .map((item) => item.replace(/\n(?=.)/g, "\n  "))
-    .join("\n");
+  if (name in JSON_OBJECTS) {
+    yield describeAsJson(properties, JSON_OBJECTS[name]);
+  } else {
+    yield properties
+      .map((property) => [`- \`${signature(property)}\``, prose(property)].filter(Boolean).join(": "))
+      .map((item) => item.replace(/\n(?=.)/g, "\n  "))
+      .join("\n");
+  }
 
   for (const [method, overloads] of Map.groupBy(members.filter(isCallable), nameOf)) {
     yield method.startsWith("[") ? `### ${name}\\${method}` : `### ${name}.${method}`;
