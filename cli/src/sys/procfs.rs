@@ -4,8 +4,12 @@
 //! any moment, and the kernel reuses their pids. `/proc` may also be missing, as on macOS, or hide
 //! the processes of other users. So no read here fails: what cannot be read is `None`, false or
 //! empty.
+//!
+//! `procfs_core` parses the file `stat`. From `status` we pick the few lines that we need, because
+//! its parser for that file takes twenty times as long, and every `run` reads it several times.
 
 use std::ffi::CStr;
+use std::fmt::Display;
 use std::fs;
 use std::io::Read;
 use std::sync::OnceLock;
@@ -13,6 +17,8 @@ use std::sync::OnceLock;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 
 /// The process name of watchdogs. It does not contain `leaselock`, because `pkill leaselock` would
 /// then end both the supervisor and the watchdog, and nobody would be left to stop the child.
@@ -20,18 +26,6 @@ pub(crate) const WATCHDOG_NAME: &CStr = c"lease-watchdog";
 
 /// The start time that stands for "cannot be read".
 const UNKNOWN_START: u64 = 0;
-
-/// Fields of `/proc/PID/stat`, by their numbers in proc_pid_stat(5).
-mod field {
-    pub(super) const STATE: usize = 3;
-    pub(super) const PARENT: usize = 4;
-    pub(super) const THREADS: usize = 20;
-    pub(super) const START_TIME: usize = 22;
-    #[cfg(target_os = "linux")]
-    pub(super) const ARGUMENTS_START: usize = 48;
-    #[cfg(target_os = "linux")]
-    pub(super) const ARGUMENTS_END: usize = 49;
-}
 
 /// Tells a process from a later one with the same pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +52,7 @@ pub(crate) struct ProcessInfo {
 impl ProcessInfo {
     /// Returns `None` if the process is gone or hidden.
     pub(crate) fn read(pid: i32) -> Option<Self> {
-        Self::parse(&read(&format!("/proc/{pid}/stat"))?)
+        read_stat(pid).map(Self::from_stat)
     }
 
     /// A stand-in for a process that exists, but that `/proc` hides (`hidepid`). It counts as
@@ -74,24 +68,20 @@ impl ProcessInfo {
         }
     }
 
-    /// Returns `None` if a field is missing or malformed, so the process counts as unreadable.
-    fn parse(line: &str) -> Option<Self> {
-        let line = StatLine::split(line)?;
-        let state = line.field(field::STATE)?;
-        let threads: u32 = line.field(field::THREADS)?.parse().ok()?;
-        Some(Self {
-            pid: line.pid.parse().ok()?,
-            name: line.name.to_owned(),
-            parent: line.field(field::PARENT)?.parse().ok()?,
-            start_time: line.field(field::START_TIME)?.parse().ok()?,
+    fn from_stat(stat: Stat) -> Self {
+        Self {
+            pid: stat.pid,
+            name: stat.comm,
+            parent: stat.ppid,
+            start_time: stat.starttime,
             // The state is that of the first thread. It can be a zombie while the others work on.
             // Such a process would be left out of a pause or a kill if we took it for ended. Z is a
             // zombie, and X is being removed.
-            is_alive: !matches!(state, "Z" | "X") || threads > 1,
+            is_alive: !matches!(stat.state, 'Z' | 'X') || stat.num_threads > 1,
             // A stop by a debugger is `t`. That does not count, as the debugger can end it at any
             // time.
-            is_stopped: state == "T",
-        })
+            is_stopped: stat.state == 'T',
+        }
     }
 
     /// A key by which to remember this process. With the pid alone, a later process could be taken
@@ -159,30 +149,6 @@ impl ProcessInfo {
     }
 }
 
-/// A line of `/proc/PID/stat`, such as `80 (sh) S 1 …`.
-struct StatLine<'a> {
-    pid: &'a str,
-    name: &'a str,
-    /// The fields from [`field::STATE`] on.
-    rest: Vec<&'a str>,
-}
-
-impl<'a> StatLine<'a> {
-    /// Returns `None` if the line has no name in parentheses, as when it is empty.
-    fn split(line: &'a str) -> Option<Self> {
-        // The name may contain spaces and parentheses itself, so it ends at the last parenthesis.
-        let (pid_and_name, rest) = line.rsplit_once(") ")?;
-        let (pid, name) = pid_and_name.split_once(" (")?;
-        Some(Self { pid, name, rest: rest.split_ascii_whitespace().collect() })
-    }
-
-    /// The field with this number in proc_pid_stat(5), which must be `STATE` or a later one. `None`
-    /// if the line is too short, since old kernels have fewer fields.
-    fn field(&self, number: usize) -> Option<&'a str> {
-        self.rest.get(number - field::STATE).copied()
-    }
-}
-
 /// Whether `/proc` shows the pids of our own namespace.
 ///
 /// A new pid namespace keeps the outer `/proc` until someone mounts another. The pids in it mean
@@ -214,16 +180,12 @@ pub(crate) fn has_our_credentials(pid: i32) -> bool {
     credentials(getpid().as_raw()) == Some(theirs)
 }
 
-/// Whether a process has a handler for `signal`. False if we cannot see that. The watchdog asks
-/// before it forwards TSTP, TTIN or TTOU, which would stop a child without a handler while it holds
-/// the lock.
+/// Whether a process has a handler for `signal`. False if we cannot see that, as for any real-time
+/// signal. The watchdog asks before it forwards TSTP, TTIN or TTOU, which would stop a child without
+/// a handler while it holds the lock.
 pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
-    let status = read(&format!("/proc/{pid}/status")).unwrap_or_default();
-    let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigCgt:")) else {
-        return false;
-    };
     // The lowest bit stands for signal 1.
-    u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| (mask >> (signal - 1)) & 1 == 1)
+    read_stat(pid).is_some_and(|stat| (stat.sigcatch >> (signal - 1)) & 1 == 1)
 }
 
 /// The children that a process has started or adopted, including zombies. The list is also empty if
@@ -251,10 +213,9 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
 /// watchdog overwrites them to change its name. `None` if `/proc` is missing or does not tell.
 #[cfg(target_os = "linux")]
 pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
-    let text = read("/proc/self/stat")?;
-    let line = StatLine::split(&text)?;
-    let start = line.field(field::ARGUMENTS_START)?.parse().ok()?;
-    let end = line.field(field::ARGUMENTS_END)?.parse().ok()?;
+    let stat = read_stat("self")?;
+    let start = usize::try_from(stat.arg_start?).ok()?;
+    let end = usize::try_from(stat.arg_end?).ok()?;
 
     // The kernel shows zeros if it does not tell, and the caller writes to these addresses.
     (0 < start && start < end).then_some(start..end)
@@ -270,6 +231,13 @@ pub(crate) fn read(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Reads `/proc/PROCESS/stat`, where `process` is a pid or `self`. A file that cannot be parsed counts
+/// as unreadable.
+fn read_stat(process: impl Display) -> Option<Stat> {
+    let line = read(&format!("/proc/{process}/stat"))?;
+    Stat::from_read(line.as_bytes()).ok()
+}
+
 /// The entries of a directory whose names are numbers, which are pids or ids of threads. A
 /// directory that cannot be read, such as that of a process which has just ended, has none.
 fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
@@ -282,8 +250,9 @@ mod tests {
     use super::*;
 
     fn parse(name: &str, state: &str, threads: u32) -> ProcessInfo {
-        let fields = format!("1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 {threads} 0 4711 9 10");
-        ProcessInfo::parse(&format!("80 ({name}) {state} {fields}")).unwrap()
+        let fields = format!("1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 {threads} 0 4711");
+        let line = format!("80 ({name}) {state} {fields}{}", " 0".repeat(30));
+        ProcessInfo::from_stat(Stat::from_read(line.as_bytes()).unwrap())
     }
 
     #[test]
@@ -294,9 +263,17 @@ mod tests {
         assert_eq!((process.parent, process.start_time), (1, 4711));
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
-    fn empty_line_is_no_process() {
-        assert_eq!(ProcessInfo::parse(""), None);
+    fn name_need_not_be_utf_8() {
+        // Each thread has a name of its own, and can be read like a process.
+        let read_renamed_thread = || {
+            nix::sys::prctl::set_name(c"caf\xe9").unwrap();
+            ProcessInfo::read(nix::unistd::gettid().as_raw())
+        };
+        let thread = std::thread::spawn(read_renamed_thread).join().unwrap();
+
+        assert_eq!(thread.unwrap().name, "caf\u{fffd}");
     }
 
     #[test]
