@@ -50,7 +50,9 @@ fn main() -> ExitCode {
     if let Err(error) = args::check_dependencies(&matches) {
         return ExitCode::from(error.print());
     }
-    if let Err(error) = args::check_lock_is_no_file(&cli) {
+    if let Command::Run(run) = &cli.command
+        && let Err(error) = args::flock::check_lock_is_no_file(run)
+    {
         return ExitCode::from(error.print());
     }
     let settings = match config::configure(&mut cli, &matches) {
@@ -120,7 +122,9 @@ fn needs_unix() -> exit::CliError {
 /// code. We do not let clap exit, because its code 2 is one that the child could well return.
 fn usage_error(mut error: clap::Error) -> ExitCode {
     if let Some(explanation) = args::explain(&error) {
-        return ExitCode::from(explanation.print());
+        let code = explanation.print();
+        args::flock::print_hint_if_suspected();
+        return ExitCode::from(code);
     }
 
     // This looks at the usage, which may be removed with a tip.
@@ -138,7 +142,11 @@ fn usage_error(mut error: clap::Error) -> ExitCode {
 
     // clap reports `--help` and `--version` as errors too, but prints them on stdout. They must not
     // exit with a failure.
-    if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
+    if !error.use_stderr() {
+        return ExitCode::SUCCESS;
+    }
+    args::flock::print_hint_if_suspected();
+    ExitCode::from(exit::USAGE)
 }
 
 /// Whether the user has typed `leaselock unlock` or `leaselock release LOCK`. Both are natural

@@ -18,7 +18,7 @@ use crate::output::format;
 
 mod acquire;
 mod each;
-mod flock;
+pub(crate) mod flock;
 mod help;
 mod inspect;
 mod prune;
@@ -95,18 +95,6 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Refuses a `run` whose lock is the path of a file, and shows the line to write instead. The library
-/// would refuse the name too, but cannot tell that the line was written for `flock`.
-pub(crate) fn check_lock_is_no_file(cli: &Cli) -> Result<(), CliError> {
-    if let Command::Run(run) = &cli.command
-        && run.locks.iter().any(|lock| flock::is_path(lock))
-        && let Some(refusal) = flock::refusal(&words(), &Cli::command())
-    {
-        return Err(refusal);
-    }
-    Ok(())
-}
-
 /// Our own explanation of a line that clap has refused, if clap's would mislead. It suggests to put
 /// `--` before any unknown option, which would make that option the command.
 pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
@@ -115,9 +103,6 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
         return None;
     }
     let words = words();
-    if let Some(refusal) = flock::refusal(&words, &Cli::command()) {
-        return Some(refusal);
-    }
 
     // Without the `--`, the command's words pass for locks and options. clap would then ask for a
     // command that is there, or suggest a `--` before its first option.

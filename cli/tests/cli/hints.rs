@@ -1,6 +1,7 @@
 //! Messages that tell a new user what to do next.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::Stdio;
 
 use crate::support::{Sandbox, assert_code, stderr, stdout};
@@ -63,19 +64,35 @@ fn unknown_option_gets_a_tip_only_for_a_slip() {
 }
 
 #[test]
-fn line_for_flock_is_translated_into_one_that_works() {
+fn line_for_flock_leads_to_its_page() {
+    let sandbox = Sandbox::new();
+    let page = "docs/tasks/from-filelock.md";
+    assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page).exists());
+
+    for line in [
+        "run -n /run/job.pid -- pwd",
+        "run -n /run/job.lock pwd",
+        "run -w 10 /var/lock/job -c pwd",
+        "run -xn job pwd",
+        "--nonblock /tmp/job.lock pwd",
+        "flock job pwd",
+    ] {
+        says(&sandbox, line, 64, page);
+    }
+}
+
+#[test]
+fn other_mistakes_are_not_blamed_on_flock() {
     let sandbox = Sandbox::new();
     for line in [
-        "run -n /run/job.lock -- pwd",
-        "run -xn /var/lock/job.lock pwd",
-        "run -w 10 job -c pwd",
-        "--nonblock /tmp/job.lock pwd",
+        "run -n job sh -c true",
+        "run --tll 5s job -- rm -x /run/job.lock",
+        "run --once /data/a.csv -- true",
+        "run --once-per 1d --zone UTC /data/a.csv -- true",
     ] {
-        let hint = says(&sandbox, line, 64, "write `leaselock run ");
-        let translated = hint.split('`').nth(1).unwrap();
-        says(&sandbox, &translated["leaselock ".len()..], 0, "/");
+        let text = says(&sandbox, line, 64, "");
+        assert!(!text.contains("flock"), "{line}: {text}");
     }
-    assert_eq!(sandbox.show("job")["history"].as_array().unwrap().len(), 4);
 }
 
 #[test]
