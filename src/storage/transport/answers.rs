@@ -8,7 +8,7 @@
 //! The table never decides whether a write was applied. That is left to `error.rs`, which also
 //! knows how often the request was sent.
 //!
-//! `docs/reference/store-errors.md` shows the table to users, and a test keeps the two equal.
+//! `docs/reference/store-errors.md` shows the table without its hints, and a test keeps the two equal.
 
 use std::error::Error as StdError;
 
@@ -605,9 +605,9 @@ mod tests {
         let mut table = String::new();
         for known in KNOWN_ANSWERS.iter().filter(|known| is_wanted(known.outlook)) {
             let signs: Vec<_> = known.signs.iter().map(describe).collect();
-            let KnownAnswer { message, hint, outlook, .. } = known;
+            let KnownAnswer { message, outlook, .. } = known;
             let kind = outlook.kind();
-            writeln!(table, "| {message} | {hint} | `{kind:?}` | {} |", signs.join("; ")).unwrap();
+            writeln!(table, "| {message} | `{kind:?}` | {} |", signs.join("; ")).unwrap();
         }
         table
     }
@@ -633,7 +633,7 @@ mod tests {
         let passing = markdown(|outlook| outlook == Outlook::Passes);
         let permanent = markdown(|outlook| outlook != Outlook::Passes);
         for rows in [passing, permanent] {
-            let table = format!("| --- | --- | --- | --- |\n{rows}\n");
+            let table = format!("| --- | --- | --- |\n{rows}\n");
             assert!(page.contains(&table), "{path} should have these rows:\n{rows}");
         }
     }
