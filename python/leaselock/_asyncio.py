@@ -206,6 +206,8 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     If the lease is lost or the store is shut down in the meantime, this
     cancels `work` and raises `Lost`. If you give up the guard yourself,
     with `release` or `detach`, `work` is not cancelled and runs to its end.
+
+    A cancelled upload can publish half a file, so write under a new name.
     """
     return await run_under(self, work, Cancellation())
 

@@ -276,6 +276,9 @@ impl Guard {
 
     /// Raises `Lost` unless the lock is still held. It sends no request, so you
     /// can call it before each step of your work.
+    ///
+    /// Some writers, such as those of s3fs, publish half a file if an exception
+    /// leaves their block. So write under a new name, check, and then publish.
     fn check(&self) -> PyResult<()> {
         self.held_guard()?;
         Ok(())

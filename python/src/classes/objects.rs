@@ -120,6 +120,9 @@ impl Objects {
     /// Returns what was written. Raises `Conflict` if other processes keep
     /// changing the object before this call can write it. Do not use it on
     /// objects that are also written through a `Fence`.
+    ///
+    /// Raises `Unconfirmed` if the change may have been written. Another call
+    /// could then apply it twice.
     fn update(&self, py: Python<'_>, path: String, change: Py<PyAny>) -> PyResult<Py<PyAny>> {
         let work = self.update_future(py, path, change)?;
         Call::map_output(work, |py, outcome| outcome.into_python(py)).wait(py)
