@@ -43,8 +43,8 @@ start() { # store; sets url
   case $1 in
     ministack)
       take_ports 1
-      # DynamoDB is for a peer in benches/node.
-      launch ministack env GATEWAY_PORT="${ports[0]}" BIND_HOST=127.0.0.1 SERVICES=s3,dynamodb LOG_LEVEL=WARNING \
+      # DynamoDB is for a peer in benches/node, and Glue for the recipe for Iceberg.
+      launch ministack env GATEWAY_PORT="${ports[0]}" BIND_HOST=127.0.0.1 SERVICES=s3,dynamodb,glue LOG_LEVEL=WARNING \
         SFTP_ENABLED=0 IOT_MTLS_ENABLED=0 PERSIST_STATE=0 S3_PERSIST="$keep" \
         S3_DATA_DIR="$data_dir/ministack/s3" "$venv/bin/python" -m ministack
       url=$("$here/stores.py" url ministack "${ports[0]}" "$access_key" "$secret_key")

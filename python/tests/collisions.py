@@ -4,6 +4,8 @@ Each scene runs a block of the page twice. The *naive* run lacks one precaution 
 shows that the scene has reached the harmful order, and that the precaution is still needed.
 """
 
+import asyncio
+import contextlib
 import http.client
 import json
 import re
@@ -26,7 +28,7 @@ def wait_for(what, condition):
 
 
 class Relay(ThreadingHTTPServer):
-    """Passes requests on to the emulator, and can hold back one upload."""
+    """Passes requests on to the emulator. It can hold back one upload, or lose the answer to one write."""
 
     request_queue_size = 128
 
@@ -36,6 +38,7 @@ class Relay(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.mutex = threading.Lock()
         self.hold_next_upload(None)
+        self.lost_answer = None
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, request, client_address):
@@ -57,6 +60,28 @@ class Relay(ThreadingHTTPServer):
                 return
             self.holds, released = True, self.released
         released.wait()
+
+    @contextlib.contextmanager
+    def losing_an_answer(self, part_of_target, meanwhile=lambda: None):
+        """Lets the emulator apply the next write to such a target, calls `meanwhile`, and answers with the status 500.
+
+        The target is the path of an upload, or the name of an operation of Glue.
+        """
+        self.lost_answer = (part_of_target, meanwhile)
+        try:
+            yield
+            assert self.lost_answer is None, f"no write to {part_of_target}"
+        finally:
+            self.lost_answer = None
+
+    def loses_answer_to(self, target):
+        with self.mutex:
+            if not self.lost_answer or self.lost_answer[0] not in target:
+                return False
+            _, meanwhile = self.lost_answer
+            self.lost_answer = None
+        meanwhile()
+        return True
 
     def sees_a_waiter(self):
         """Whether a job keeps reading a lock or a key of `once`. A job that gets it needs fewer reads."""
@@ -89,6 +114,13 @@ class Forward(BaseHTTPRequestHandler):
         response = emulator.getresponse()
         content = response.read()
         emulator.close()
+
+        is_applied_write = self.command in ("PUT", "POST") and response.status == 200
+        if is_applied_write and self.server.loses_answer_to(self.headers.get("X-Amz-Target", self.path)):
+            self.send_response_only(500)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+            return
 
         self.send_response_only(response.status)
         for name, value in response.getheaders():
@@ -126,6 +158,16 @@ def elsewhere(code, name):
     return code.replace(name, f"naive-{name}")
 
 
+def on_table(code, name):
+    """Lets a recipe for the table `orders` use another table, with a lock of its own."""
+    return re.sub(r'(?<=["/.])orders(?=(\.lance)?")', name, code)
+
+
+def kind_of(error):
+    """The name of the exception that a job has raised, or None."""
+    return error and str(error).split(":")[0]
+
+
 def expect(found, expected, what):
     assert found == expected, f"{what}: expected {expected}, found {found}"
 
@@ -161,6 +203,35 @@ class Scenes:
         for number, variables in enumerate(turns):
             self.workers[number % 2].submit(job, code, variables).result()
 
+    def break_lease(self, lock_in):
+        """Frees a lock at once, as if its holder were frozen and its lease had expired."""
+        import leaselock
+
+        lock_in(leaselock.open(f"{self.lake}/locks")).break_lease(force=True, now=True)
+
+    def retry_after_a_lost_answer(self, code, target, variables):
+        """Runs a job whose commit is applied but answered with an error, and then its retry. Returns their errors."""
+        with self.relay.losing_an_answer(target):
+            first = self.workers[0].submit(job, code, variables).exception(TIMEOUT_SECONDS)
+        second = self.workers[0].submit(job, code, variables).exception(TIMEOUT_SECONDS)
+        return [kind_of(first), kind_of(second)]
+
+    def lance_lost_answer(self, code):
+        import lance
+        import polars
+
+        def ids_after(code, table):
+            path = f"{self.lake}/{table}.lance"
+            lance.write_dataset(polars.DataFrame({"id": [1]}), path)
+            row = {"orders": polars.DataFrame({"id": [2]})}
+            errors = self.retry_after_a_lost_answer(on_table(code, table), f"/{table}.lance/_versions/", row)
+            expect(errors[1], None, "the error of the retry")
+            return sorted(lance.dataset(path).to_table()["id"].to_pylist())
+
+        naive = changed(code, r"merge = (.*)\.merge_insert.*\n.*", r"\1.insert(orders)")
+        expect(ids_after(naive, "naive-retried"), [1, 2, 2], "a repeated append")
+        expect(ids_after(code, "retried"), [1, 2], "a repeated upsert")
+
     def lance_first_appends(self, code):
         import lance
         import polars
@@ -183,7 +254,7 @@ class Scenes:
             # Until its commit, a job still notices that the table has appeared.
             errors = self.overtake(code, f"/{table}/_delta_log/", slow, fast, is_naive=is_naive)
             rows = polars.read_delta(f"{self.lake}/{table}").sort("id").rows()
-            return [error and str(error).split(":")[0] for error in errors], rows
+            return [kind_of(error) for error in errors], rows
 
         # Both succeed, but the column of the fast job is no longer part of the table.
         naive = changed(elsewhere(code, "events"), r"if not .*\n(    .*\n)+", "")
@@ -200,13 +271,211 @@ class Scenes:
         def outcome(code, table, is_naive=False):
             DeltaTable.create(f"{self.lake}/{table}", Schema([Field("id", "long")]))
             row = {"orders": polars.DataFrame({"id": [1]})}
-            code = re.sub(r'(?<=["/])orders"', f'{table}"', code)
+            code = on_table(code, table)
             expect(self.overtake(code, f"/{table}/", row, row, is_naive=is_naive), [None, None], "errors")
             return polars.read_delta(f"{self.lake}/{table}")["id"].to_list()
 
         naive = changed(code, "write_lock", "read_lock")
         expect(outcome(naive, "naive-empty", is_naive=True), [1, 1], "shared overwrites")
         expect(outcome(code, "empty"), [1], "exclusive overwrites")
+
+    def delta_late_write(self, code):
+        """A job loses its lock between its read and its write, and the next holder adds a row."""
+        import leaselock
+        import polars
+        from deltalake import write_deltalake
+        from deltalake.exceptions import CommitFailedError
+
+        def ids_after(code, folder, table):
+            write_deltalake(f"{folder}/{table}", polars.DataFrame({"id": [1]}))
+            code = on_table(code, table).replace(f"{self.lake}/{table}", f"{folder}/{table}")
+
+            def freeze():
+                self.break_lease(lambda store: store.write_lock(table))
+                self.workers[0].submit(job, code, {"orders": polars.DataFrame({"id": [2]})}).result()
+
+            frozen = changed(code, r"(merged = .*\n)", r"\1    freeze()\n")
+            with contextlib.suppress(CommitFailedError, leaselock.Lost):
+                exec(frozen, {"freeze": freeze, "orders": polars.DataFrame({"id": [3]})})
+                raise AssertionError("the frozen job has noticed nothing")
+            return sorted(polars.read_delta(f"{folder}/{table}")["id"])
+
+        by_uri = changed(code, r"write_deltalake\(table,", f'write_deltalake("{self.lake}/orders",')
+        for folder in (self.share, self.lake):
+            expect(ids_after(code, folder, "late"), [1, 2], f"a late write in {folder}")
+            expect(ids_after(by_uri, folder, "late-by-uri"), [1, 3], f"a late write by URI in {folder}")
+        by_polars = changed(code, r"write_deltalake\(table, merged,", "merged.write_delta(table,")
+        expect(ids_after(by_polars, self.share, "late-by-polars"), [1, 3], "a late write by polars in a directory")
+
+    def delta_ids_after_a_lost_answer(self, code, table, errors):
+        """Adds the row 2 of a new day to a table with the row 1. `errors` are those of the job and of its retry."""
+        import polars
+        from deltalake import write_deltalake
+
+        write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1], "day": ["monday"]}))
+        variables = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]}), "day": "tuesday"}
+        # The keys of `once` and `each` must be new for each table.
+        code = re.sub(r'(?<=")(append|load)/', f"{table}-key/", on_table(code, table))
+        expect(self.retry_after_a_lost_answer(code, f"/{table}/_delta_log/", variables), errors, "errors")
+        return sorted(polars.read_delta(f"{self.lake}/{table}")["id"])
+
+    def delta_lost_answer(self, code):
+        errors = ["CommitFailedError", None]
+        naive = changed(code, r"\.unique\(.*", "")
+        expect(self.delta_ids_after_a_lost_answer(naive, "naive-merged", errors), [1, 2, 2], "rows that are only added")
+        expect(self.delta_ids_after_a_lost_answer(code, "merged", errors), [1, 2], "rows that are matched by key")
+
+    def delta_lost_answer_under_once(self, code):
+        errors = ["CommitFailedError", None]
+        naive = changed(code, r"if table\.transaction_version.*", "if True:")
+        expect(self.delta_ids_after_a_lost_answer(naive, "naive-marked", errors), [1, 2, 2], "a mark that is ignored")
+        expect(self.delta_ids_after_a_lost_answer(code, "marked", errors), [1, 2], "a mark that is looked for")
+
+    def delta_lost_answer_under_each(self, code):
+        # `each` makes the retry itself, so the caller sees no error.
+        errors = [None, None]
+        code = f"days = [day]\ndef fetch_orders(day): return orders\n{code}"
+        adding = 'write_deltalake(URI, polars.concat([polars.read_delta(URI), rows]), mode="overwrite")'
+        naive = "import polars\n" + changed(code, r"write_deltalake\((.*?),.*", adding.replace("URI", r"\1"))
+        expect(self.delta_ids_after_a_lost_answer(naive, "naive-days", errors), [1, 2, 2], "an item that adds rows")
+        expect(self.delta_ids_after_a_lost_answer(code, "days", errors), [1, 2], "an item that replaces its rows")
+
+    def delta_commit_that_times_out(self, code):
+        """The commit of an append reaches the store only after the job has given up."""
+        import polars
+        from deltalake import DeltaTable, write_deltalake
+
+        def ids_after(code, table):
+            path = f"{self.lake}/{table}"
+            write_deltalake(path, polars.DataFrame({"id": [1]}))
+            self.relay.hold_next_upload(f"/{table}/_delta_log/")
+            try:
+                row = {"orders": polars.DataFrame({"id": [2]})}
+                error = self.workers[0].submit(job, code.replace("events", table), row).exception(TIMEOUT_SECONDS)
+                assert error and self.relay.holds, f"the commit has not timed out: {error}"
+            finally:
+                self.relay.released.set()
+            wait_for("the late commit", lambda: DeltaTable(path).version() == 1)
+            try:
+                return sorted(polars.read_delta(path)["id"])
+            except OSError:
+                return "unreadable"
+
+        expect(ids_after(code, "slow"), [1, 2], "a late commit")
+        naive = changed(code, r'write_deltalake\((".*"), orders,', r"orders.write_delta(\1,")
+        expect(ids_after(naive, "naive-slow"), "unreadable", "a late commit of polars")
+
+    def iceberg_lost_answer_of_glue(self, code):
+        import polars
+        from pyiceberg.catalog import load_catalog
+
+        glue = load_catalog("glue")
+        database = urlsplit(self.lake).netloc.replace("-", "_")
+        glue.create_namespace(database)
+        code = code.replace('"default"', '"glue"').replace("shop.", f"{database}.")
+
+        def outcome(code, table):
+            # PyIceberg fails to recognise its commit only if that has rewritten a part of a file.
+            first = polars.DataFrame({"id": [1, 3], "price": [10, 30]}).to_arrow()
+            glue.create_table(f"{database}.{table}", first.schema).append(first)
+            rows = {"orders": polars.DataFrame({"id": [1, 2], "price": [11, 20]})}
+            errors = self.retry_after_a_lost_answer(on_table(code, table), "AWSGlue.UpdateTable", rows)
+            try:
+                found = glue.load_table(f"{database}.{table}").scan().to_arrow()
+                return errors, sorted(polars.from_arrow(found).rows())
+            except FileNotFoundError:
+                return errors, "unreadable"
+
+        expect(outcome(code, "whole"), (["ClientError", None], [(1, 11), (2, 20), (3, 30)]), "without retries")
+        naive = changed(code, r", \*\*\{.*\}", "")
+        expect(outcome(naive, "naive"), (["ValidationException", "FileNotFoundError"], "unreadable"), "with retries")
+
+    def icechunk_lost_answer(self, code):
+        import icechunk
+        import zarr
+
+        def outcome(code, prefix, is_followed):
+            storage = icechunk.s3_storage(bucket=urlsplit(self.lake).netloc, prefix=prefix, from_env=True)
+            repository = icechunk.Repository.create(storage)
+            session = repository.writable_session("main")
+            zarr.create_array(session.store, name="days", shape=0, chunks=4, dtype="int64")
+            session.commit("empty")
+            code = code.replace("visits", prefix)
+
+            def follow():
+                if is_followed:
+                    self.workers[1].submit(job, code, {"day": 2}).result()
+
+            with self.relay.losing_an_answer(f"/{prefix}/repo", meanwhile=follow):
+                error = self.workers[0].submit(job, code, {"day": 1}).exception(TIMEOUT_SECONDS)
+            days = zarr.open_array(repository.readonly_session("main").store, path="days", mode="r")
+            return kind_of(error), days[:].tolist()
+
+        # Under the exclusive lock, no other writer can follow before the commit has returned.
+        expect(outcome(code, "alone", is_followed=False), (None, [1]), "a lost answer under the lock")
+        naive = changed(code, "write_lock", "read_lock")
+        expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
+
+    def writers_that_are_interrupted(self, code):
+        """A job loses its lock in the middle of its file, and the next holder writes the whole one."""
+        import leaselock
+        import s3fs
+
+        bucket = urlsplit(self.lake).netloc
+
+        def content_after(code, name):
+            code = code.replace("report", name)
+            variables = {}
+
+            def batches():
+                yield b"half"
+                self.break_lease(lambda store: store.lock(name))
+                self.workers[0].submit(job, code, {"batches": [b"whole ", b"file"]}).result()
+                # Otherwise the job would learn of its loss only at its next renewal.
+                with contextlib.suppress(leaselock.Lost):
+                    variables["guard"].confirm()
+                yield b" a file"
+
+            variables["batches"] = batches()
+            with contextlib.suppress(leaselock.Lost):
+                exec(code, variables)
+                raise AssertionError("the job has not lost its lock")
+            return s3fs.S3FileSystem().cat_file(f"{bucket}/{name}.csv")
+
+        arrow = f"pyarrow.fs.S3FileSystem(endpoint_override={self.relay.url!r})"
+        with_pyarrow = changed(code, r"files = .*", f"import pyarrow.fs; files = {arrow}")
+        with_pyarrow = changed(with_pyarrow, r'open\(draft, "wb"\)', "open_output_stream(draft)")
+        # The paths of OpenDAL do not begin with the bucket.
+        with_opendal = code.replace(f'"{bucket}/', '"').replace(".move(", ".copy(")
+        operator = f'opendal.Operator("s3", bucket="{bucket}")'
+        with_opendal = changed(with_opendal, r"files = .*", f"import opendal; files = {operator}")
+        for name, safe in [("s3fs", code), ("pyarrow", with_pyarrow), ("opendal", with_opendal)]:
+            expect(content_after(safe, name), b"whole file", f"a draft in {name}")
+            naive = changed(safe, r"drafts/\{guard\.token\}", "report")
+            naive = changed(naive, r"files\.(move|copy)\(.*", "")
+            expect(content_after(naive, f"naive-{name}"), b"half", f"no draft in {name}")
+
+    def writers_that_are_cancelled(self, code):
+        """`run_async` cancels an upload when the lock is lost. This only shows the damage, and ignores `code`."""
+        import leaselock
+        import opendal
+
+        files = opendal.AsyncOperator("s3", bucket=urlsplit(self.lake).netloc)
+
+        async def write():
+            async with await files.open("cancelled.csv", "wb") as file:
+                await file.write(b"half")
+                await asyncio.to_thread(self.break_lease, lambda store: store.lock("cancelled"))
+                await asyncio.Event().wait()
+
+        async def content_after():
+            await files.write("cancelled.csv", b"whole file")
+            with contextlib.suppress(leaselock.Lost):
+                async with leaselock.open(f"{self.lake}/locks").lock("cancelled") as guard:
+                    await guard.run_async(write())
+            return bytes(await files.read("cancelled.csv"))
+
+        expect(asyncio.run(content_after()), b"half", "a cancelled upload")
 
     def zarr_chunks_of_one_shard(self, code):
         import zarr

@@ -1,5 +1,6 @@
-"""Runs recipes of docs/tasks/tables.md, and the one for Airflow, in the real tools on an S3 emulator: recipes.py DOCS RECIPE…
+"""Runs the recipes for tables and files, and the one for Airflow, in the real tools: recipes.py DOCS RECIPE…
 
+They use an S3 emulator, and those that also take a path run again in a directory.
 Replaces only the names of their bucket and directory. DOCS is the folder docs. With --packages, it prints the packages
 that these recipes need. A recipe is named by the first word of its heading.
 
@@ -24,20 +25,43 @@ from urllib.parse import parse_qs, urlsplit
 from collisions import Relay, Scenes
 
 DOCS = Path(sys.argv[1])
-PAGE = (DOCS / "tasks/tables.md").read_text() + (DOCS / "tasks/job-runners.md").read_text()
+PAGE = "".join((DOCS / name).read_text() for name in ["concepts/fencing.md", "tasks/tables.md", "tasks/job-runners.md"])
 BEGINNING = re.search(r"^## Recipes\n.*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
 #: The blocks of Python below each heading.
 RECIPES = {
     title: re.findall(r"```python\n(.*?)```", section, re.S)
     for title, section in re.findall(r"^###? (\w+)(.*?)(?=^##|\Z)", PAGE, re.S | re.M)
 }
+# The pages of `once` and `each` each have one example in Delta Lake.
+for name in ["tools/once.md", "tools/each.md"]:
+    RECIPES["Delta"] += re.findall(r"tests/recipes.py -->\n```python\n(.*?)```", (DOCS / name).read_text(), re.S)
 #: The scenes of a recipe, each with the index of the block that it runs.
 SCENES = {
-    "Delta": [(Scenes.delta_overwrites_of_an_empty_table, 0), (Scenes.delta_creators, 1)],
-    "Lance": [(Scenes.lance_first_appends, 1)],
+    "Delta": [
+        (Scenes.delta_late_write, 0),
+        (Scenes.delta_overwrites_of_an_empty_table, 0),
+        (Scenes.delta_lost_answer, 0),
+        (Scenes.delta_creators, 1),
+        (Scenes.delta_commit_that_times_out, 1),
+        (Scenes.delta_lost_answer_under_once, 2),
+        (Scenes.delta_lost_answer_under_each, 3),
+    ],
+    "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0)],
+    "Icechunk": [(Scenes.icechunk_lost_answer, 0)],
+    "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_first_appends, 1)],
+    "Writers": [(Scenes.writers_that_are_interrupted, 0), (Scenes.writers_that_are_cancelled, 0)],
     "Zarr": [(Scenes.zarr_consolidated_metadata, 0), (Scenes.zarr_chunks_of_one_shard, 1)],
     "dlt": [(Scenes.dlt_kept_pipelines, 0)],
 }
+#: What the scenes need besides the packages that a recipe names.
+SCENE_PACKAGES = {
+    # polars cleans up after a failed commit only if pyarrow is installed.
+    "Delta": ["pyarrow==26.0.1"],
+    "Iceberg": ["boto3==1.43.117"],
+    "Writers": ["opendal==0.47.12", "pyarrow==26.0.1"],
+}
+#: The recipes that work with a path in place of their URL.
+IN_A_DIRECTORY = ["Delta", "Lance", "Zarr", "polars", "pyarrow"]
 
 WRITERS, ROUNDS = 3, 2
 ALL = [*range(WRITERS * ROUNDS)]
@@ -97,13 +121,13 @@ def written(lake, share, title):
     """Creates a table. After the recipe, checks that it has all rows."""
     if title == "Delta":
         import polars
-        from deltalake import DeltaTable
+        from deltalake import DeltaTable, write_deltalake
 
-        frame(COMMON).write_delta(f"{lake}/orders")
+        write_deltalake(f"{lake}/orders", frame(COMMON))
         old, merging = DeltaTable(f"{lake}/orders"), DeltaTable(f"{lake}/orders")
         yield
         merge = merging.merge(frame(7), "old.id = new.id", source_alias="new", target_alias="old")
-        refused(lambda: frame(7).write_delta(old, mode="overwrite"))
+        refused(lambda: write_deltalake(old, frame(7), mode="overwrite"))
         refused(merge.when_not_matched_insert_all().execute)
         found, expected = polars.read_delta(f"{lake}/orders")["id"], [*ALL, COMMON]
     elif title == "DuckLake":
@@ -185,11 +209,20 @@ def table(title, blocks, lake, share, relay):
     with contextlib.ExitStack() as stack:
         spawn = multiprocessing.get_context("spawn")
         workers = [stack.enter_context(ProcessPoolExecutor(1, spawn)) for _ in range(WRITERS)]
-        # The rows of dlt come from a source, which only its scene has.
-        if title != "dlt":
+
+        def run_at_once(code, lake, share):
             with written(lake, share, title):
-                for job in [worker.submit(work, blocks[0], number) for number, worker in enumerate(workers)]:
+                for job in [worker.submit(work, code, number) for number, worker in enumerate(workers)]:
                     job.result()
+
+        # These two get their data from a source, which only their scenes have.
+        if title not in ("dlt", "Writers"):
+            run_at_once(blocks[0], lake, share)
+        if title in IN_A_DIRECTORY:
+            folder = stack.enter_context(tempfile.TemporaryDirectory())
+            os.mkdir(f"{folder}/locks")
+            code = blocks[0].replace(f"{lake}/locks", f"file://{folder}/locks").replace(lake, folder)
+            run_at_once(code, folder, folder)
 
         scenes = SCENES.get(title, [])
         assert {0, *(index for _, index in scenes)} == set(range(len(blocks))), f"{title} has an untested block"
@@ -251,6 +284,12 @@ def main(titles):
             PYICEBERG_CATALOG__DEFAULT__S3__ENDPOINT=endpoint,
             # Otherwise PyIceberg would ask Amazon for the region of the bucket.
             PYICEBERG_CATALOG__DEFAULT__S3__REGION=settings["aws_region"],
+            PYICEBERG_CATALOG__GLUE__TYPE="glue",
+            PYICEBERG_CATALOG__GLUE__WAREHOUSE=f"s3://{bucket}/glue",
+            PYICEBERG_CATALOG__GLUE__GLUE__ENDPOINT=relay.url,
+            PYICEBERG_CATALOG__GLUE__GLUE__REGION=settings["aws_region"],
+            PYICEBERG_CATALOG__GLUE__S3__ENDPOINT=endpoint,
+            PYICEBERG_CATALOG__GLUE__S3__REGION=settings["aws_region"],
             PYTHONWARNINGS="ignore:Consolidated metadata",
             RUNTIME__DLTHUB_TELEMETRY="false",
         )
@@ -258,7 +297,7 @@ def main(titles):
 
         def placed(code):
             code = code.replace("s3://lake", lake).replace("/mnt/share", share)
-            return code.replace('bucket="lake"', f'bucket="{bucket}"')
+            return code.replace('bucket="lake"', f'bucket="{bucket}"').replace('"lake/', f'"{bucket}/')
 
         for title in titles:
             if title == "Airflow":
@@ -272,6 +311,7 @@ if __name__ == "__main__":
     if sys.argv[2] == "--packages":
         # Each recipe begins with "# pip install PACKAGE…", also those for the shell that tests/interop/runners.py runs.
         pins = [re.search(rf"^###? {title}\b.*?^# pip install (.*?)$", PAGE, re.S | re.M)[1] for title in sys.argv[3:]]
-        print(*sorted({name for line in pins for name in shlex.split(line)}))
+        for_scenes = [name for title in sys.argv[3:] for name in SCENE_PACKAGES.get(title, [])]
+        print(*sorted({name for line in pins for name in shlex.split(line)}.union(for_scenes)))
     else:
         main(sys.argv[2:])

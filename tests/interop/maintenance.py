@@ -179,6 +179,44 @@ class IcechunkRollback(Icechunk):
         return [value for value in cells.tolist() if value]
 
 
+class IcechunkShift(IcechunkRollback):
+    """A job moves all cells one place back, while a writer is about to commit one of them with a rebase.
+
+    That cell's chunk was empty, so nothing conflicts, and the value stays in a place that now means something else.
+    """
+
+    #: The places of the values 1 and 2, after the shift has moved them from 1 and 2.
+    whole = (0, 1)
+    damaged = "damaged (0, 2)"
+
+    def create(self):
+        import zarr
+
+        session = self.repository().writable_session("main")
+        zarr.create_array(session.store, name="ids", shape=4, chunks=(1,), dtype="int64")[1] = 1
+        session.commit("first value")
+
+    def write(self):
+        import icechunk
+        import zarr
+
+        session = self.repository().writable_session("main")
+        zarr.open_array(session.store, path="ids")[2] = 2
+        pause()
+        session.commit("next value", rebase_with=icechunk.ConflictDetector())
+
+    def maintain(self):
+        session = self.repository().writable_session("main")
+        session.shift_array("/ids", (-1,))
+        session.commit("shift")
+
+    def read(self):
+        import zarr
+
+        cells = zarr.open_array(self.repository().readonly_session("main").store, path="ids", mode="r")[:]
+        return [place for place, value in enumerate(cells.tolist()) if value]
+
+
 class DuckLake(Format):
     CATALOG = "sqlite:///catalog"
 
@@ -244,7 +282,7 @@ class Iceberg(Format):
         return self.catalog().load_table("shop.orders").scan().to_arrow()["id"].to_pylist()
 
 
-FORMATS = {kind.__name__: kind() for kind in [*Format.__subclasses__(), IcechunkRollback]}
+FORMATS = {kind.__name__: kind() for kind in [*Format.__subclasses__(), IcechunkRollback, IcechunkShift]}
 
 
 def run_job(name, job, locking):
@@ -346,11 +384,11 @@ def without_a_lock(name, folder):
         scene.expect_table(FORMATS[name].damaged, "without a lock")
 
 
-def beside_a_rollback_that_shares_the_lock(name, folder):
+def beside_a_rewrite_that_shares_the_lock(name, folder):
     with Scene(name, "all shared", folder) as scene:
         scene.expect(scene.start_other(), "done")
         scene.resume("done")
-        scene.expect_table(FORMATS[name].damaged, "if the rollback shares the lock")
+        scene.expect_table(FORMATS[name].damaged, "if the rewrite shares the lock")
 
 
 def beside_a_slow_job(name, folder):
@@ -382,8 +420,8 @@ def beside_a_frozen_writer(name, folder):
 
 def check_format(name):
     scenes = [without_a_lock, beside_a_slow_job, beside_a_frozen_job_without_the_history]
-    if name == "IcechunkRollback":
-        scenes.append(beside_a_rollback_that_shares_the_lock)
+    if isinstance(FORMATS[name], IcechunkRollback):
+        scenes.append(beside_a_rewrite_that_shares_the_lock)
     elif FORMATS[name].paused_job == "write":
         scenes.append(beside_a_frozen_writer)
     for scene in scenes:
