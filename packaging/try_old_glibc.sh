@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Acquires a lock with packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX KIND…
+# Acquires a lock with the wheel and the npm packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX
 #
-# PACKAGES has the results of packaging/build.sh, and a KIND is `command`, `wheel` or `npm`. OLD_LINUX has conda-forge's
+# PACKAGES has the results of packaging/pack.sh, whose command is static and needs no glibc. OLD_LINUX has conda-forge's
 # sysroot of CentOS 7, a Python and a Node.js that run on it, and patchelf. We point copies of the programs at the loader
 # and the libraries of that sysroot, which needs neither root nor a container. The kernel is still that of this machine.
 set -euo pipefail
 
 here=$(realpath "$(dirname "$0")")
-check_glibc=$here/check_glibc.py
 packages=$(realpath "$1")
 old_linux=$(realpath "$2")
 glibc=$old_linux/x86_64-conda-linux-gnu/sysroot/lib64
@@ -24,27 +23,14 @@ on_old_glibc() { # program arguments…
 }
 fail() { echo "packaging/try_old_glibc.sh: $1" >&2; exit 1; }
 
-# If an ordinary build passed too, then neither check would prove anything about the packages.
+# If an ordinary build passed too, then this would prove nothing about the packages.
 echo 'fn main() {}' | rustc -o ordinary -
-"$check_glibc" 2.17 ordinary 2>refusal && fail "check_glibc.py accepts an ordinary build"
-grep -q 'needs GLIBC_' refusal || fail "check_glibc.py failed for another reason: $(<refusal)"
 on_old_glibc ./ordinary 2>refusal && fail "the old glibc loads an ordinary build"
 grep -q 'GLIBC_.* not found' refusal || fail "the old glibc failed for another reason: $(<refusal)"
 echo "refused, as it should be: an ordinary build"
 
-try_command() {
-    # The archive and the Debian package have this same file.
-    local command=$packages/stage/leaselock
-    if [[ $(readelf --program-headers "$command") == *INTERP* ]]; then
-        [[ $(on_old_glibc "$command" run demo -- echo held) == held ]] || fail "the command did not acquire a lock"
-        echo "works on glibc 2.17: the command"
-    else
-        echo "needs no glibc: the command, which is static"
-    fi
-}
-
 try_wheel() {
-    python3 -m zipfile --extract "$packages"/*.whl .
+    python3 -m zipfile --extract "$packages"/python/leaselock-*manylinux*x86_64.whl .
     on_old_glibc "$old_linux/bin/python3" - <<'CHECK'
 import os
 
@@ -61,7 +47,7 @@ CHECK
 try_npm() {
     local node=$old_linux/bin/node
     mkdir project
-    PATH=$old_linux/bin:$PATH "$here/npm/try.sh" "$packages" project >/dev/null
+    PATH=$old_linux/bin:$PATH "$here/npm/try.sh" "$packages/node" project >/dev/null
     [[ $(on_old_glibc "$node" --print 'process.report.getReport().header.glibcVersionRuntime') == 2.17 ]] ||
         fail "Node.js does not run on the old glibc"
     [[ $(on_old_glibc "$node" project/lock.cjs "file://$work/locks") == "holds demo" ]] ||
@@ -69,6 +55,6 @@ try_npm() {
     echo "works on glibc 2.17: the npm packages"
 }
 
-(($# > 2)) || fail "name the packages to try: command, wheel or npm"
 mkdir locks
-for kind in "${@:3}"; do "try_$kind"; done
+try_wheel
+try_npm

@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-install_packaging_tools
+install_build_tools
 maturin sdist --manifest-path python/Cargo.toml --out "$work"
 
 cd "$work"
@@ -20,4 +20,14 @@ tar -xzf leaselock-*.tar.gz -C source --strip-components=1
 # dependencies for the next run.
 CARGO_TARGET_DIR=$repository/target/sdist MATURIN_PEP517_ARGS="--profile dev" \
     pip wheel -q --disable-pip-version-check --no-cache-dir --wheel-dir wheels ./source
-"$repository/packaging/try.sh" wheels
+
+python3 -m venv user
+user/bin/pip install -q --disable-pip-version-check --no-index wheels/*.whl
+# -I ignores PYTHONPATH, which could lead to another copy of the package.
+user/bin/python -I - <<'CHECK'
+import leaselock
+
+with leaselock.open("memory:").lock("demo") as guard:
+    assert guard.is_held
+CHECK
+echo "works: the sdist"

@@ -50,6 +50,8 @@ has_proper_name() { # file language
         shell:test | shell:.ci/run) return 0 ;;
         # Users copy the recipes into their PATH, as commands.
         shell:docs/recipes/*) return 0 ;;
+        # A wheel installs its scripts under their names.
+        shell:packaging/command/data/scripts/*) return 0 ;;
         other:*) [[ ${1##*/} == *.* ]] ;;
         *) return 1 ;;
     esac

@@ -1,4 +1,4 @@
-# Publishes the packages of a tag. A run by hand only builds them. See docs/internals/releasing.md.
+# Publishes the packages of a tag. A run by hand only builds and tries them. See docs/internals/releasing.md.
 name: release
 on:
   push:
@@ -10,14 +10,20 @@ defaults:
   run:
     shell: bash
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
   build:
     strategy:
       fail-fast: false
       matrix:
         include:
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu }
           - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl }
-          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
+          - { runner: ubuntu-24.04, target: aarch64-unknown-linux-gnu }
+          - { runner: ubuntu-24.04, target: aarch64-unknown-linux-musl }
           - { runner: macos-15, target: aarch64-apple-darwin }
+          - { runner: macos-15-intel, target: x86_64-apple-darwin }
           - { runner: windows-2025, target: x86_64-pc-windows-msvc }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
@@ -30,75 +36,193 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: actions/setup-node@v6
-        with:
-          node-version: "22"
-          package-manager-cache: false
-      - if: runner.os == 'Linux'
-        run: sudo apt-get update && sudo apt-get install -y musl-tools
       - run: rustup target add "$TARGET"
       - run: packaging/build.sh "$TARGET"
       - uses: actions/upload-artifact@v6
         with:
-          name: ${{ matrix.target }}
-          path: |
-            target/packages/leaselock*
-            target/packages/SHA256SUMS
+          name: built-${{ matrix.target }}
+          path: target/built
           if-no-files-found: error
 
-  # Each system above has made an npm package `leaselock` that depends only on its own addon. This one depends on all.
-  npm:
+  pack:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: built-*
+          merge-multiple: true
+          path: target/built
+      - run: packaging/pack.sh
+      - name: Check that the tag, the packages and the changelog agree
+        if: github.event_name == 'push'
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          ls "target/packages/leaselock-cli-$version.tgz" "target/packages/node/leaselock-$version.tgz"
+          awk -v version="$version" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >target/packages/notes.md
+          test -s target/packages/notes.md || { echo "CHANGELOG.md has no section $version"; exit 1; }
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages
+          path: target/packages
+          if-no-files-found: error
+
+  try:
+    needs: pack
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
       - uses: actions/setup-node@v6
         with:
           node-version: "22"
           package-manager-cache: false
       - uses: actions/download-artifact@v7
         with:
-          path: built
-      - run: |
-          mkdir packages
-          cp built/*/leaselock-[a-z]*.tgz packages
-          node/check.sh --javascript
-          packaging/npm/pack.py main packages
-      - uses: actions/upload-artifact@v6
-        with:
-          name: npm
-          path: packages/leaselock-[0-9]*.tgz
-          if-no-files-found: error
+          name: packages
+          path: packages
+      - if: runner.os != 'Windows'
+        run: tests/interop/systems.py packages
+      - name: On Alpine
+        if: runner.os == 'Linux'
+        run: |
+          docker run --rm -v "$PWD:/checkout" -w /checkout node:22-alpine \
+            sh -c 'apk add python3 py3-pip && tests/interop/systems.py packages'
+      - name: On Windows, which cannot lock in a directory
+        if: runner.os == 'Windows'
+        run: |
+          pip install --no-index --only-binary :all: --find-links packages/python leaselock
+          python -I -c 'import leaselock; leaselock.open("memory:").lock("demo").acquire().release()'
+          mkdir project
+          packaging/npm/try.sh packages/node project
 
-  publish:
+  # Every job below needs this one, so nothing is published before the tests have passed on this commit.
+  github:
     if: github.event_name == 'push'
-    needs: [build, npm]
-    runs-on: ubuntu-latest
+    needs: [test, try]
+    runs-on: ubuntu-24.04
+    environment: release
     permissions:
       contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md leaselock* SHA256SUMS
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+
+  # The three registries trust this workflow's identity, so no token of theirs is stored. Each job skips what an
+  # earlier attempt has uploaded, because a registry never accepts a version twice.
+  crates:
+    needs: github
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      contents: read
+      id-token: write
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: rust-lang/crates-io-auth-action@v1
+        id: login
+      - run: |
+          for crate in leaselock-proto leaselock-check leaselock-directory leaselock leaselock-cli; do
+            cargo info --registry crates-io "$crate@${GITHUB_REF_NAME#v}" || cargo publish --locked -p "$crate"
+          done
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ steps.login.outputs.token }}
+
+  pypi:
+    needs: github
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      id-token: write
+    steps:
       - uses: actions/download-artifact@v7
         with:
-          path: built
-      - name: Check the version, its notes and the checksums
-        run: |
+          name: packages
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: python
+          skip-existing: true
+
+  npm:
+    needs: github
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      id-token: write
+    steps:
+      # Trusted publishing needs npm 11.5.1.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "24"
+          package-manager-cache: false
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+      # The addons come first, so that nobody gets the library without its addon.
+      - run: |
           version=${GITHUB_REF_NAME#v}
-          ls built/*/"leaselock-$version"-*.tar.gz || { echo "Cargo.toml does not have version $version"; exit 1; }
-          awk -v version="$version" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >notes.md
-          test -s notes.md || { echo "CHANGELOG.md has no section $version"; exit 1; }
-          mkdir release
-          for system in built/*-*; do
-            (cd "$system" && sha256sum --check SHA256SUMS)
-            cp "$system"/leaselock* release
+          for file in ./node/leaselock-[a-z]*.tgz "./node/leaselock-$version.tgz" "./leaselock-cli-$version.tgz"; do
+            name=$(basename "$file" "-$version.tgz")
+            [[ $(npm view "$name@$version" version) ]] || npm publish "$file"
           done
-          cp built/npm/"leaselock-$version.tgz" release
-          cd release && sha256sum leaselock* >SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md release/*
+
+  image:
+    needs: github
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+      - run: |
+          skopeo login --username "$GITHUB_ACTOR" --password-stdin "${IMAGE%%/*}" <<<"$TOKEN"
+          for tag in "${GITHUB_REF_NAME#v}" latest; do
+            skopeo copy --all oci-archive:leaselock-image.tar "docker://$IMAGE:$tag"
+          done
         env:
-          GH_TOKEN: ${{ github.token }}
+          IMAGE: ${{ vars.IMAGE }}
+          TOKEN: ${{ github.token }}
+
+  homebrew:
+    needs: github
+    runs-on: ubuntu-24.04
+    environment: release
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          repository: ${{ github.repository_owner }}/homebrew-tap
+          ssh-key: ${{ secrets.HOMEBREW_TAP_KEY }}
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+          path: ${{ runner.temp }}/packages
+      - run: |
+          install -D -m 644 "$RUNNER_TEMP/packages/leaselock.rb" Formula/leaselock.rb
+          git add Formula
+          git -c user.name=leaselock -c user.email=leaselock@localhost commit --allow-empty -m "leaselock $GITHUB_REF_NAME"
+          git push

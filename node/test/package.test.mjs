@@ -74,5 +74,5 @@ test("the loader says why it has no addon", (t) => {
   assert.throws(() => loadCopy(t, 'exports.version = () => "0.0.1"'), /in version 0\.0\.1\. Install leaselock-/);
 
   t.mock.method(process.report, "getReport", () => ({ header: {}, sharedObjects: ["/lib/ld-musl-x86_64.so.1"] }));
-  assert.throws(() => loadCopy(t), process.platform === "linux" ? /this Linux has musl/ : /not installed/);
+  assert.throws(() => loadCopy(t), process.platform === "linux" ? /-musl is not installed/ : /not installed/);
 });

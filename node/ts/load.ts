@@ -15,6 +15,12 @@ function requirePlatformPackage(name: string): unknown {
         return require("leaselock-linux-x64-gnu");
       case "leaselock-linux-arm64-gnu":
         return require("leaselock-linux-arm64-gnu");
+      case "leaselock-linux-x64-musl":
+        return require("leaselock-linux-x64-musl");
+      case "leaselock-linux-arm64-musl":
+        return require("leaselock-linux-arm64-musl");
+      case "leaselock-darwin-x64":
+        return require("leaselock-darwin-x64");
       case "leaselock-darwin-arm64":
         return require("leaselock-darwin-arm64");
       case "leaselock-win32-x64-msvc":
@@ -44,23 +50,31 @@ function isAddon(loaded: unknown): loaded is Versioned {
   return typeof (loaded as Partial<Versioned> | undefined)?.version === "function";
 }
 
+/** The package for this host, as napi-rs names it. `libc` only matters on Linux. */
+function packageName(libc: "gnu" | "musl"): string {
+  const suffix = { linux: `-${libc}`, win32: "-msvc" }[process.platform as string] ?? "";
+  return `leaselock-${process.platform}-${process.arch}${suffix}`;
+}
+
 /** Loads the addon, or throws an error that says what to do. */
 export function load(): unknown {
-  const suffix = { linux: "-gnu", win32: "-msvc" }[process.platform as string] ?? "";
-  const name = `leaselock-${process.platform}-${process.arch}${suffix}`;
-
-  const published = requirePlatformPackage(name);
+  // Some package managers install the addons for both C libraries, and asking which one we run on is slow. So we try
+  // that for musl first, which glibc refuses to load. The other way round, musl might load the addon for glibc.
+  const forMusl = requirePlatformPackage(packageName("musl"));
+  const published = isAddon(forMusl) ? forMusl : requirePlatformPackage(packageName("gnu"));
   const addon = isAddon(published) ? published : requireOwnBuild();
-  if (!isAddon(addon)) {
-    const failure = isMissing(addon) ? published : addon;
-    throw new Error(`leaselock cannot load its native addon: ${explain(name, failure)}`, { cause: failure });
+  if (isAddon(addon) && addon.version() === version) {
+    return addon;
   }
-  if (addon.version() !== version) {
+
+  const name = packageName(usesMusl() ? "musl" : "gnu");
+  if (isAddon(addon)) {
     throw new Error(
       `leaselock ${version} has found its native addon in version ${addon.version()}. Install ${name}@${version}.`,
     );
   }
-  return addon;
+  const failure = isMissing(addon) ? requirePlatformPackage(name) : addon;
+  throw new Error(`leaselock cannot load its native addon: ${explain(name, failure)}`, { cause: failure });
 }
 
 function isMissing(failure: unknown): boolean {
@@ -77,9 +91,6 @@ function explain(name: string, failure: unknown): string {
 
   if (failure === undefined) {
     return `there is none for ${process.platform} on ${process.arch}. Use another platform, ${ownBuild}`;
-  }
-  if (usesMusl()) {
-    return `it needs glibc, and this Linux has musl, as Alpine does. Use an image such as node:slim, ${ownBuild}`;
   }
   if (isMissing(failure)) {
     return (

@@ -7,26 +7,28 @@ cd "$(dirname "$0")/../.."
 
 from_npm npm-linters @arethetypeswrong/cli@0.18.5 publint@0.3.25
 linters=$NODE_PATH/.bin
-node/check.sh --javascript
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 fail() { echo "packaging/npm/check.sh: $1" >&2; exit 1; }
 
 # The packages of one machine, as packaging/npm/build.sh makes them.
-packaging/npm/pack.py addon "$work/own" "$(host_target)" "$library"
-packaging/npm/pack.py main "$work/own"
+addons=$work/built
+install -D "$library" "$addons/$(host_target)/leaselock.node"
+packaging/npm/pack.sh "$work/own" LICENSE-MIT "$addons"/*
 mkdir "$work/project"
 packaging/npm/try.sh "$work/own" "$work/project"
 
-for package in "$work"/own/*.tgz; do "$linters/publint" --strict "$package"; done
+"$linters/publint" --strict "$work"/own/leaselock-[0-9]*.tgz
 "$linters/attw" --no-definitely-typed --format ascii "$work"/own/leaselock-[0-9]*.tgz
 
 cd "$work/project"
-for file in leaselock/{README.md,LICENSE-MIT,LICENSE-APACHE} leaselock-*/LICENSE-{MIT,APACHE}; do
+for file in leaselock/{README.md,LICENSE-MIT,LICENSE-APACHE} leaselock-*/LICENSE; do
     compgen -G "node_modules/$file" >/dev/null || fail "$file is missing"
 done
-grep -q '^napi ' node_modules/leaselock-*/LICENSES-OF-DEPENDENCIES || fail "the licences are not those of the addon"
+version=$(cd "$repository" && cargo pkgid leaselock-node)
+[[ $(npm pkg get version --prefix node_modules/leaselock) == "\"${version##*@}\"" ]] ||
+    fail "node/package.json and Cargo.toml have different versions"
 
 # Without --skipLibCheck, so that our declarations are checked too. They must not need more than a user's usual settings.
 cp typed.ts typed.mts
@@ -36,18 +38,19 @@ cp typed.ts typed.cts
 echo "works: the types of the npm packages"
 
 # The packages of a release, of which npm has to choose. Any file will do as the addon of another platform.
-cp -r "$work/own" "$work/release"
-"$repository/packaging/npm/pack.py" addon "$work/release" aarch64-apple-darwin "$repository/LICENSE-MIT"
-"$repository/packaging/npm/pack.py" main "$work/release"
+for target in aarch64-apple-darwin "$(uname -m)-unknown-linux-musl"; do
+    install -D "$repository/LICENSE-MIT" "$addons/$target/leaselock.node"
+done
+"$repository/packaging/npm/pack.sh" "$work/release" "$repository/LICENSE-MIT" "$addons"/*
 mkdir "$work/chooser"
 cp lock.cjs "$work/chooser"
 cd "$work/chooser"
 echo '{ "private": true }' >package.json
 npm=(npm --offline --cache .npm --no-audit --no-fund --loglevel=warn)
-"${npm[@]}" install --save-optional "$work"/release/leaselock-[a-z]*.tgz >/dev/null
-"${npm[@]}" install "$work"/release/leaselock-[0-9]*.tgz >/dev/null
+"${npm[@]}" install --save-optional "$work"/release/*.tgz >/dev/null
 "${npm[@]}" ci >/dev/null
 grep -q '"leaselock-darwin-arm64"' node_modules/leaselock/package.json || fail "a platform is no dependency"
-[[ ! -e node_modules/leaselock-darwin-arm64 ]] || fail "npm has installed the addon of another platform"
+installed=(node_modules/leaselock-*)
+((${#installed[@]} == 1)) || fail "npm has installed the addons of several platforms: ${installed[*]}"
 [[ $(node lock.cjs memory:) == "holds demo" ]] || fail "npm has not installed the addon of this platform"
 echo "works: npm's choice of the platform"

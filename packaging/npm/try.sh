@@ -9,7 +9,8 @@ cd "$2"
 
 echo '{ "private": true }' >package.json
 # Offline and with an empty cache, nothing can come from a registry. Without scripts, nothing can be compiled.
-npm install --offline --cache .npm --ignore-scripts --no-audit --no-fund --loglevel=warn "$packages"/leaselock-*.tgz >/dev/null
+npm install --offline --cache .npm --ignore-scripts --no-audit --no-fund --loglevel=warn \
+    --save-optional "$packages"/leaselock-*.tgz >/dev/null
 
 # The variable could lead to another copy of the package.
 unset NODE_PATH

@@ -1,0 +1,108 @@
+#!/usr/bin/env bash
+# Makes the packages of a release in target/packages, for each platform that packaging/build.sh has left in
+# target/built. docs/internals/releasing.md lists them.
+#
+# It needs Debian or Ubuntu with buildah, and the static command for this machine, which writes the manual pages.
+# GITHUB_REPOSITORY is the repository from whose releases the installer and the formula download.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/tools.sh
+
+export GITHUB_REPOSITORY=${GITHUB_REPOSITORY:-OWNER/leaselock}
+homepage=https://github.com/$GITHUB_REPOSITORY
+built=$PWD/target/built
+packages=$PWD/target/packages
+# The files that all packages of the command have. cli/Cargo.toml names them too.
+stage=$PWD/target/stage
+leaselock=$built/$(uname -m)-unknown-linux-musl/leaselock
+
+list_licences() { # crate-folder file
+    cargo about -L error generate --locked --fail -c packaging/about.toml -m "$1/Cargo.toml" -o "$2" packaging/about.hbs
+}
+
+stage_command() {
+    local command
+    mkdir -p "$stage"/{man,completions}
+    cp README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT "$stage"
+    list_licences cli "$stage/LICENSES-OF-DEPENDENCIES"
+
+    "$leaselock" man >"$stage"/man/leaselock.1
+    for command in $("$leaselock" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' | grep -vx help); do
+        "$leaselock" man "$command" >"$stage/man/leaselock-$command.1"
+    done
+    "$leaselock" completions bash >"$stage"/completions/leaselock
+    "$leaselock" completions zsh >"$stage"/completions/_leaselock
+    "$leaselock" completions fish >"$stage"/completions/leaselock.fish
+}
+
+pack_archives() (
+    local file list
+    list=$(printf '"%s",' "${targets[@]}")
+    for file in dist.toml dist-workspace.toml; do
+        sed "s|\$version|$version|; s|\$homepage|$homepage|; s|\$targets|$list|" "packaging/command/$file" >"$stage/$file"
+    done
+    cd "$stage"
+    dist build --artifacts=all --tag "v$version" >/dev/null
+    cp target/distrib/*.{tar.gz,sh,rb} "$packages"
+)
+
+pack_debian() { # target
+    # cargo-deb takes the command from where cargo would have put it.
+    install -D "$built/$1/leaselock" "$stage/cargo/$1/release/leaselock"
+    CARGO_TARGET_DIR=$stage/cargo cargo deb -q -p leaselock-cli --no-build --no-strip --target "$1" --output "$packages/"
+}
+
+pack_image() {
+    local target buildah=(buildah --root "$stage/images" --runroot "$stage/images/run" --storage-driver vfs)
+    mkdir "$stage/image"
+    cp "$stage"/LICENSE* /etc/ssl/certs/ca-certificates.crt "$stage/image"
+    for target in "${linux_targets[@]}"; do
+        install "$built/$target/leaselock" "$stage/image"
+        # buildah knows the processors also by the names that Rust uses.
+        "${buildah[@]}" build -q --platform "linux/${target%%-*}" --manifest leaselock \
+            --label "org.opencontainers.image.source=$homepage" -f packaging/Containerfile "$stage/image" >/dev/null
+    done
+    "${buildah[@]}" manifest push -q --all --rm leaselock "oci-archive:$packages/leaselock-image.tar:leaselock"
+    "${buildah[@]}" rmi --all >/dev/null
+}
+
+# One package has the command for all platforms. That is a larger download than one package for each, but it needs no
+# optional dependencies, which get lost when people copy node_modules or a lock file between platforms.
+pack_command_for_npm() (
+    local target
+    mkdir "$stage/npm"
+    cp packaging/command/{package.json,README.md,launch.sh} "$stage"/LICENSE* "$stage/npm"
+    cd "$stage/npm"
+    for target in "${targets[@]}"; do install -D "$built/$target/leaselock" "$target/leaselock"; done
+    npm pkg set "version=$version" "repository.type=git" "repository.url=git+$homepage.git"
+    npm pack --offline --loglevel=warn --pack-destination "$packages" >/dev/null
+)
+
+if [[ ! -e $leaselock ]]; then
+    echo "packaging/pack.sh: the command is missing; first run: packaging/build.sh $(uname -m)-unknown-linux-musl" >&2
+    exit 66
+fi
+# GitHub's artifacts lose the permissions of their files.
+chmod +x "$leaselock"
+version=$("$leaselock" --version | cut -d' ' -f2)
+mapfile -t targets < <(cd "$built" && dirname -- */leaselock)
+mapfile -t linux_targets < <(cd "$built" && dirname -- *-linux-*/leaselock)
+
+install_build_tools
+install_packing_tools
+rm -rf "$packages" "$stage"
+mkdir -p "$packages/python"
+
+stage_command
+pack_archives
+for target in "${linux_targets[@]}"; do pack_debian "$target"; done
+pack_image
+pack_command_for_npm
+cp "$built"/*/*.whl "$packages/python"
+maturin sdist --manifest-path python/Cargo.toml --out "$packages/python"
+list_licences node "$stage/addon-licences"
+packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "$built"/*
+
+cd "$packages"
+sha256sum leaselock* >SHA256SUMS
+ls -lR

@@ -1,0 +1,272 @@
+#!/usr/bin/env python3
+"""Installs the packed files in each way that docs/start/installation.md offers: tests/interop/installers.py PACKAGES
+
+`./test packages` makes them, and puts uv, pipx, npm, Ruby, act and the container engines in PATH.
+"""
+
+import functools
+import hashlib
+import http.server
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+import tempfile
+import threading
+import tomllib
+import unittest
+import zipfile
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "scripts/docs"))
+from markdown_blocks import blocks_of  # noqa: E402
+
+PACKAGES = Path(sys.argv.pop(1)).resolve()
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+ARCHIVE = "leaselock-x86_64-unknown-linux-musl.tar.gz"
+#: Seconds.
+PATIENCE = 300
+
+
+def block_with(text):
+    """Returns the one block of the page that has this text, and that is ours to test."""
+    blocks = blocks_of(ROOT / "docs/start/installation.md")
+    [code] = [block.code for block in blocks if block.directive == "tested by" and text in block.code]
+    return code
+
+
+def sha256(path):
+    return hashlib.sha256(path.read_bytes()).hexdigest()
+
+
+class QuietHandler(http.server.SimpleHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+
+class Newcomer(unittest.TestCase):
+    """Has an empty home, in which `packages` is a copy of the packed files."""
+
+    def setUp(self):
+        self.home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.packages = self.home / "releases" / f"v{VERSION}"
+        shutil.copytree(PACKAGES, self.packages)
+        (self.home / "packages").symlink_to(self.packages)
+        # Nothing may come from a registry, where a stranger could have published these names.
+        offline = {"UV_OFFLINE": "1", "PIP_NO_INDEX": "1", "npm_config_offline": "true"}
+        self.env = {"HOME": str(self.home), "PATH": os.environ["PATH"], **offline}
+
+    def attempt(self, script):
+        options = {"cwd": self.home, "env": self.env, "timeout": PATIENCE, "stdin": subprocess.DEVNULL}
+        result = subprocess.run(
+            ["bash", "-ec", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, **options
+        )
+        return result.returncode, result.stdout
+
+    def sh(self, script):
+        code, output = self.attempt(script)
+        self.assertEqual(code, 0, output)
+        return output
+
+    def assert_locks(self, script):
+        self.assertIn("the lock is mine", self.sh(script).splitlines())
+
+    def assert_command(self, leaselock):
+        self.assert_locks(f"{leaselock} run demo -- echo 'the lock is mine'")
+
+    def serve_releases(self):
+        handler = functools.partial(QuietHandler, directory=self.packages.parent)
+        server = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return f"http://127.0.0.1:{server.server_port}"
+
+    def replace_archive(self):
+        """Puts a sound archive with other bytes in its place, which only a checksum can tell from ours."""
+        with tarfile.open(PACKAGES / ARCHIVE) as ours, tarfile.open(self.packages / ARCHIVE, "w:gz") as other:
+            for member in ours:
+                member.mtime += 1
+                other.addfile(member, ours.extractfile(member))
+
+
+class Libraries(Newcomer):
+    def test_python(self):
+        self.assert_locks(block_with("uv run"))
+
+    def test_node(self):
+        self.assert_locks(block_with("npm install"))
+
+    def test_they_do_not_carry_the_command(self):
+        for wheel in (PACKAGES / "python").glob("leaselock-*.whl"):
+            self.assertEqual([name for name in zipfile.ZipFile(wheel).namelist() if "/scripts/" in name], [])
+        with tarfile.open(PACKAGES / f"node/leaselock-{VERSION}.tgz") as package:
+            manifest = json.load(package.extractfile("package/package.json"))
+        self.assertNotIn("leaselock-cli", json.dumps(manifest))
+
+    def test_the_addon_has_the_licences_of_its_dependencies(self):
+        with tarfile.open(PACKAGES / f"node/leaselock-linux-x64-gnu-{VERSION}.tgz") as package:
+            self.assertRegex(package.extractfile("package/LICENSE").read(), rb"\nnapi \d")
+
+
+class Command(Newcomer):
+    def test_uvx(self):
+        self.assert_locks(block_with("uvx"))
+
+    def test_pipx(self):
+        self.sh("PIP_FIND_LINKS=$PWD/packages/python pipx install --backend pip leaselock-cli")
+        self.assert_command(".local/bin/leaselock")
+        self.assert_command(".local/bin/leaselock-cli")
+
+    def test_npx(self):
+        self.assert_command(f"npx --yes --package ./packages/leaselock-cli-{VERSION}.tgz leaselock")
+
+    def test_a_signal_reaches_the_job_through_the_launcher_of_npm(self):
+        self.sh("npm install --global --prefix .local ./packages/leaselock-cli-*.tgz")
+        job = "trap 'exit 7' TERM; echo started; while sleep 0.1; do :; done"
+        command = [self.home / ".local/bin/leaselock", "run", "demo", "--", "sh", "-c", job]
+        with subprocess.Popen(command, env=self.env, stdout=subprocess.PIPE) as process:
+            self.assertEqual(process.stdout.readline(), b"started\n")
+            process.send_signal(signal.SIGTERM)
+            self.assertEqual(process.wait(PATIENCE), 7)
+
+    def test_debian_package(self):
+        # The empty root has none of the programs of /sbin for which dpkg looks, and this package does not need them.
+        self.sh("""
+            mkdir -p debian/var/lib/dpkg/{info,updates} && touch debian/var/lib/dpkg/status
+            dpkg --root=debian --force-not-root,bad-path --log=/dev/null -i packages/leaselock_*_amd64.deb
+            cd debian/usr/share
+            ls man/man1/leaselock-run.1.gz bash-completion/completions/leaselock
+            grep -q '^object_store ' doc/leaselock/LICENSES-OF-DEPENDENCIES
+        """)
+        self.assert_command("debian/usr/bin/leaselock")
+
+    def test_it_is_static_and_small(self):
+        self.sh(f"tar -xzf packages/{ARCHIVE} --strip-components=1")
+        self.assertNotIn("INTERP", self.sh("readelf --program-headers leaselock"))
+        self.assertLess((self.home / "leaselock").stat().st_size, 15_000_000)
+
+    def test_checksums(self):
+        self.assertIn(f"{ARCHIVE}: OK", self.sh("cd packages && sha256sum --check SHA256SUMS"))
+
+
+class ShellInstaller(Newcomer):
+    def install_from_server(self):
+        release = f"{self.serve_releases()}/v{VERSION}"
+        return self.attempt(f"curl -LsSf {release}/leaselock-installer.sh | LEASELOCK_DOWNLOAD_URL={release} sh")
+
+    def test_from_the_folder(self):
+        self.assert_locks(block_with("leaselock-installer.sh"))
+
+    def test_from_a_server(self):
+        code, output = self.install_from_server()
+        self.assertEqual(code, 0, output)
+        self.assert_command(".local/bin/leaselock")
+
+    def test_it_refuses_another_archive(self):
+        self.replace_archive()
+        code, output = self.install_from_server()
+        self.assertNotEqual(code, 0)
+        self.assertIn("checksum mismatch", output)
+        self.assertFalse((self.home / ".local/bin/leaselock").exists())
+
+
+class Homebrew(Newcomer):
+    def test_the_formula_has_the_checksum_of_each_archive(self):
+        """No registry has Homebrew itself."""
+        self.sh("ruby -c packages/leaselock.rb")
+        formula = (PACKAGES / "leaselock.rb").read_text()
+        listed = dict(re.findall(rf'url ".*/releases/download/v{VERSION}/(.*)"\s+sha256 "(.*)"', formula))
+        self.assertEqual(listed, {path.name: sha256(path) for path in PACKAGES.glob("*.tar.gz")})
+        self.assertIn(ARCHIVE, listed)
+
+
+class Image(Newcomer):
+    def setUp(self):
+        super().setUp()
+        # The engines keep everything in the test's home, and need neither systemd nor a network.
+        storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{self.home}/images"\nrunroot = "{self.home}/run"\n'
+        engine = (
+            '[containers]\ncgroups = "disabled"\nnetns = "host"\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
+            f'[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\ntmp_dir = "{self.home}/engine"\n'
+        )
+        for variable, text in [("CONTAINERS_STORAGE_CONF", storage), ("CONTAINERS_CONF", engine)]:
+            (self.home / variable).write_text(text)
+            self.env[variable] = str(self.home / variable)
+        self.sh(block_with("leaselock-image.tar"))
+        (self.home / "locks").mkdir()
+        (self.home / "locks").chmod(0o777)
+
+    def container(self, arguments):
+        return self.sh(f"podman run --rm -v ./locks:/locks -e LEASELOCK_STORE=file:///locks {arguments}")
+
+    def test_it_runs(self):
+        self.container("leaselock acquire --ttl 1h --handle /locks/lease.json demo")
+        self.assertEqual(len(json.loads(self.container("leaselock show --json demo"))["holders"]), 1)
+
+    def test_another_image_copies_the_command(self):
+        """No registry of images can be reached, so the user's image is a program and nothing else."""
+        (self.home / "nightly.c").write_text('int puts(const char *); int main() { puts("the lock is mine"); }')
+        lines = block_with("COPY --from")
+        (self.home / "Containerfile").write_text(f"FROM scratch\nCOPY nightly /app/\nENV PATH=/usr/bin\n{lines}")
+        self.sh("musl-gcc -static -o nightly nightly.c && buildah build --pull-never -t nightly .")
+        self.assertIn("the lock is mine", self.container("nightly").splitlines())
+
+    def test_it_has_both_processors(self):
+        with tarfile.open(PACKAGES / "leaselock-image.tar") as image:
+            [entry] = json.load(image.extractfile("index.json"))["manifests"]
+            images = json.load(image.extractfile("blobs/" + entry["digest"].replace(":", "/")))["manifests"]
+        self.assertEqual(sorted(each["platform"]["architecture"] for each in images), ["amd64", "arm64"])
+
+
+class Action(Newcomer):
+    def workflow(self, **inputs):
+        """Runs the steps of the page in act, which is a runner for GitHub's workflows, on this host."""
+        inputs["releases"] = self.serve_releases()
+        uses, *rest = block_with("uses:").splitlines()
+        steps = "\n".join([uses, f"  with: {json.dumps(inputs)}", *rest])
+        (self.home / "workflow.yml").write_text(
+            "on: push\njobs:\n  job:\n    runs-on: host\n    steps:\n" + re.sub("(?m)^", "      ", steps)
+        )
+        # act would copy the whole folder of the action, with all that has been built in it.
+        action = self.home / "action"
+        for name in ["action.yml", "Cargo.toml", "packaging/action.sh"]:
+            (action / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, action / name)
+        self.env["ACT_DISABLE_VERSION_CHECK"] = "1"
+        return self.attempt(
+            "act --no-cache-server --container-daemon-socket - -P host=-self-hosted -W workflow.yml "
+            f"--local-repository {uses.split()[-1]}={action}"
+        )
+
+    def assert_refused(self, result, reason):
+        code, output = result
+        self.assertNotEqual(code, 0)
+        self.assertIn(reason, output)
+        self.assertNotIn("| the lock is mine", output)
+
+    def test_it_installs_its_own_release(self):
+        code, output = self.workflow()
+        self.assertEqual(code, 0, output)
+        self.assertIn("| the lock is mine", output)
+
+    def test_it_refuses_another_archive(self):
+        self.replace_archive()
+        self.assert_refused(self.workflow(), "so it was not installed")
+
+    def test_a_pinned_checksum_detects_a_replaced_release(self):
+        pinned = sha256(PACKAGES / ARCHIVE)
+        self.assertEqual(self.workflow(sha256=pinned)[0], 0)
+        self.replace_archive()
+        self.sh("cd packages && sha256sum leaselock* >SHA256SUMS")
+        self.assert_refused(self.workflow(sha256=pinned), "so it was not installed")
+
+    def test_it_names_a_missing_release(self):
+        self.assert_refused(self.workflow(version="0.0.1"), "check that the release exists")
+
+
+unittest.main()
