@@ -137,6 +137,14 @@ host_target() { rustc -vV | sed -n 's/^host: //p'; }
 use_cross_compiler() {
     from_conda cross-rust rust==1.96.0 rust-src==1.96.0
     export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
+
+    # rustup would also install musl's start-up code here. cargo-zigbuild replaces these files by Zig's, but it knows
+    # them by their path, so they have to exist.
+    local folder
+    for folder in "$repository"/target/cross-rust/lib/rustlib/{aarch64,x86_64}-unknown-linux-musl/lib/self-contained; do
+        mkdir -p "$folder"
+        touch "$folder"/{crt1,rcrt1,crti,crtn,crtbegin,crtbeginS,crtend,crtendS}.o
+    done
 }
 
 # Unpacks packages of Debian 13 for a processor in target/debian-ARCHITECTURE, with all that they depend on.

@@ -1,4 +1,5 @@
 # .gitlab-ci.yml. The image needs leaselock and git.
+# Keep only one of the two jobs, or a newer `deploy` would supersede an older `release`, with its migration.
 variables:
   LEASELOCK_STORE: s3://BUCKET/PREFIX
 

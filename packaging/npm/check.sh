@@ -48,9 +48,9 @@ cd "$work/chooser"
 echo '{ "private": true }' >package.json
 npm=(npm --offline --cache .npm --no-audit --no-fund --loglevel=warn)
 "${npm[@]}" install --save-optional "$work"/release/*.tgz >/dev/null
-"${npm[@]}" ci >/dev/null
 grep -q '"leaselock-darwin-arm64"' node_modules/leaselock/package.json || fail "a platform is no dependency"
 installed=(node_modules/leaselock-*)
 ((${#installed[@]} == 1)) || fail "npm has installed the addons of several platforms: ${installed[*]}"
+"${npm[@]}" ci >/dev/null
 [[ $(node lock.cjs memory:) == "holds demo" ]] || fail "npm has not installed the addon of this platform"
 echo "works: npm's choice of the platform"

@@ -16,7 +16,12 @@ stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 
 from_npm napi @napi-rs/cli@3.12.0
-napi() { "$NODE_PATH/.bin/napi" "$@" >/dev/null; }
+napi() {
+    local log
+    # It names each file that it writes.
+    log=$("$NODE_PATH/.bin/napi" "$@" 2>&1) || { echo "$log" >&2 && return 1; }
+}
+
 "$repository/node/check.sh" --javascript
 cp -r "$repository"/node/{package.json,README.md,dist,examples} "$repository"/LICENSE-{APACHE,MIT} "$stage"
 

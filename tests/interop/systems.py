@@ -103,8 +103,10 @@ def install(packages, system):
         workers["Python"] = ["env", f"PYTHONPATH={Path('site').resolve()}", *system.python, WORKERS / "worker.py"]
 
     Path("package.json").write_text("{}")
-    npm = ["npm", "install", "--offline", "--cache=.npm", "--no-audit", "--no-fund", "--loglevel=warn"]
-    run(*npm, "--save-optional", *system.npm, *(packages / "node").glob("*.tgz"))
+    npm = ["npm", "--offline", "--cache=.npm", "--no-audit", "--no-fund", "--loglevel=warn", *system.npm]
+    run(*npm, "install", "--save-optional", *(packages / "node").glob("*.tgz"))
+    # The lock file of npm 10 forgets the C library, so this installs the addons for both, and the loader has to choose.
+    run(*npm, "ci")
     # Node.js looks for packages above the file of the program.
     Path("worker.mjs").write_bytes((WORKERS / "worker.mjs").read_bytes())
     workers["Node.js"] = [*system.node, "worker.mjs"]
