@@ -196,6 +196,7 @@ install_musl_python() (
     tar -xf apt/*.orig.tar.?z --strip-components=1
     # musl-gcc is Debian's gcc, which would name glibc as its platform. pkg-config and Python's own search for
     # modules would find the libraries for glibc too, so we link in only those modules that need none.
+    # shellcheck disable=SC2016 # The variable is that of `configure`.
     sed -i 's/$CC --print-multiarch/true/' configure
     if ! {
         MODULE_BUILDTYPE=static ./configure CC=musl-gcc OPT=-O0 --with-pkg-config=no --disable-test-modules &&
