@@ -19,7 +19,7 @@ case $mode in
         ;;
 esac
 
-# A release also builds dist/ on macOS and Windows, where the host's npm has to do.
+# Users also build dist/, perhaps on macOS or Windows, where the host's npm has to do.
 if [[ $mode != --javascript ]] || ! command -v npm >/dev/null; then
     install_current_node
 fi

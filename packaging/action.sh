@@ -24,7 +24,7 @@ archive=leaselock-$target.tar.gz
 
 download() { # file
     curl --fail --silent --show-error --location --retry 3 --max-time 120 --output "$1" "$release/$1" ||
-        fail "cannot download $1 of version $version; check that the release exists"
+        fail "cannot download $release/$1; check that the release exists"
 }
 
 cd "$(mktemp -d "$RUNNER_TEMP/leaselock.XXXXXX")"

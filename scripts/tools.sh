@@ -297,6 +297,10 @@ has_package() { # package
             python3 -c 'import ensurepip, venv' 2>/dev/null
             return
             ;;
+        debian-archive-keyring)
+            [[ -e /usr/share/keyrings/debian-archive-keyring.gpg ]]
+            return
+            ;;
         fonts-dejavu-core)
             [[ $(fc-list 'DejaVu Sans' 2>/dev/null) ]]
             return

@@ -2,13 +2,16 @@
 name: release
 on:
   push:
-    tags: ["v[0-9]*"]
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
   workflow_dispatch:
 permissions:
   contents: read
 defaults:
   run:
     shell: bash
+env:
+  # The same as in test.yml, so that the packages come from the compiler that was tested.
+  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   test:
     uses: ./.github/workflows/test.yml
@@ -36,7 +39,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: rustup target add "$TARGET"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target "$TARGET"
       - run: packaging/build.sh "$TARGET"
       - uses: actions/upload-artifact@v6
         with:
@@ -60,6 +63,7 @@ jobs:
           pattern: built-*
           merge-multiple: true
           path: target/built
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: packaging/pack.sh
       - name: Check that the tag, the packages and the changelog agree
         if: github.event_name == 'push'
@@ -99,6 +103,20 @@ jobs:
           path: packages
       - if: runner.os != 'Windows'
         run: tests/interop/systems.py packages
+      - name: Install the command in each way
+        if: runner.os != 'Windows'
+        run: |
+          pip install --no-index --find-links packages/python leaselock-cli
+          leaselock-cli run demo -- true
+          npx --yes "file:$(echo packages/leaselock-cli-*.tgz)" run demo -- true
+          LEASELOCK_DOWNLOAD_URL=file://$PWD/packages sh packages/leaselock-installer.sh
+          ~/.local/bin/leaselock run demo -- true
+          # For the next step.
+          ln -s packages "v$(leaselock --version | cut -d' ' -f2)"
+      - if: runner.os != 'Windows'
+        uses: ./
+        with:
+          releases: file://${{ github.workspace }}
       - name: On Alpine
         if: runner.os == 'Linux'
         run: |
@@ -142,6 +160,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: rust-lang/crates-io-auth-action@v1
         id: login
       - run: |

@@ -9,7 +9,7 @@ on:
 permissions:
   contents: read
 concurrency:
-  group: test-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 defaults:
   run:

@@ -29,6 +29,7 @@ from markdown_blocks import blocks_of  # noqa: E402
 PACKAGES = Path(sys.argv.pop(1)).resolve()
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 ARCHIVE = "leaselock-x86_64-unknown-linux-musl.tar.gz"
+ACTION = "OWNER/leaselock"
 #: Seconds.
 PATIENCE = 300
 
@@ -123,7 +124,7 @@ class Command(Newcomer):
         self.assert_command(".local/bin/leaselock-cli")
 
     def test_npx(self):
-        self.assert_command(f"npx --yes --package ./packages/leaselock-cli-{VERSION}.tgz leaselock")
+        self.assert_command(f"npx --yes file:packages/leaselock-cli-{VERSION}.tgz")
 
     def test_a_signal_reaches_the_job_through_the_launcher_of_npm(self):
         self.sh("npm install --global --prefix .local ./packages/leaselock-cli-*.tgz")
@@ -226,7 +227,7 @@ class Image(Newcomer):
 class Action(Newcomer):
     def workflow(self, **inputs):
         """Runs the steps of the page in act, which is a runner for GitHub's workflows, on this host."""
-        inputs["releases"] = self.serve_releases()
+        inputs.setdefault("releases", self.serve_releases())
         uses, *rest = block_with("uses:").splitlines()
         steps = "\n".join([uses, f"  with: {json.dumps(inputs)}", *rest])
         (self.home / "workflow.yml").write_text(
@@ -266,7 +267,17 @@ class Action(Newcomer):
         self.assert_refused(self.workflow(sha256=pinned), "so it was not installed")
 
     def test_it_names_a_missing_release(self):
-        self.assert_refused(self.workflow(version="0.0.1"), "check that the release exists")
+        self.assert_refused(self.workflow(version="0.0.1"), f"/v0.0.1/{ARCHIVE}; check that the release exists")
+
+    def test_it_downloads_from_its_own_repository(self):
+        # This keeps the request on this host, where it fails.
+        self.env["https_proxy"] = self.serve_releases()
+        self.assert_refused(self.workflow(releases=""), f"https://github.com/{ACTION}/releases/download/v{VERSION}/")
+
+    def test_the_documents_name_this_version(self):
+        pages = [*(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.yml")]
+        named = {version for page in pages for version in re.findall(f"{ACTION}@v(.*)", page.read_text())}
+        self.assertEqual(named, {VERSION})
 
 
 unittest.main()
