@@ -49,7 +49,8 @@ pack_archives() (
 pack_debian() { # target
     # cargo-deb takes the command from where cargo would have put it.
     install -D "$built/$1/leaselock" "$stage/cargo/$1/release/leaselock"
-    CARGO_TARGET_DIR=$stage/cargo cargo deb -q -p leaselock-cli --no-build --no-strip --target "$1" --output "$packages/"
+    CARGO_TARGET_DIR=$stage/cargo cargo deb -q -p leaselock-cli --no-build --no-strip --compress-system \
+        --target "$1" --output "$packages/"
 }
 
 pack_image() {
@@ -87,6 +88,7 @@ chmod +x "$leaselock"
 version=$("$leaselock" --version | cut -d' ' -f2)
 mapfile -t targets < <(cd "$built" && dirname -- */leaselock)
 mapfile -t linux_targets < <(cd "$built" && dirname -- *-linux-*/leaselock)
+mapfile -t addons < <(dirname -- "$built"/*/leaselock.node)
 
 install_build_tools
 install_packing_tools
@@ -101,7 +103,7 @@ pack_command_for_npm
 cp "$built"/*/*.whl "$packages/python"
 maturin sdist --manifest-path python/Cargo.toml --out "$packages/python"
 list_licences node "$stage/addon-licences"
-packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "$built"/*
+packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "${addons[@]}"
 
 cd "$packages"
 sha256sum leaselock* >SHA256SUMS

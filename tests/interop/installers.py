@@ -61,6 +61,9 @@ class Newcomer(unittest.TestCase):
         # Nothing may come from a registry, where a stranger could have published these names.
         offline = {"UV_OFFLINE": "1", "PIP_NO_INDEX": "1", "npm_config_offline": "true"}
         self.env = {"HOME": str(self.home), "PATH": os.environ["PATH"], **offline}
+        # The default store would be that of whoever runs the test, whatever HOME says.
+        (self.home / "locks").mkdir()
+        self.env["LEASELOCK_STORE"] = (self.home / "locks").as_uri()
 
     def attempt(self, script):
         options = {"cwd": self.home, "env": self.env, "timeout": PATIENCE, "stdin": subprocess.DEVNULL}
@@ -119,7 +122,7 @@ class Command(Newcomer):
         self.assert_locks(block_with("uvx"))
 
     def test_pipx(self):
-        self.sh("PIP_FIND_LINKS=$PWD/packages/python pipx install --backend pip leaselock-cli")
+        self.sh("UV_FIND_LINKS=$PWD/packages/python pipx install --backend uv leaselock-cli")
         self.assert_command(".local/bin/leaselock")
         self.assert_command(".local/bin/leaselock-cli")
 
@@ -189,17 +192,17 @@ class Homebrew(Newcomer):
 class Image(Newcomer):
     def setUp(self):
         super().setUp()
-        # The engines keep everything in the test's home, and need neither systemd nor a network.
+        # The engines keep everything in the test's home, and need neither systemd nor a network. Unlike crun, runc
+        # also works on a host that mixes both versions of cgroups.
         storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{self.home}/images"\nrunroot = "{self.home}/run"\n'
         engine = (
-            '[containers]\ncgroups = "disabled"\nnetns = "host"\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
-            f'[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\ntmp_dir = "{self.home}/engine"\n'
+            '[containers]\nnetns = "host"\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
+            f'[engine]\nruntime = "runc"\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\ntmp_dir = "{self.home}/engine"\n'
         )
         for variable, text in [("CONTAINERS_STORAGE_CONF", storage), ("CONTAINERS_CONF", engine)]:
             (self.home / variable).write_text(text)
             self.env[variable] = str(self.home / variable)
         self.sh(block_with("leaselock-image.tar"))
-        (self.home / "locks").mkdir()
         (self.home / "locks").chmod(0o777)
 
     def container(self, arguments):
