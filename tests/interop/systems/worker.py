@@ -22,7 +22,7 @@ def hold(name):
 
 
 def once(name):
-    store.once(name).run(lambda _guard: print("working"))
+    store.once(name).run(print, "working")
 
 
 def count(name, path, rounds):
