@@ -24,8 +24,8 @@ TARGET = Path(__file__).resolve().parents[2] / "target"
 WORKERS = Path(__file__).resolve().with_name("systems")
 #: Seconds.
 PATIENCE = 300
-#: How often each of two contenders adds to the counter.
-ROUNDS = 20
+#: How often the contender on the tested platform takes the lock.
+ROUNDS = 10
 
 
 @dataclass
@@ -115,7 +115,7 @@ def install(packages, system):
 
 @contextlib.contextmanager
 def started(*command):
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         # The end of its output then fails a test that would wait forever.
         limit = threading.Timer(PATIENCE, process.kill)
         limit.start()
@@ -151,18 +151,17 @@ def runs_once(worker, leaselock, name):
 def contends(worker, leaselock, name):
     """Both write their token twice, with a pause between. An overlap would mix the pairs."""
     log = Path(uuid.uuid4().hex)
-    arguments = ["count", name, log, str(ROUNDS)]
-    with started(*worker, *arguments) as first, started(*shell_worker(leaselock), *arguments) as second:
-        # An emulated interpreter needs so long to start that the other contender would have finished.
-        for contender in (first, second):
-            expect(contender.stdout.readline(), "ready\n")
-        for contender in (first, second):
-            contender.stdin.close()
-        expect([first.wait(), second.wait()], [0, 0])
+    rounds = ROUNDS
+    with started(*worker, "count", name, log, str(ROUNDS)) as contender:
+        # An emulated process is so slow that a neighbour with a fixed number of rounds would be gone before it starts.
+        while contender.poll() is None:
+            run(*shell_worker(leaselock), "count", name, log, "1")
+            rounds += 1
+        expect(contender.returncode, 0)
 
     tokens = [int(line) for line in log.read_text().splitlines()]
     expect(tokens, sorted(2 * list(set(tokens))))
-    expect(len(tokens), 2 * 2 * ROUNDS)
+    expect(len(tokens), 2 * rounds)
 
 
 def main():

@@ -1,6 +1,5 @@
 // Does in Node.js what worker.sh does with the command.
 import { appendFileSync } from "node:fs";
-import { text } from "node:stream/consumers";
 import { setTimeout } from "node:timers/promises";
 import { LostError, open } from "leaselock";
 
@@ -23,8 +22,6 @@ async function once(name) {
 }
 
 async function count(name, path, rounds) {
-  console.log("ready");
-  await text(process.stdin);
   for (let round = 0; round < Number(rounds); round++) {
     await store.lock(name).run(async (guard) => {
       appendFileSync(path, `${guard.token}\n`);

@@ -26,8 +26,6 @@ def once(name):
 
 
 def count(name, path, rounds):
-    print("ready", flush=True)
-    sys.stdin.read()
     with open(path, "a") as log:
         for _ in range(int(rounds)):
             with store.lock(name) as guard:

@@ -3,7 +3,7 @@
 #
 #   hold NAME               prints the token, and "lost" once somebody has broken the lock
 #   once NAME               prints "working" if the key has no success yet
-#   count NAME FILE ROUNDS  prints "ready" and waits for the end of stdin; in each round, appends its token twice
+#   count NAME FILE ROUNDS  in each round, takes the lock and appends its token twice
 # shellcheck disable=SC2016 # The inner shells expand their variables.
 set -eu
 
@@ -17,8 +17,6 @@ case $1 in
         $LEASELOCK -q run --once "$2" -- echo working
         ;;
     count)
-        echo ready
-        cat
         for _ in $(seq "$4"); do
             $LEASELOCK -q run "$2" -- sh -c 'echo "$LEASELOCK_TOKEN"; sleep 0.05; echo "$LEASELOCK_TOKEN"' >>"$3"
         done
