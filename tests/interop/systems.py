@@ -46,7 +46,8 @@ def native():
     return Platform(f"{processor}-{system}", [], [sys.executable], ["node"], [], [])
 
 
-QEMU = ["qemu-aarch64-static", "-L", TARGET / "debian-arm64"]
+# The processor of Graviton2. qemu's default has pointer authentication, which is very slow to emulate.
+QEMU = ["qemu-aarch64-static", "-cpu", "neoverse-n1", "-L", TARGET / "debian-arm64"]
 PLATFORMS = {
     "native": native(),
     "arm-glibc": Platform(
