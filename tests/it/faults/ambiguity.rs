@@ -189,10 +189,20 @@ async fn exclusion_holds_under_random_faults(proxied: &ProxiedStore) {
     let checker = Arc::new(ExclusionChecker::new());
     let racers = 4;
     let rounds = 5;
-    proxied.proxy.random(42, 200, &faults);
-    let mut tasks = Vec::new();
+
+    // If the very first object that a process reads has no ETag, it rightly takes the store for one
+    // that never sends any, and gives up. So each racer reads a record before the faults begin.
+    proxied.observer().await.lock("earlier").with(async |_| ()).await.expect("acquires");
+    let mut stores = Vec::new();
     for _ in 0..racers {
         let store = proxied.open().await;
+        store.lock("earlier").inspect().await.expect("reads");
+        stores.push(store);
+    }
+
+    proxied.proxy.random(42, 200, &faults);
+    let mut tasks = Vec::new();
+    for store in stores {
         let checker = Arc::clone(&checker);
         tasks.push(tokio::spawn(async move {
             for _ in 0..rounds {
