@@ -106,5 +106,6 @@ list_licences node "$stage/addon-licences"
 packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "${addons[@]}"
 
 cd "$packages"
+# These go to GitHub. The registries have checksums of their own for the two folders.
 sha256sum leaselock* >SHA256SUMS
 ls -lR

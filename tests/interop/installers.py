@@ -164,7 +164,8 @@ class ShellInstaller(Newcomer):
         return self.attempt(f"curl -LsSf {release}/leaselock-installer.sh | LEASELOCK_DOWNLOAD_URL={release} sh")
 
     def test_from_the_folder(self):
-        self.assert_locks(block_with("leaselock-installer.sh"))
+        (self.home / "a blank").symlink_to(self.home)
+        self.assert_locks("cd 'a blank'\n" + block_with("leaselock-installer.sh"))
 
     def test_from_a_server(self):
         code, output = self.install_from_server()
