@@ -62,6 +62,11 @@ class Instance {
     this.#results.set(request.url.split("/").at(-2), result);
   }
 
+  /** Waits until this many threads ask for a call. Otherwise one that has started early could take several. */
+  awaitIdleThreads(count) {
+    return this.program.runsUntil("all threads asked for a call", () => this.#idleClients.length >= count);
+  }
+
   /** Returns what the handler has returned, or the client's report of its error. */
   async call(event) {
     const id = randomUUID();
@@ -116,6 +121,7 @@ describe("Lambda", { concurrency: true }, () => {
     };
     const env = { AWS_LAMBDA_MAX_CONCURRENCY: "4", AWS_LAMBDA_NODEJS_WORKER_COUNT: "4" };
     const instance = await Instance.start(t, handler, env);
+    await instance.awaitIdleThreads(4);
 
     const [key, callers] = [randomUUID(), ["a", "b", "c", "d"]];
     const calls = Promise.all(callers.map((caller) => instance.call({ key, caller })));
