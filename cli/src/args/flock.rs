@@ -31,8 +31,7 @@ pub(crate) fn check_lock_is_no_file(run: &RunArgs) -> Result<(), CliError> {
 pub(crate) fn print_hint_if_suspected() {
     let is_lock_file =
         |word: &str| is_path(word) && (word.contains(".lock") || word.contains("/lock/"));
-    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-    let mut before_command = words.take_while(|word| word != "--");
+    let mut before_command = super::words().into_iter().skip(1).take_while(|word| word != "--");
     if before_command.any(|word| is_lock_file(&word) || FLOCK_WORDS.contains(&word.as_str())) {
         format::print_status(&format!("hint: {HINT}"));
     }
