@@ -19,7 +19,7 @@ packaging/npm/pack.sh "$work/own" LICENSE-MIT "$addons"/*
 mkdir "$work/project"
 packaging/npm/try.sh "$work/own" "$work/project"
 
-"$linters/publint" --strict "$work"/own/leaselock-[0-9]*.tgz
+for package in "$work"/own/*.tgz; do "$linters/publint" --strict "$package"; done
 "$linters/attw" --no-definitely-typed --format ascii "$work"/own/leaselock-[0-9]*.tgz
 
 cd "$work/project"
