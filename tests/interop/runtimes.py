@@ -290,9 +290,9 @@ if __name__ == "__main__":
 
     def test_tasks_share_credentials_and_connections(self):
         # The number of connections says little, because each slow request on a busy host costs a new one.
-        # So we only assert what tasks that share nothing can never reach, as the control shows.
+        # So we assert that one has served several tasks, which never happens in the control below.
         fetches, most_tasks = self.run_and_count()
-        assert 1 <= fetches < len(self.days), "each task has fetched its own credentials"
+        assert 1 <= fetches <= 4, "the tasks of a process have not shared their credentials"
         assert most_tasks > 1, "each task has made its own connections"
 
     def test_control_with_other_options_in_each_task(self):
