@@ -26,6 +26,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use leaselock::clock::{Clock, SystemClock};
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -128,7 +129,8 @@ impl Fault {
 pub struct RequestView {
     /// The method in upper case.
     pub method: String,
-    /// The path as sent (percent-encoded), without the query.
+    /// The path without the query. It is decoded, because Google's client encodes even dots and slashes, so that
+    /// a test which looks for `.lock` would never find it.
     pub path: String,
     /// The query without its `?`. Empty when there is none.
     pub query: String,
@@ -164,7 +166,7 @@ impl RequestView {
 pub struct Entry {
     /// The method in upper case.
     pub method: String,
-    /// The path as sent, without the query.
+    /// The decoded path, without the query.
     pub path: String,
     /// The status that the client received. `None` when it received none.
     pub status: Option<u16>,
@@ -716,7 +718,7 @@ impl Shared {
         let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
         let mut view = RequestView {
             method: request.method.clone(),
-            path: path.to_owned(),
+            path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
             query: query.to_owned(),
             headers: request.headers.clone(),
             is_conditional_put: false,
