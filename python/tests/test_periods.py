@@ -119,10 +119,11 @@ def test_call_fails_if_the_clock_of_the_store_names_another_period():
             server.shutdown()
 
 
-def test_coroutine_and_pickle_keep_the_schedule(store):
+def test_coroutine_and_pickle_keep_the_schedule(shared_url):
     async def work():
         return "first"
 
+    store = leaselock.open(shared_url)
     job = pickle.loads(pickle.dumps(store.once_per("job", DECADE, zone="Europe/Berlin", ttl=60)))
 
     assert asyncio.run(job.run_async(work)) == "first"

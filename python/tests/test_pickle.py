@@ -12,6 +12,7 @@ import pytest
 
 import leaselock
 from conftest import PATIENCE
+from leaselock.testing import FakeStore
 
 
 def copy(thing):
@@ -61,6 +62,15 @@ def test_fences_say_what_to_pass_instead(store):
 def hold(lock):
     with lock as guard:
         return guard.token
+
+
+def test_store_in_memory_is_not_copied():
+    with FakeStore() as fake:
+        for store in [leaselock.open("memory:///"), fake.store]:
+            for thing in [store, store.lock("x"), store.once("x"), store.each("x")]:
+                for duplicate in [copy, deepcopy]:
+                    with pytest.raises(TypeError, match="locks of its own"):
+                        duplicate(thing)
 
 
 def test_processes_of_joblib_share_a_lock(store):

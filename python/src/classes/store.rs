@@ -13,6 +13,7 @@ use futures::future::{join_all, ready};
 use futures::{StreamExt, TryStreamExt};
 use leaselock::Listing;
 use leaselock::inspect::Kind;
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -550,6 +551,13 @@ impl Store {
     /// The pickle contains the options that were given, with secrets.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
         let StoreConfig { url, options, prefix, check, credential_provider } = self.shared.config();
+        // The copy would open a new, empty store, whose locks exclude nobody in this one.
+        if url.to_ascii_lowercase().starts_with("memory:") {
+            return Err(PyTypeError::new_err(
+                "a store in memory cannot be pickled or copied, because the copy would have locks \
+                 of its own: open a directory or a bucket instead",
+            ));
+        }
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
         if let Some(provider) = provider {
             py.import("leaselock._credentials")?.call_method1("check_picklable", (provider,))?;
