@@ -17,8 +17,8 @@ async def fail_async():
     fail()
 
 
-def kept(command, store, key):
-    shown = subprocess.run([command, "--store", store.url, "show", "--json", key], check=True, capture_output=True)
+def kept(command, url, key):
+    shown = subprocess.run([command, "--store", url, "show", "--json", key], check=True, capture_output=True)
     return json.loads(shown.stdout).get("output")
 
 
@@ -34,7 +34,7 @@ def test_message_is_stored_only_on_request(shared_url, command, options, text):
             store.each(prefix, groups=groups, **options).run(["a"], fail)
 
     for key in ["blocking", "asyncio", "keys/a", "groups/a"]:
-        assert kept(command, store, key) == text, key
+        assert kept(command, shared_url, key) == text, key
 
 
 def test_exception_without_a_readable_message_still_frees_the_key(store):
