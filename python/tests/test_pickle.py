@@ -68,9 +68,14 @@ def test_store_in_memory_is_not_copied():
     with FakeStore() as fake:
         for store in [leaselock.open("memory:///"), fake.store]:
             for thing in [store, store.lock("x"), store.once("x"), store.each("x")]:
-                for duplicate in [copy, deepcopy]:
-                    with pytest.raises(TypeError, match="locks of its own"):
-                        duplicate(thing)
+                with pytest.raises(TypeError, match="locks of its own"):
+                    copy(thing)
+            with pytest.raises(TypeError, match="locks of its own"):
+                deepcopy(store)
+            # A deep copy of what a store has made keeps that store.
+            with store.lock("y"):
+                assert deepcopy(store.lock("y")).locked()
+            assert deepcopy(store.once("z")).run(lambda: 1) == store.once("z").run(lambda: 2) == 1
 
 
 def test_processes_of_joblib_share_a_lock(store):
