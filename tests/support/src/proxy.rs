@@ -129,8 +129,8 @@ impl Fault {
 pub struct RequestView {
     /// The method in upper case.
     pub method: String,
-    /// The path without the query. It is decoded, because Google's client encodes even dots and slashes, so that
-    /// a test which looks for `.lock` would never find it.
+    /// The percent-decoded path, without the query. Google's client encodes even dots, so on GCS a test
+    /// would never find `.lock` in the path as it was sent.
     pub path: String,
     /// The query without its `?`. Empty when there is none.
     pub query: String,
