@@ -9,6 +9,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use proto::types::error::Result;
 
+use crate::runtime::variables::Variables;
 #[cfg(feature = "__http")]
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
@@ -17,7 +18,8 @@ use crate::storage::open;
 pub use crate::storage::response_watch::ResponseWatch;
 pub use crate::storage::simulated_connector::SimulatedConnector;
 
-/// The client that the library builds for `url`, and the prefix that the URL names.
+/// The client that the library builds for `url` and the environment of this process, and the prefix
+/// that the URL names.
 ///
 /// Tests use it to send raw requests to a real bucket, because `object_store` alone lacks some
 /// logins and forms of URLs. The client has no timeouts, and repeats no request that was answered.
@@ -25,7 +27,8 @@ pub use crate::storage::simulated_connector::SimulatedConnector;
 /// # Errors
 /// The URL or one of its options is invalid.
 pub fn raw_client(url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
-    let (store, _) = open::url(url, open::OpenOptions::default())?;
+    let options = open::OpenOptions { variables: Variables::of_process(), ..Default::default() };
+    let (store, _) = open::url(url, options)?;
     Ok((store.raw_client(), store.prefix.clone()))
 }
 
