@@ -124,7 +124,7 @@ impl DirectoryStore {
         match *self {}
     }
 
-    pub(crate) fn tick(&self) -> Duration {
+    pub(crate) fn max_lag(&self) -> Duration {
         match *self {}
     }
 

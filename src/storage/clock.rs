@@ -74,21 +74,21 @@ impl StoreClock {
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
         let asked = transport.clock().now();
-        let (date, resolution) = match transport.backend() {
+        let (date, max_lag) = match transport.backend() {
             // The caller has the date from its own response, if there is a trustworthy one.
             Backend::Cloud { .. } => return None,
             Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
             Backend::Memory => (asked.wall, WALL_TICK),
             Backend::Directory(directory) => {
-                // The tick comes second, because asking for the time is what reveals it.
+                // The lag comes second, because only a date shows how finely this file system counts.
                 let date = directory_time(transport, directory, timeout).await?;
-                (date, directory.tick())
+                (date, directory.max_lag())
             }
         };
 
         // We need a second timestamp even for memory. The thread may have been descheduled between
         // reading its two clocks, and the monitor would take that gap for a jump of the store's.
-        let now = StoreTimeBounds::from_date(date, resolution, asked.boot, transport.now());
+        let now = StoreTimeBounds::from_date(date, max_lag, asked.boot, transport.now());
         self.monitor.observe(now).then_some(now)
     }
 
@@ -127,12 +127,8 @@ pub(super) fn margin(backend: &Backend) -> Duration {
         // Dates have whole seconds, and may come from several hosts. We assume the same of a store
         // that we do not know.
         Backend::Cloud { .. } | Backend::Custom => DATE_MARGIN,
-        // There is one clock, but the file system keeps no fractions of a second, or has not shown
-        // any yet. A write may then look a whole tick older than it is.
-        Backend::Directory(directory) if directory.tick() >= RESOLUTION => directory.tick(),
-        // There is one clock, and it is rounded down by 10 ms at most, which is negligible beside
-        // the 50 ms that a contender adds to every wait.
-        Backend::Directory(_) | Backend::Memory => Duration::ZERO,
+        Backend::Directory(directory) => directory.max_lag(),
+        Backend::Memory => Duration::ZERO,
     }
 }
 
@@ -187,7 +183,7 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // A directory needs no margin for ages, but its dates are still rounded.
+    // The margin of a directory is below a second, but this date may have been rounded to one.
     let margin = margin(transport.backend()).max(RESOLUTION);
     Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }
@@ -202,6 +198,25 @@ mod tests {
     fn time_margin_covers_whole_seconds_and_several_hosts() {
         assert_eq!(margin(&Backend::Custom), Duration::from_secs(4));
         assert_eq!(margin(&Backend::Memory), Duration::ZERO);
+    }
+
+    /// Under Linux 7.3 in a busy virtual machine, two dates disagreed by 19 ms. If that counts as a
+    /// contradiction, no retention ends and nothing is pruned for an hour.
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn directory_stays_trusted_when_the_clock_of_its_files_stalls() {
+        const LONGEST_STALL: Duration = Duration::from_millis(60);
+        let root = tempfile::tempdir().unwrap();
+        let directory = DirectoryStore::open(root.path()).unwrap();
+        let transport = Transport::in_memory(Backend::Directory(directory.clone()));
+        let clock = StoreClock::default();
+        let now = clock.fetch(&transport, Duration::from_secs(600)).await.unwrap();
+
+        let late_date = now.at_least.minus(LONGEST_STALL);
+        let late = StoreTimeBounds::from_date(late_date, directory.max_lag(), now.at, now.at);
+
+        assert!(clock.monitor.observe(late));
+        assert!(margin(transport.backend()) >= LONGEST_STALL);
     }
 
     #[tokio::test]

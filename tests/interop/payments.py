@@ -201,6 +201,7 @@ class Run:
                 self.counts["repeats"] += 1
                 self.counts["repeats after a prune"] += charged < period
             else:
+                assert charge != earlier, f"{payment.key} got its old receipt after the retention"
                 self.charges[payment] = (period, charge)
 
     def prune(self):

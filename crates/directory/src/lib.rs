@@ -57,10 +57,14 @@ use crate::version::last_modified;
 pub use crate::error::DirectoryError;
 pub use crate::file_system::is_local;
 
-/// The clock of local file systems advances at least this often.
-const TICK: Duration = Duration::from_millis(10);
-/// The tick of file systems without fractions of a second: 2 s on FAT, 1 s on many others.
-const COARSE_TICK: Duration = Duration::from_secs(2);
+/// How far the date of a new file may be behind the time.
+///
+/// Linux dates files by a clock that one processor advances in ticks of up to 10 ms. In a busy virtual
+/// machine that processor can stall, and another steps in only after five more ticks (`MAX_STALLED_JIFFIES`
+/// in `kernel/time/tick-sched.c`). That makes 60 ms, and the rest is a reserve.
+const MAX_LAG: Duration = Duration::from_millis(100);
+/// The same on file systems without fractions of a second: 2 s on FAT, 1 s on many others.
+const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 
 /// An [`ObjectStore`] over a directory, with atomic create and conditional update.
 ///
@@ -78,7 +82,7 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 /// - No process waits for another, even if that one is stopped or dead.
 /// - A successful write survives a power failure, if the disk keeps its promises. So does the state on which
 ///   it depended. A *read* or a refusal may depend on a write that becomes durable some milliseconds later.
-/// - `last_modified` is the file system's time when the body was written. It lies within the call, ± 10 ms,
+/// - `last_modified` is the file system's time when the body was written. It lies within the call, ± 100 ms,
 ///   or ± 2 s on file systems without fractions of a second.
 /// - A read finds an object that another host has created, even if the client of a share remembers that its
 ///   name was missing. On NFS this relies on the default option `cto`.
@@ -148,16 +152,16 @@ impl DirectoryStore {
         (!is_local).then(|| format!("{} {mount}", self.0.root.0.display()))
     }
 
-    /// How far [`store_time`](Self::store_time) and `last_modified` may be behind: 10 ms or 2 s. Before the
+    /// How far [`store_time`](Self::store_time) and `last_modified` may be behind: 100 ms or 2 s. Before the
     /// first `store_time`, it may be 2 s on any file system.
-    pub fn tick(&self) -> Duration {
-        if self.0.has_fractions.load(Ordering::Relaxed) { TICK } else { COARSE_TICK }
+    pub fn max_lag(&self) -> Duration {
+        if self.0.has_fractions.load(Ordering::Relaxed) { MAX_LAG } else { MAX_COARSE_LAG }
     }
 
     /// The file system's present time, read from a temporary file.
     ///
-    /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be a
-    /// [`tick`](Self::tick) behind.
+    /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be up to
+    /// [`max_lag`](Self::max_lag) behind.
     ///
     /// # Errors
     ///

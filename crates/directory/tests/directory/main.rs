@@ -467,13 +467,13 @@ async fn store_time_is_the_time_of_the_file_system() {
 }
 
 #[tokio::test]
-async fn tick_is_coarse_until_a_timestamp_has_a_fraction() {
+async fn lag_may_be_seconds_until_a_timestamp_has_a_fraction() {
     let directory = tempfile::tempdir().unwrap();
     fs::File::open(directory.path()).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     let store = DirectoryStore::open(directory.path()).unwrap();
-    assert_eq!(store.tick(), Duration::from_secs(2));
+    assert_eq!(store.max_lag(), Duration::from_secs(2));
     let has_fraction = store.store_time().await.unwrap().timestamp_subsec_nanos() != 0;
-    assert_eq!(store.tick() == Duration::from_millis(10), has_fraction);
+    assert_eq!(store.max_lag() == Duration::from_millis(100), has_fraction);
 }
 
 #[tokio::test]
