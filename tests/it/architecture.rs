@@ -218,7 +218,9 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
-    assert_eq!(offenders("src", &["Variables::of_process"], &["src/store.rs"]), [""; 0]);
+    // The builder, and the client with which our tests reach a real bucket.
+    let openers = ["src/store.rs", "src/internals.rs"];
+    assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
 
     // These find a proxy and certificates by the variables of the process, unless they are told.
     let clients = ["ReqwestConnector", "reqwest::Client", "load_native_certs", "probe::probe"];
