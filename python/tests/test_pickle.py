@@ -72,7 +72,11 @@ def test_store_in_memory_is_not_copied():
                     copy(thing)
             with pytest.raises(TypeError, match="locks of its own"):
                 deepcopy(store)
-            # A deep copy of what a store has made keeps that store.
+
+
+def test_deep_copy_of_a_lock_or_key_keeps_its_store_in_memory():
+    with FakeStore() as fake:
+        for store in [leaselock.open("memory:///"), fake.store]:
             with store.lock("y"):
                 assert deepcopy(store.lock("y")).locked()
             assert deepcopy(store.once("z")).run(lambda: 1) == store.once("z").run(lambda: 2) == 1
