@@ -80,7 +80,8 @@ impl StoreClock {
             Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
             Backend::Memory => (asked.wall, WALL_TICK),
             Backend::Directory(directory) => {
-                // The lag comes second, because only a date shows how finely this file system counts.
+                // We ask for the lag afterwards, because only a date shows whether this file system
+                // keeps fractions of a second.
                 let date = directory_time(transport, directory, timeout).await?;
                 (date, directory.max_lag())
             }
@@ -120,8 +121,9 @@ impl StoreClock {
 
 /// By how much an age that was measured by the store's clock may be too large.
 ///
-/// A `Last-Modified` time is rounded down, and may come from another of the store's hosts than the
-/// current time does. A contender waits this much longer, or it could end a lease early.
+/// A `Last-Modified` time is rounded down, and may come from a clock that has stalled, or from another
+/// of the store's hosts than the current time does. A contender waits this much longer, or it could
+/// end a lease early.
 pub(super) fn margin(backend: &Backend) -> Duration {
     match backend {
         // Dates have whole seconds, and may come from several hosts. We assume the same of a store
@@ -183,7 +185,8 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // The margin of a directory is below a second, but this date may have been rounded to one.
+    // The margin of memory or a directory can be less than a second, but we never rely on a probe's
+    // date for fractions of one.
     let margin = margin(transport.backend()).max(RESOLUTION);
     Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }

@@ -36,8 +36,8 @@ class ShiftedClock:
     def skip(self, duration):
         """Moves the clock forward, or back if `duration` is negative, also for processes that are running."""
         # We take the real time from a file, because Python's clock is shifted too if a shell has already
-        # called us. That time advances in coarse ticks, so the pause keeps it clear of all earlier files.
-        time.sleep(0.05)
+        # called us. That time can lag by 100 ms, so the pause keeps it clear of all earlier files.
+        time.sleep(0.2)
         self.skips.touch()
         now = self.skips.stat().st_mtime_ns
         with self.skips.open("r+b") as file:

@@ -63,7 +63,7 @@ pub use crate::file_system::is_local;
 /// machine that processor can stall, and another steps in only after five more ticks (`MAX_STALLED_JIFFIES`
 /// in `kernel/time/tick-sched.c`). That makes 60 ms, and the rest is a reserve.
 const MAX_LAG: Duration = Duration::from_millis(100);
-/// The same on file systems without fractions of a second: 2 s on FAT, 1 s on many others.
+/// The lag on file systems without fractions of a second: 2 s on FAT, 1 s on many others.
 const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 
 /// An [`ObjectStore`] over a directory, with atomic create and conditional update.

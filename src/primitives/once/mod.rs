@@ -205,7 +205,7 @@ impl Once {
     /// to 100 years, rounded to milliseconds. Default: forever. All callers use the retention in
     /// the record.
     ///
-    /// The store's clock decides, with a margin of 4 s if its times are coarse. The wall clock must
+    /// The store's clock decides, with a margin of up to 4 s for its lag. The wall clock must
     /// agree. If the store's time is unknown, results stay forever. An expired result stays in the
     /// store until the next run replaces it, you [`forget`](Self::forget) it, or
     /// [`Store::prune`](crate::Store::prune) deletes its record.
