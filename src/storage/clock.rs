@@ -185,8 +185,8 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // The margin of memory or a directory can be less than a second, but we never rely on a probe's
-    // date for fractions of one.
+    // Memory has no margin, but its dates are rounded down too, so the upper bound would be too low.
+    // A whole second is more than it needs, and only makes a first token larger.
     let margin = margin(transport.backend()).max(RESOLUTION);
     Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }
@@ -213,6 +213,7 @@ mod tests {
         let directory = DirectoryStore::open(root.path()).unwrap();
         let transport = Transport::in_memory(Backend::Directory(directory.clone()));
         let clock = StoreClock::default();
+        // This makes a real file, for which a busy host may need longer than `TIMEOUT`.
         let now = clock.fetch(&transport, Duration::from_secs(600)).await.unwrap();
 
         let late_date = now.at_least.minus(LONGEST_STALL);

@@ -218,7 +218,8 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
-    // The builder, and the client with which our tests reach a real bucket.
+    // Only the builder and the raw client of our tests open a store from nothing. Any other file
+    // belongs to a store that already has its variables, and would bypass them.
     let openers = ["src/store.rs", "src/internals.rs"];
     assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
 
