@@ -216,6 +216,43 @@ class Scenes:
         second = self.workers[0].submit(job, code, variables).exception(TIMEOUT_SECONDS)
         return [kind_of(first), kind_of(second)]
 
+    def freeze(self, code, line, lock, variables, next_code):
+        """Runs a job that loses its lock after the line that matches `line`, where the next holder runs `next_code`.
+
+        Both jobs get `variables`. Returns the name of the exception with which the frozen job has ended.
+        """
+        import leaselock
+
+        def next_holder(guard):
+            self.break_lease(lambda store: store.write_lock(lock))
+            self.workers[0].submit(job, next_code, variables).result()
+            # Otherwise the job would learn of its loss only at its next renewal.
+            with contextlib.suppress(leaselock.Lost):
+                guard.confirm()
+
+        frozen = changed(code, r"(?m)^(with store\.write_lock\(.*?\)).*:$", r"\1 as guard:")
+        frozen = changed(frozen, rf"({line}.*\n)", r"\1    next_holder(guard)\n")
+        try:
+            exec(frozen, {"next_holder": next_holder, **variables})
+        except Exception as error:
+            return type(error).__name__
+        raise AssertionError("the frozen job has noticed nothing")
+
+    def lance_late_commit(self, code, creation):
+        """A job and its retry both find that a key is new, and both commit."""
+        import lance
+        import polars
+
+        def ids_after(creation, table):
+            exec(on_table(creation, table), {})
+            merge = on_table(code, table)
+            row = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]})}
+            expect(self.freeze(merge, "merge = ", table, row, merge), "Lost", "the error of the late job")
+            return lance.dataset(f"{self.lake}/{table}.lance").to_table()["id"].to_pylist()
+
+        expect(ids_after(changed(creation, ", metadata=is_key", ""), "naive-late"), [2, 2], "no primary key")
+        expect(ids_after(creation, "late"), [2], "a primary key")
+
     def lance_lost_answer(self, code):
         import lance
         import polars
@@ -307,6 +344,18 @@ class Scenes:
         by_polars = changed(code, r"write_deltalake\(table, merged,", "merged.write_delta(table,")
         expect(ids_after(by_polars, self.share, "late-by-polars"), [1, 3], "a late write by polars in a directory")
 
+    def delta_late_write_after_an_append(self, code):
+        """This only shows the limit of the recipe, which the page states."""
+        import polars
+        from deltalake import write_deltalake
+
+        path = f"{self.lake}/appended"
+        write_deltalake(path, polars.DataFrame({"id": [1]}))
+        append = f"from deltalake import write_deltalake; write_deltalake({path!r}, orders, mode='append')"
+        row = {"orders": polars.DataFrame({"id": [2]})}
+        expect(self.freeze(on_table(code, "appended"), "merged = ", "appended", row, append), "Lost", "the error")
+        expect(sorted(polars.read_delta(path)["id"]), [1, 2, 2], "a late write after an append")
+
     def delta_ids_after_a_lost_answer(self, code, table, errors):
         """Adds the row 2 of a new day to a table with the row 1. `errors` are those of the job and of its retry."""
         import polars
@@ -330,6 +379,24 @@ class Scenes:
         naive = changed(code, r"if table\.transaction_version.*", "if True:")
         expect(self.delta_ids_after_a_lost_answer(naive, "naive-marked", errors), [1, 2, 2], "a mark that is ignored")
         expect(self.delta_ids_after_a_lost_answer(code, "marked", errors), [1, 2], "a mark that is looked for")
+
+    def delta_mark_after_a_restore(self, code):
+        import leaselock
+        import polars
+        from deltalake import DeltaTable, write_deltalake
+
+        path = f"{self.lake}/restored"
+        write_deltalake(path, polars.DataFrame({"id": [1]}))
+
+        def ids_after(day, number):
+            self.take_turns(on_table(code, "restored"), [{"day": day, "orders": polars.DataFrame({"id": [number]})}])
+            return sorted(polars.read_delta(path)["id"])
+
+        expect(ids_after("friday", 2), [1, 2], "the first load")
+        DeltaTable(path).restore(0)
+        leaselock.open(f"{self.lake}/locks").once("append/friday").forget(force=True)
+        expect(ids_after("friday", 3), [1], "corrected rows under the old key")
+        expect(ids_after("friday-corrected", 3), [1, 3], "corrected rows under a new key")
 
     def delta_lost_answer_under_each(self, code):
         # `each` makes the retry itself, so the caller sees no error.
@@ -390,16 +457,57 @@ class Scenes:
         naive = changed(code, r", \*\*\{.*\}", "")
         expect(outcome(naive, "naive"), (["ValidationException", "FileNotFoundError"], "unreadable"), "with retries")
 
-    def icechunk_lost_answer(self, code):
+    def iceberg_late_commit(self, code):
+        """A job and its retry both find that a key is new, and both commit."""
+        import polars
+        from pyiceberg.catalog import load_catalog
+
+        catalog = load_catalog("default")
+
+        def outcome(code, table, first_ids):
+            first = polars.DataFrame({"id": first_ids}, schema={"id": polars.Int64}).to_arrow()
+            created = catalog.create_table(f"shop.{table}", first.schema)
+            if first_ids:
+                created.append(first)
+            code = on_table(code, table)
+            error = self.freeze(code, "table = ", table, {"orders": polars.DataFrame({"id": [2]})}, code)
+            return error, sorted(catalog.load_table(f"shop.{table}").scan().to_arrow()["id"].to_pylist())
+
+        naive = changed(code, r"table\.overwrite.*", 'table.upsert(orders.to_arrow(), ["id"])')
+        expect(outcome(naive, "upserted", [1]), ("Lost", [1, 2, 2]), "a late upsert")
+        expect(outcome(code, "late", [1]), ("ValidationException", [1, 2]), "a late overwrite")
+        expect(outcome(code, "empty", []), ("ValidationException", [2]), "a late overwrite of an empty table")
+
+    def new_icechunk_repository(self, prefix):
+        """Returns a repository with the empty array `days`."""
         import icechunk
         import zarr
 
+        storage = icechunk.s3_storage(bucket=urlsplit(self.lake).netloc, prefix=prefix, from_env=True)
+        repository = icechunk.Repository.create(storage)
+        session = repository.writable_session("main")
+        zarr.create_array(session.store, name="days", shape=0, chunks=4, dtype="int64")
+        session.commit("empty")
+        return repository
+
+    def icechunk_lost_lock(self, code):
+        """A job loses its lock before its commit, and the next holder has not committed yet."""
+        import zarr
+
+        def days_after(code, prefix):
+            repository = self.new_icechunk_repository(prefix)
+            error = self.freeze(code.replace("visits", prefix), r"\.append\(", prefix, {"day": 1}, "pass")
+            expect(error, "Lost", "the error of the late job")
+            return zarr.open_array(repository.readonly_session("main").store, path="days", mode="r")[:].tolist()
+
+        expect(days_after(changed(code, r"guard\.check\(\)", "pass"), "unchecked"), [1], "a commit without a check")
+        expect(days_after(code, "checked"), [], "a commit after a check")
+
+    def icechunk_lost_answer(self, code):
+        import zarr
+
         def outcome(code, prefix, is_followed):
-            storage = icechunk.s3_storage(bucket=urlsplit(self.lake).netloc, prefix=prefix, from_env=True)
-            repository = icechunk.Repository.create(storage)
-            session = repository.writable_session("main")
-            zarr.create_array(session.store, name="days", shape=0, chunks=4, dtype="int64")
-            session.commit("empty")
+            repository = self.new_icechunk_repository(prefix)
             code = code.replace("visits", prefix)
 
             def follow():
@@ -417,13 +525,14 @@ class Scenes:
         expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
 
     def writers_that_are_interrupted(self, code):
-        """A job loses its lock in the middle of its file, and the next holder writes the whole one."""
+        """A job loses its lock in the middle of its file or just after it, and the next holder writes the whole one."""
         import leaselock
         import s3fs
 
         bucket = urlsplit(self.lake).netloc
 
-        def content_after(code, name):
+        def content_after(code, name, rest=(b" a file",)):
+            """The job loses its lock after its first batch. `rest` are its other batches."""
             code = code.replace("report", name)
             variables = {}
 
@@ -434,7 +543,7 @@ class Scenes:
                 # Otherwise the job would learn of its loss only at its next renewal.
                 with contextlib.suppress(leaselock.Lost):
                     variables["guard"].confirm()
-                yield b" a file"
+                yield from rest
 
             variables["batches"] = batches()
             with contextlib.suppress(leaselock.Lost):
@@ -451,9 +560,13 @@ class Scenes:
         with_opendal = changed(with_opendal, r"files = .*", f"import opendal; files = {operator}")
         for name, safe in [("s3fs", code), ("pyarrow", with_pyarrow), ("opendal", with_opendal)]:
             expect(content_after(safe, name), b"whole file", f"a draft in {name}")
-            naive = changed(safe, r"drafts/\{guard\.token\}", "report")
+            naive = changed(safe, r"drafts/report/\{guard\.token\}", "report")
             naive = changed(naive, r"files\.(move|copy)\(.*", "")
             expect(content_after(naive, f"naive-{name}"), b"half", f"no draft in {name}")
+
+        expect(content_after(code, "finished", rest=()), b"whole file", "a loss after the last batch")
+        naive = changed(code, r"guard\.check\(\)(?=\n +files)", "pass")
+        expect(content_after(naive, "naive-finished", rest=()), b"half", "no check before the move")
 
     def writers_that_are_cancelled(self, code):
         """`run_async` cancels an upload when the lock is lost. This only shows the damage, and ignores `code`."""

@@ -35,20 +35,22 @@ RECIPES = {
 # The pages of `once` and `each` each have one example in Delta Lake.
 for name in ["tools/once.md", "tools/each.md"]:
     RECIPES["Delta"] += re.findall(r"tests/recipes.py -->\n```python\n(.*?)```", (DOCS / name).read_text(), re.S)
-#: The scenes of a recipe, each with the index of the block that it runs.
+#: The scenes of a recipe, each with the indexes of the blocks that it runs.
 SCENES = {
     "Delta": [
         (Scenes.delta_late_write, 0),
+        (Scenes.delta_late_write_after_an_append, 0),
         (Scenes.delta_overwrites_of_an_empty_table, 0),
         (Scenes.delta_lost_answer, 0),
         (Scenes.delta_creators, 1),
         (Scenes.delta_commit_that_times_out, 1),
         (Scenes.delta_lost_answer_under_once, 2),
+        (Scenes.delta_mark_after_a_restore, 2),
         (Scenes.delta_lost_answer_under_each, 3),
     ],
-    "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0)],
-    "Icechunk": [(Scenes.icechunk_lost_answer, 0)],
-    "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_first_appends, 1)],
+    "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0), (Scenes.iceberg_late_commit, 0)],
+    "Icechunk": [(Scenes.icechunk_lost_answer, 0), (Scenes.icechunk_lost_lock, 0)],
+    "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_late_commit, 0, 1), (Scenes.lance_first_appends, 2)],
     "Writers": [(Scenes.writers_that_are_interrupted, 0), (Scenes.writers_that_are_cancelled, 0)],
     "Zarr": [(Scenes.zarr_consolidated_metadata, 0), (Scenes.zarr_chunks_of_one_shard, 1)],
     "dlt": [(Scenes.dlt_kept_pipelines, 0)],
@@ -225,9 +227,10 @@ def table(title, blocks, lake, share, relay):
             run_at_once(code, folder, folder)
 
         scenes = SCENES.get(title, [])
-        assert {0, *(index for _, index in scenes)} == set(range(len(blocks))), f"{title} has an untested block"
-        for scene, index in scenes:
-            scene(Scenes(lake, share, relay, workers), blocks[index])
+        tested = {0}.union(*(indexes for _, *indexes in scenes))
+        assert tested == set(range(len(blocks))), f"{title} has an untested block"
+        for scene, *indexes in scenes:
+            scene(Scenes(lake, share, relay, workers), *(blocks[index] for index in indexes))
             print(f"-- {scene.__name__}")
 
 
@@ -290,7 +293,7 @@ def main(titles):
             PYICEBERG_CATALOG__GLUE__GLUE__REGION=settings["aws_region"],
             PYICEBERG_CATALOG__GLUE__S3__ENDPOINT=endpoint,
             PYICEBERG_CATALOG__GLUE__S3__REGION=settings["aws_region"],
-            PYTHONWARNINGS="ignore:Consolidated metadata",
+            PYTHONWARNINGS="ignore:Consolidated metadata,ignore:Delete operation did not match",
             RUNTIME__DLTHUB_TELEMETRY="false",
         )
         lake = f"s3://{bucket}"
