@@ -610,6 +610,40 @@ def repeated_deployments():
 
 
 @recipe
+def steps_that_end_before_their_lease():
+    # The services enforce these timeouts, so we can only compare the numbers.
+    def ttl_minutes(file):
+        return int(re.search(r"--ttl (\d+)m", text(file))[1])
+
+    all_steps = steps(yaml.safe_load(text("github-actions-steps.yml")), "release")
+    timeouts = [step.get("timeout-minutes", 60) for step in all_steps if "unless-superseded" in step["run"]]
+    expect(max(timeouts) < ttl_minutes("github-actions-steps.yml"), True, "whether GitHub ends each step in time")
+    timeout = int(yaml.safe_load(text("gitlab-ci.yml"))["release"]["timeout"].removesuffix("m"))
+    expect(timeout < ttl_minutes("gitlab-ci.yml"), True, "whether GitLab ends the job in time")
+
+
+@recipe
+def old_commits_that_lose_the_lock_and_finish_last():
+    # In the other jobs, `run` stops the work.
+    for deployment in [deployment for deployment in DEPLOYMENTS if deployment.job == "release"]:
+        project = Project()
+        project.commit("v1", "v2")
+        slow = project.runner("v1")
+        slow.script("deploy", f'touch started; until [ -e go ]; do sleep 0.1; done; echo "deploy v1" >>"{slow.ledger}"')
+        with ThreadPoolExecutor() as pool:
+            job = pool.submit(deployment.succeeds, slow)
+            try:
+                wait_for((slow.folder / "started").exists, "the old commit to deploy")
+                expect(project.run(["leaselock", "break", "deploy/production", "--force", "--now"]), 0, "the break")
+                deployment.expect(project.runner("v2"), "deployed", "the commit that takes the lock")
+            finally:
+                (slow.folder / "go").touch()
+            expect((job.result(), project.lines()[-1]), (False, "deploy v1"), f"{deployment.file}: the end of the old job")
+        deployment.expect(project.runner("v1"), "skipped", "the repeat of the job that has failed")
+        deployment.expect(project.runner("v2"), "deployed", "the repeat of the newest job")
+
+
+@recipe
 def force_pushes_and_merges():
     deployment = DEPLOYMENTS[0]
     project = Project()

@@ -22,11 +22,13 @@ jobs:
           exec leaselock acquire --require-store --wait 15m --ttl 20m \
             --handle lease.json --owner "run $GITHUB_RUN_ID" deploy/production
       - name: Migrate
+        timeout-minutes: 15
         run: exec ./unless-superseded main deploy/production ./migrate production
       # If the lock was lost, this fails with 120, and the deployment does not run.
       - name: Renew the lease
         run: leaselock renew --handle lease.json --owner "run $GITHUB_RUN_ID"
       - name: Deploy
+        timeout-minutes: 15
         run: exec ./unless-superseded main deploy/production ./deploy production
       # Also runs after a failure or cancellation. Fails with 121 if the lock was lost.
       - name: Release the lock

@@ -17,10 +17,12 @@ deploy:
 
 release:
   image: IMAGE-WITH-LEASELOCK
+  # GitLab has no timeout for one line of a script, so the lease must outlast the whole job.
+  timeout: 45m
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
   script:
-    - leaselock acquire --require-store --wait 15m --ttl 20m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
+    - leaselock acquire --require-store --wait 15m --ttl 50m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
     - ./unless-superseded main deploy/production ./migrate production
     - leaselock renew --handle lease.json --owner "job $CI_JOB_ID"
     - ./unless-superseded main deploy/production ./deploy production
