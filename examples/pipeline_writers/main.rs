@@ -9,14 +9,14 @@
 //!
 //! - `seats.rs` shares the partitions among the writers that are alive, with plain locks.
 //! - `writer.rs` appends to one partition behind a fence. It uses `table.rs`, and gets its rows from `source.rs`.
-//! - `unfenced.rs` shows the common way without a fence. It loses rows with `--unfenced --chaos`.
+//! - `unconfirmed.rs` only checks the lease before each batch, as is common. It loses rows with `--unconfirmed --chaos`.
 //! - `harness/` starts the processes, injects faults, checks the table and draws who had which partition.
 
 mod harness;
 mod seats;
 mod source;
 mod table;
-mod unfenced;
+mod unconfirmed;
 mod writer;
 
 use std::fs;
@@ -67,7 +67,7 @@ async fn run(options: &Options) -> Result<bool, Error> {
         prefix: format!("pipeline-{:x}", harness::now().as_micros()),
         partitions: options.partitions,
         ttl: options.ttl,
-        unfenced: options.unfenced,
+        unconfirmed: options.unconfirmed,
     };
     let store = Store::builder(&config.store).prefix(&config.prefix).open().await?;
     let title = format!(
@@ -76,7 +76,7 @@ async fn run(options: &Options) -> Result<bool, Error> {
         options.partitions,
         options.ttl,
         if options.chaos { ", chaos" } else { "" },
-        if options.unfenced { ", WITHOUT THE FENCE" } else { "" },
+        if options.unconfirmed { ", WITHOUT CONFIRMING" } else { "" },
     );
     println!("{title}\non {}, below {}\n", store.url(), config.prefix);
 

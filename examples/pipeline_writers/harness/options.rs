@@ -10,7 +10,7 @@ pub(crate) const USAGE: &str = "\
 Several processes append to the partitions of one table on an object store.
 
 usage: pipeline_writers [--writers N] [--partitions N] [--seconds S] [--store URL]
-                        [--ttl S] [--chaos] [--unfenced] [--svg PATH]
+                        [--ttl S] [--chaos] [--unconfirmed] [--svg PATH]
 
   --writers N     number of processes, 1 to 64 (4)
   --partitions N  number of partitions, at least one for each writer (12)
@@ -19,7 +19,7 @@ usage: pipeline_writers [--writers N] [--partitions N] [--seconds S] [--store UR
                   new prefix (a new temporary directory)
   --ttl S         TTL of leases, 1 to 60 (1)
   --chaos         freeze writers for longer than their leases, and kill and restart them
-  --unfenced      check the lease only before each write: loses rows with --chaos
+  --unconfirmed   check the lease only before each write: loses rows with --chaos
   --svg PATH      file for a picture of who had which partition (a temporary file)";
 
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Options {
     pub(crate) store: Option<String>,
     pub(crate) ttl: Duration,
     pub(crate) chaos: bool,
-    pub(crate) unfenced: bool,
+    pub(crate) unconfirmed: bool,
     pub(crate) svg: Option<PathBuf>,
 }
 
@@ -46,7 +46,7 @@ impl Options {
             store: None,
             ttl: Duration::from_secs(1),
             chaos: false,
-            unfenced: false,
+            unconfirmed: false,
             svg: None,
         };
         while let Some(name) = arguments.next() {
@@ -59,7 +59,7 @@ impl Options {
                 "--store" => options.store = Some(value()?),
                 "--ttl" => options.ttl = Duration::from_secs(parsed(&name, &value()?)?),
                 "--chaos" => options.chaos = true,
-                "--unfenced" => options.unfenced = true,
+                "--unconfirmed" => options.unconfirmed = true,
                 "--svg" => options.svg = Some(value()?.into()),
                 _ => return Err(format!("unknown option {name}; see --help").into()),
             }

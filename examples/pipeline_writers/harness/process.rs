@@ -14,7 +14,7 @@ use super::{now, sleep};
 use crate::seats::{Partition, Worker};
 use crate::source::Source;
 use crate::table::{Error, Table};
-use crate::{unfenced, writer};
+use crate::{unconfirmed, writer};
 
 /// The argument that turns the example into a writer.
 pub(crate) const ARGUMENT: &str = "--as-one-of-the-writers";
@@ -28,7 +28,7 @@ pub(crate) struct Config {
     pub(crate) prefix: String,
     pub(crate) partitions: u32,
     pub(crate) ttl: Duration,
-    pub(crate) unfenced: bool,
+    pub(crate) unconfirmed: bool,
 }
 
 /// Works until the supervisor sends `stop`.
@@ -42,9 +42,9 @@ pub(crate) async fn run() -> Result<(), Error> {
     let source = Source::default();
     let stop = listen(source.clone());
     let append = async |partition: Partition| {
-        let done = match config.unfenced {
+        let done = match config.unconfirmed {
             false => writer::append(&table, &partition, &source).await,
-            true => unfenced::append(&table, &partition, &source).await,
+            true => unconfirmed::append(&table, &partition, &source).await,
         };
         let Err(error) = done else { return };
         let (partition, at) = (partition.number, now());
