@@ -317,7 +317,7 @@ class DaskEach(Batch):
         self.expect_loopback_only()
 
         # Dask replaces the process, and starts its three tasks again.
-        group = self.second.run("leaselock", "ls", "--json", "orders/").splitlines()[0]
+        group = self.second.run("leaselock", "ls", "--json", "load/8/").splitlines()[0]
         psutil.Process(json.loads(group)["holders"][0]["owner"]["pid"]).kill()
         (self.folder / "hold").unlink()
 
