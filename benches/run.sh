@@ -2,7 +2,7 @@
 # Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and the raw requests of
 # its stores. Updates the comparison in docs/internals/performance.md, and leaves the rest of that page. All servers run
 # on the loopback interface, and stop at the end.
-#   benches/run.sh                    all scenarios, up to 40 minutes
+#   benches/run.sh                    all scenarios, about 20 minutes
 #   benches/run.sh --quick            a trial of up to 5 minutes, reported in target/benches/trial
 #   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
 #                                     handoff takeover held latency contention throttled shared in_memory
