@@ -244,14 +244,21 @@ class Scenes:
         import polars
 
         def ids_after(creation, table):
-            exec(on_table(creation, table), {})
+            exec(on_table(creation, table), {"polars": polars})
             merge = on_table(code, table)
-            row = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]})}
+            row = {"orders": polars.DataFrame({"id": [2, 2], "day": ["monday", "tuesday"]})}
             expect(self.freeze(merge, "merge = ", table, row, merge), "Lost", "the error of the late job")
             return lance.dataset(f"{self.lake}/{table}.lance").to_table()["id"].to_pylist()
 
         expect(ids_after(changed(creation, ", metadata=is_key", ""), "naive-late"), [2, 2], "no primary key")
         expect(ids_after(creation, "late"), [2], "a primary key")
+
+        def overwritten_by(rows):
+            return creation + f'lance.write_dataset({rows}, "{self.lake}/orders.lance", mode="overwrite")'
+
+        rows = "polars.DataFrame({'id': [1], 'day': ['monday']}).to_arrow()"
+        expect(sorted(ids_after(overwritten_by(rows), "uncast")), [1, 2, 2], "a plain overwrite")
+        expect(sorted(ids_after(overwritten_by(f"{rows}.cast(schema)"), "cast")), [1, 2], "an overwrite with the schema")
 
     def lance_lost_answer(self, code):
         import lance
@@ -464,19 +471,21 @@ class Scenes:
 
         catalog = load_catalog("default")
 
-        def outcome(code, table, first_ids):
+        def outcome(code, table, first_ids, properties=()):
             first = polars.DataFrame({"id": first_ids}, schema={"id": polars.Int64}).to_arrow()
-            created = catalog.create_table(f"shop.{table}", first.schema)
+            created = catalog.create_table(f"shop.{table}", first.schema, properties=dict(properties))
             if first_ids:
                 created.append(first)
             code = on_table(code, table)
-            error = self.freeze(code, "table = ", table, {"orders": polars.DataFrame({"id": [2]})}, code)
+            error = self.freeze(code, "table = ", table, {"orders": polars.DataFrame({"id": [2, 2]})}, code)
             return error, sorted(catalog.load_table(f"shop.{table}").scan().to_arrow()["id"].to_pylist())
 
-        naive = changed(code, r"table\.overwrite.*", 'table.upsert(orders.to_arrow(), ["id"])')
+        naive = changed(code, r"table\.overwrite.*", 'table.upsert(rows.to_arrow(), ["id"])')
         expect(outcome(naive, "upserted", [1]), ("Lost", [1, 2, 2]), "a late upsert")
         expect(outcome(code, "late", [1]), ("ValidationException", [1, 2]), "a late overwrite")
         expect(outcome(code, "empty", []), ("ValidationException", [2]), "a late overwrite of an empty table")
+        weaker = {"write.update.isolation-level": "snapshot"}
+        expect(outcome(code, "weaker", [1], weaker), ("Lost", [1, 2, 2]), "a late overwrite with snapshot isolation")
 
     def new_icechunk_repository(self, prefix):
         """Returns a repository with the empty array `days`."""
