@@ -1,6 +1,8 @@
 # .github/workflows/release.yml: one lock for several steps.
 name: release
-on: workflow_dispatch
+on:
+  push:
+    branches: [main]
 jobs:
   release:
     # Do not use `container:`. A cancelled run does not stop processes in containers.

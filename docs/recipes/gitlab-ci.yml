@@ -19,6 +19,9 @@ release:
   image: IMAGE-WITH-LEASELOCK
   # GitLab has no timeout for one line of a script, so the lease must outlast the whole job.
   timeout: 45m
+  variables:
+    # The script must end earlier, because `after_script` does not run once the job has timed out.
+    RUNNER_SCRIPT_TIMEOUT: 35m
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
   script:
