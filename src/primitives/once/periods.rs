@@ -337,9 +337,13 @@ impl<'a> PeriodCall<'a> {
     /// Refuses a record whose period has not begun. Every call until then would be skipped (hazard
     /// H75).
     fn refuse_future(&self, record: &Record) -> Result<()> {
-        let now = self.began_at.plus(self.now().since(self.began));
         let Some(recorded) = &record.period else { return Ok(()) };
-        if recorded.start.since(now) <= MAX_LEAD {
+        let elapsed = self.now().since(self.began);
+        let now = self.began_at.plus(elapsed);
+        // Other clocks may run up to a seventh faster than ours. Without allowing for that, a call
+        // that was paused for hours would refuse a sound record, and advise erasing its success.
+        let max_drift = elapsed / 7;
+        if recorded.start.since(now) <= MAX_LEAD.saturating_add(max_drift) {
             return Ok(());
         }
 

@@ -31,7 +31,9 @@ use tokio::sync::{mpsc, watch};
 /// removing that. 75,103,969 and 75,112,787: `lost()` of an overdue lease completed up to a second after its
 /// maximum hold. 75,104,993: a process that only wrote a key judged its retention by an old time of the store.
 /// 75,213,983: the checker took a new entry for the guard's own, which a person had deleted with the record.
+/// 57,825: after a long pause, a call with a slow clock took the present period for one in the future.
 const REGRESSIONS: &[u64] = &[
+    57_825,
     75_213_983,
     75_103_969,
     75_104_993,
