@@ -615,8 +615,10 @@ def steps_that_end_before_their_lease():
     def ttl_minutes(file):
         return int(re.search(r"--ttl (\d+)m", text(file))[1])
 
-    all_steps = steps(yaml.safe_load(text("github-actions-steps.yml")), "release")
-    timeouts = [step.get("timeout-minutes", 60) for step in all_steps if "unless-superseded" in step["run"]]
+    workflow = yaml.safe_load(text("github-actions-steps.yml"))
+    job_timeout = workflow["jobs"]["release"]["timeout-minutes"]
+    guarded = [step for step in steps(workflow, "release") if "unless-superseded" in step["run"]]
+    timeouts = [step.get("timeout-minutes", job_timeout) for step in guarded]
     expect(max(timeouts) < ttl_minutes("github-actions-steps.yml"), True, "whether GitHub ends each step in time")
     timeout = int(yaml.safe_load(text("gitlab-ci.yml"))["release"]["timeout"].removesuffix("m"))
     expect(timeout < ttl_minutes("gitlab-ci.yml"), True, "whether GitLab ends the job in time")
