@@ -185,8 +185,9 @@ pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<St
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // Memory has no margin, but its dates are rounded down too, so the upper bound would be too low.
-    // A whole second is more than it needs, and only makes a first token larger.
+    // The store in memory has a margin of zero, but it also rounds its dates down, so the upper
+    // bound could lie before its true time. A second covers that, and only makes a lock's first
+    // token larger.
     let margin = margin(transport.backend()).max(RESOLUTION);
     Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }

@@ -218,8 +218,8 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
-    // Only the builder and the raw client of our tests open a store from nothing. Any other file
-    // belongs to a store that already has its variables, and would bypass them.
+    // Only the builder and the raw client of our tests may start from the variables of the process.
+    // All other code works for a store that is open, and has to use the variables of that store.
     let openers = ["src/store.rs", "src/internals.rs"];
     assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
 

@@ -340,8 +340,9 @@ impl<'a> PeriodCall<'a> {
         let Some(recorded) = &record.period else { return Ok(()) };
         let elapsed = self.now().since(self.began);
         let now = self.began_at.plus(elapsed);
-        // Other clocks may run up to a seventh faster than ours. Without allowing for that, a call
-        // that was paused for hours would refuse a sound record, and advise erasing its success.
+        // Other clocks may run up to a seventh faster than ours, which is the bound of
+        // `StoreTimeBounds::extrapolate_to`. Without allowing for that, a call that was paused for
+        // hours would refuse a sound record, and advise erasing its success.
         let max_drift = elapsed / 7;
         if recorded.start.since(now) <= MAX_LEAD.saturating_add(max_drift) {
             return Ok(());
