@@ -202,8 +202,8 @@ impl Store {
     /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host's clock and the store's name
     ///   different periods, and are more than 5 minutes or half a period apart.
     /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key has the result of work without a schedule.
-    /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): a wrong clock has put the record
-    ///   into the future. [`Once::forget`] mends that.
+    /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): the record's period lies in the
+    ///   future. Correct the clocks first, and call [`Once::forget`] only if the error remains.
     ///
     /// # Examples
     /// ```

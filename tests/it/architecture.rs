@@ -219,7 +219,7 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
     // Only the builder and the raw client of our tests may start from the variables of the process.
-    // All other code works for a store that is open, and has to use the variables of that store.
+    // All other code belongs to a store that is already open, and has to use that store's variables.
     let openers = ["src/store.rs", "src/internals.rs"];
     assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
 

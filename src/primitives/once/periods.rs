@@ -20,6 +20,7 @@ use proto::machine::{Snapshot, Update, Wait, wrong_kind};
 use proto::protocol::period;
 use proto::protocol::period::Position;
 use proto::record::{HolderEntry, Kind, OnceResult, Record};
+use proto::storage::max_drift;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::{LockTarget, initial_token};
@@ -340,11 +341,9 @@ impl<'a> PeriodCall<'a> {
         let Some(recorded) = &record.period else { return Ok(()) };
         let elapsed = self.now().since(self.began);
         let now = self.began_at.plus(elapsed);
-        // Other clocks may run up to a seventh faster than ours, which is the bound of
-        // `StoreTimeBounds::extrapolate_to`. Without allowing for that, a call that was paused for
-        // hours would refuse a sound record, and advise erasing its success.
-        let max_drift = elapsed / 7;
-        if recorded.start.since(now) <= MAX_LEAD.saturating_add(max_drift) {
+        // Our clock may be slow. Without allowing for that, a call that was paused for hours would
+        // refuse a sound record.
+        if recorded.start.since(now) <= MAX_LEAD.saturating_add(max_drift(elapsed)) {
             return Ok(());
         }
 
@@ -354,8 +353,9 @@ impl<'a> PeriodCall<'a> {
             to_text(recorded.start),
             to_text(now),
         );
-        let hint =
-            "correct the clock that is wrong, on a host or at the store, and then `forget` the key";
+        // The wrong clock may be ours. Then `forget` would erase a real success, and repeat its job.
+        let hint = "correct the clock that is wrong, on a host or at the store, and try again; \
+                    `forget` the key only if this error remains";
         Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
     }
 

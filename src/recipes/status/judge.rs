@@ -20,7 +20,7 @@ use crate::recipes::status::verdict::{Health, Verdict};
 /// whole seconds, and lag by a few.
 pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
 
-/// How far ahead of us the period of a record may begin. Calls of `once_per` have the same limit.
+/// How far ahead of us the period of a record may begin. A new call of `once_per` has this limit too.
 const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
 
 /// What the present holder of a job's record is doing.
@@ -100,7 +100,8 @@ fn by_periods(
 ) -> Result<Verdict> {
     // Its callers refuse to run, and the success in the record would count until that time.
     if between(now, recorded.start) > MAX_LEAD {
-        let message = "a wrong clock has put its period into the future; `forget` mends that";
+        let message = "its period lies in the future; correct the clocks, and `forget` the key \
+                       only if this remains";
         return Err(Error::new(ErrorKind::UnreadableRecord, message));
     }
     let periods = Periods::new(info, recorded, grace)?;

@@ -4,6 +4,7 @@ mod status;
 mod world;
 mod year;
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use leaselock::once::{Forget, Once, Run, Start};
@@ -11,6 +12,7 @@ use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::{Break, ErrorKind, LockOptions, Result};
 use leaselock_test_support::bucket::{FailKind, Line};
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use self::world::{Process, World, pass, time};
 
@@ -446,6 +448,37 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
 
         job.forget(Forget::force()).await.expect("forgets");
         assert_eq!(outcome(&job).await, "ran 06-10T01:30");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_that_is_behind_is_told_to_try_again_before_it_forgets_a_real_success() {
+    let world = World::starting_at("2026-06-10T10:02:00Z");
+    outcome(&world.job("@hourly").await).await;
+
+    let behind = world.process(-20 * 60).await.job("@hourly");
+    let error = call(&behind.store_clock(false)).await.expect_err("is refused");
+
+    let hint = error.hint().expect("has a hint");
+    assert!(hint.ends_with("try again; `forget` the key only if this error remains"), "{hint}");
+    assert_eq!(outcome(&world.job("@hourly").await).await, "done 06-10T10:00");
+}
+
+/// After a pause of seven hours, the limit is 10 minutes and an hour of drift.
+#[tokio::test(start_paused = true)]
+async fn paused_call_allows_for_drift_before_it_refuses_a_record() {
+    for (minutes_ahead, expected) in [(65, ErrorKind::Busy), (75, ErrorKind::UnreadableRecord)] {
+        // The call is early, so it sleeps until its period begins, and reads the record after that.
+        let world = World::starting_at("2026-06-10T01:29:50Z");
+        let job = world.job("5m").await;
+        let mut paused = pin!(call(&job));
+        timeout(SECOND, &mut paused).await.expect_err("sleeps");
+        world.pass_until(time("2026-06-10T08:30:00Z")).await;
+
+        let ahead = world.process(minutes_ahead * 60).await.job("5m");
+        outcome(&ahead.store_clock(false)).await;
+
+        assert_eq!(paused.await.expect_err("is too late").kind(), expected, "{minutes_ahead}");
     }
 }
 

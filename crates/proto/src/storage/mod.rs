@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use failure::{StoreFull, Throttled, is_full, is_throttled, is_transient};
 pub use outcome::{Read, RetryPolicy, WriteOutcome};
-pub use time::StoreTimeBounds;
+pub use time::{StoreTimeBounds, max_drift};
 pub use version::Version;
 
 /// The time that we plan for one request. It is the first and the shortest timeout, and applies

@@ -9,6 +9,12 @@ use crate::types::time::{BootTime, WallTime};
 /// set. The value trades that against the requests for new bounds.
 const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
 
+/// How much another clock may gain on ours while ours advances by `elapsed`. The protocol assumes
+/// that the rates of two clocks differ by 13 % at most, and a seventh is a little more than that.
+pub fn max_drift(elapsed: Duration) -> Duration {
+    elapsed / 7
+}
+
 /// Bounds of the store's time at one timestamp of our monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreTimeBounds {
@@ -31,9 +37,9 @@ impl StoreTimeBounds {
 
     /// Moves the bounds forward to `now` by our own clock. `None` if they are too old for that.
     ///
-    /// The protocol assumes that the rates of two clocks differ by 13 % at most. So the lower bound
-    /// advances an eighth slower than our clock, and the upper bound a seventh faster. At our own
-    /// rate, the lower bound could get ahead of the store's time, and leases would end early.
+    /// The upper bound gains [`max_drift`] on our clock. For the same difference of rates, the lower
+    /// bound advances an eighth slower than our clock. At our own rate, it could get ahead of the
+    /// store's time, and leases would end early.
     ///
     /// Bounds that are too old have grown wide, and would miss that the store's clock was set, so
     /// the caller asks the store again.
@@ -44,7 +50,7 @@ impl StoreTimeBounds {
         }
         Some(Self {
             at_least: self.at_least.plus(elapsed - elapsed / 8),
-            at_most: self.at_most.plus(elapsed + elapsed / 7),
+            at_most: self.at_most.plus(elapsed + max_drift(elapsed)),
             // If `now` is earlier than `at`, the bounds have not moved, and hold at `at` only.
             at: now.max(self.at),
         })
