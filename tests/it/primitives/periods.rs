@@ -12,7 +12,6 @@ use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::{Break, ErrorKind, LockOptions, Result};
 use leaselock_test_support::bucket::{FailKind, Line};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use self::world::{Process, World, pass, time};
 
@@ -472,7 +471,10 @@ async fn paused_call_allows_for_drift_before_it_refuses_a_record() {
         let world = World::starting_at("2026-06-10T01:29:50Z");
         let job = world.job("5m").await;
         let mut paused = pin!(call(&job));
-        timeout(SECOND, &mut paused).await.expect_err("sleeps");
+        tokio::select! {
+            ended = &mut paused => panic!("has not slept: {ended:?}"),
+            () = pass(SECOND) => {}
+        }
         world.pass_until(time("2026-06-10T08:30:00Z")).await;
 
         let ahead = world.process(minutes_ahead * 60).await.job("5m");
