@@ -53,6 +53,12 @@ async fn acquire_with_fast_renewal(test_store: &TestStore, store: &Store, name: 
     store.lock(name).renew_every(test_store.fast_renewal()).acquire().await.expect("acquires")
 }
 
+/// On a clock that only the test moves, no request times out and no lease ends while the store stalls.
+async fn open_with_clock(test_store: &TestStore, clock: &ManualClock) -> Store {
+    let builder = test_store.builder().clock(Arc::new(clock.clone()));
+    builder.runtime(TaskRuntime::Current).open().await.expect("opens")
+}
+
 async fn is_busy(store: &Store, name: &str) -> bool {
     match store.lock(name).try_acquire().await.acquired() {
         None => true,
@@ -143,14 +149,29 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
 }
 
 async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
-    let guard = test_store.open().await.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
-    let lock = test_store.open().await.lock("x");
-    let waited = lock.acquire_timeout(SHORT_TTL * 5 / 4).await;
-    let info = waited.expect_busy();
+    let clock = ManualClock::new();
+    let lock = open_with_clock(&test_store, &clock).await.lock("x").ttl(SHORT_TTL);
+    let guard = lock.acquire().await.expect("acquires");
+    // It would take the lock over after seeing one version of the record for a TTL.
+    let contender = open_with_clock(&test_store, &clock).await.lock("x").store_clock(false);
+    let before = contender.try_acquire().await.expect_busy();
+
+    let mut watch = guard.watch();
+    for renewals in 1..=4 {
+        // Some stores date their writes in whole seconds, or accept only one in a second.
+        pause(Duration::from_secs(1)).await;
+        // A renewal is due after a third of the TTL, and some jitter.
+        clock.advance(SHORT_TTL * 2 / 5);
+        while watch.status().renewals < renewals {
+            tokio::time::timeout(LONG, watch.changed()).await.expect("renews");
+        }
+        assert_eq!(contender.try_acquire().await.expect_busy().holders[0].id, guard.id());
+    }
     assert!(guard.is_held());
-    assert_eq!(info.holders[0].id, guard.id());
-    assert!(guard.watch().status().renewals >= 2);
-    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+
+    // Contenders that trust the store's clock count the TTL from this date.
+    let after = contender.inspect().await.expect("reads");
+    assert!(after.last_modified.expect("is dated") > before.last_modified.expect("is dated"));
 }
 
 async fn released_lock_is_free_at_once_with_a_larger_token(test_store: TestStore) {
@@ -327,10 +348,9 @@ async fn locks_are_listed_by_prefix(test_store: TestStore) {
 }
 
 async fn lease_without_auto_renewal_lasts_while_it_is_renewed(test_store: TestStore) {
-    // On a clock that only the test moves, no request times out, however slow the store is.
     let clock = ManualClock::new();
-    let store = test_store.builder().clock(Arc::new(clock.clone())).runtime(TaskRuntime::Current);
-    let lock = store.open().await.expect("opens").lock("x").ttl(SHORT_TTL).auto_renew(false);
+    let store = open_with_clock(&test_store, &clock).await;
+    let lock = store.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     for _ in 0..4 {
         // A throttled write would wait on that clock for ever.
