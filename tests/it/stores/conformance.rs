@@ -152,7 +152,7 @@ async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     let clock = ManualClock::new();
     let lock = open_with_clock(&test_store, &clock).await.lock("x").ttl(SHORT_TTL);
     let guard = lock.acquire().await.expect("acquires");
-    // It would take the lock over after seeing one version of the record for a TTL.
+    // Without renewals, this contender would see the record unchanged for a TTL, and take it over.
     let contender = open_with_clock(&test_store, &clock).await.lock("x").store_clock(false);
     let before = contender.try_acquire().await.expect_busy();
 
@@ -160,7 +160,7 @@ async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     for renewals in 1..=4 {
         // Some stores date their writes in whole seconds, or accept only one in a second.
         pause(Duration::from_secs(1)).await;
-        // A renewal is due after a third of the TTL, and some jitter.
+        // A renewal is due after a third of the TTL plus jitter, so this step causes exactly one.
         clock.advance(SHORT_TTL * 2 / 5);
         while watch.status().renewals < renewals {
             tokio::time::timeout(LONG, watch.changed()).await.expect("renews");
@@ -169,9 +169,12 @@ async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     }
     assert!(guard.is_held());
 
-    // Contenders that trust the store's clock count the TTL from this date.
+    // Renewals must move this date, because those who trust the store's clock count the TTL from it.
     let after = contender.inspect().await.expect("reads");
     assert!(after.last_modified.expect("is dated") > before.last_modified.expect("is dated"));
+
+    pause(test_store.write_interval()).await;
+    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
 async fn released_lock_is_free_at_once_with_a_larger_token(test_store: TestStore) {
