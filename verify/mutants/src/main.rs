@@ -182,7 +182,7 @@ impl LibraryCopy {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         // Each mutant changes only a few functions.
         cargo.current_dir(&self.sources).env("CARGO_INCREMENTAL", "1");
-        cargo.args([command, "--offline", "--target-dir"]).arg(&self.target);
+        cargo.args([command, "--target-dir"]).arg(&self.target);
         cargo
     }
 
