@@ -166,6 +166,9 @@ class UnreadableRecord(LeaselockError):
     """A lock's record in the store is corrupt, or from a newer leaselock.
 
     The lock counts as held, because somebody may be working under it.
+
+    For work with a schedule, the record may instead have a period that lies in
+    the future, because a clock is or was wrong.
     """
 
 

@@ -727,8 +727,8 @@ impl Once {
     /// its count of missed periods.
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): the work is running, its crashed run has not been taken
-    ///   over or broken, or it has no result, failed attempts or period.
+    /// - [`NotHeld`](ErrorKind::NotHeld): the record still has a run, even one that has crashed, or
+    ///   it has no result, failed attempts or period.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
     ///   replaces it.

@@ -42,6 +42,9 @@ pub enum ErrorKind {
     UnfitStore,
     /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
     /// and the record stays unchanged. A `Break` can replace it.
+    ///
+    /// For work with a schedule, also: the record's period lies in the future. A break does not mend
+    /// that, and the error's hint says what does.
     UnreadableRecord,
     /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
     /// Nothing was changed.
