@@ -54,6 +54,7 @@ async fn acquire_with_fast_renewal(test_store: &TestStore, store: &Store, name: 
 }
 
 /// On a clock that only the test moves, no request times out and no lease ends while the store stalls.
+/// But a request that fails is not sent again either, because its backoff never ends.
 async fn open_with_clock(test_store: &TestStore, clock: &ManualClock) -> Store {
     let builder = test_store.builder().clock(Arc::new(clock.clone()));
     builder.runtime(TaskRuntime::Current).open().await.expect("opens")
