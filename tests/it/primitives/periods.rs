@@ -450,9 +450,9 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
     }
 }
 
-/// The run's last renewal is dated in the future too, so the store's clock cannot prove its expiry.
+/// Calls are refused before they could take the run over, so only an operator can remove it.
 #[tokio::test(start_paused = true)]
-async fn crashed_run_in_the_future_is_forgotten_only_after_an_immediate_break() {
+async fn crashed_run_in_the_future_is_forgotten_only_after_a_break() {
     let world = world();
     let crashing = world.process(YEAR_IN_SECONDS).await;
     let run = run_of(crashing.job(NIGHTLY).store_clock(false).start().await);
@@ -461,13 +461,11 @@ async fn crashed_run_in_the_future_is_forgotten_only_after_an_immediate_break() 
     pass(HOUR).await;
 
     let job = world.job(NIGHTLY).await;
-    job.break_lease(Break::force()).await.expect("asks the run to stop");
-    pass(HOUR).await;
     assert_eq!(call(&job).await.expect_err("is refused").kind(), ErrorKind::UnreadableRecord);
     let error = job.forget(Forget::force()).await.expect_err("still has the run");
     assert_eq!(error.kind(), ErrorKind::NotHeld);
 
-    job.break_lease(Break::force().now()).await.expect("removes the run");
+    job.break_lease(Break::force()).await.expect("removes the run");
     job.forget(Forget::force()).await.expect("forgets");
     assert_eq!(outcome(&job).await, "ran 06-10T01:30");
 }
