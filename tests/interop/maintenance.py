@@ -106,6 +106,7 @@ class Lance(Format):
 class Icechunk(Format):
     #: Icechunk keeps small chunks in its manifests, and not in files of their own.
     CHUNK = 1000
+    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def repository(self):
         import icechunk
@@ -146,7 +147,7 @@ class IcechunkRollback(Icechunk):
     #: The rollback comes last, so it removes the writer's value too.
     whole = (1,)
     damaged = "damaged (1, 2, 9)"
-    functions = {"write": "append", "maintain": "rewrite"}
+    functions = {"write": "rewrite", "maintain": "rewrite"}
 
     def create(self):
         import zarr
@@ -219,6 +220,7 @@ class IcechunkShift(IcechunkRollback):
 
 class DuckLake(Format):
     CATALOG = "sqlite:///catalog"
+    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def create(self):
         import ducklake
