@@ -414,6 +414,30 @@ class Scenes:
         expect(self.delta_ids_after_a_lost_answer(naive, "naive-days", errors), [1, 2, 2], "an item that adds rows")
         expect(self.delta_ids_after_a_lost_answer(code, "days", errors), [1, 2], "an item that replaces its rows")
 
+    def delta_ids_after_a_late_commit(self, code, table):
+        """Adds the row 2 of a new day to a table with the row 1. A retry commits before the first attempt does."""
+        import polars
+        from deltalake import write_deltalake
+
+        write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1], "day": ["monday"]}))
+        variables = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]}), "day": "tuesday"}
+        # With locks of its own, the retry gets in as if the leases of the first attempt had expired.
+        code = changed(on_table(code, table), f"{self.lake}/locks", "memory:///")
+        errors = self.overtake(code, f"/{table}/_delta_log/", variables, variables, is_naive=True)
+        expect(errors[1], None, "the error of the retry")
+        return sorted(polars.read_delta(f"{self.lake}/{table}")["id"])
+
+    def delta_late_commit_under_once(self, code):
+        naive = changed(code, ", commit_properties=mark", "")
+        expect(self.delta_ids_after_a_late_commit(naive, "naive-late-mark"), [1, 2, 2], "a late append without a mark")
+        expect(self.delta_ids_after_a_late_commit(code, "late-mark"), [1, 2], "a late append with a mark")
+
+    def delta_late_commit_under_each(self, code):
+        code = f"days = [day]\ndef fetch_orders(day): return orders\n{code}"
+        naive = changed(code, r'mode="overwrite".*', 'mode="append")')
+        expect(self.delta_ids_after_a_late_commit(naive, "naive-late-day"), [1, 2, 2], "a late item that adds rows")
+        expect(self.delta_ids_after_a_late_commit(code, "late-day"), [1, 2], "a late item that replaces its rows")
+
     def delta_commit_that_times_out(self, code):
         """The commit of an append reaches the store only after the job has given up."""
         import polars
