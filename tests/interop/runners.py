@@ -292,9 +292,7 @@ def sent(sender, **_):
 IN_THE_REPEATED_HOUR = datetime(2024, 10, 27, 1, 10, tzinfo=UTC)
 
 
-class BeatWhenClocksGoBack(Runner):
-    """The application has the zone of Berlin and a task at 02:30. Another task ticks, to show that beat is at work."""
-
+class BeatWithAShiftedClock(Runner):
     title, environment = "Celery beat", "Celery"
 
     def prepare(self):
@@ -305,24 +303,80 @@ class BeatWhenClocksGoBack(Runner):
         variables = shlex.join(f"{name}={value}" for name, value in self.clock.environment.items())
         self.change_recipe("celery -A", f"env {variables} celery -A")
 
-    def start_beat(self, settings):
-        self.write("tasks.py", BEAT_IN_BERLIN + settings)
-        self.clock.skip(IN_THE_REPEATED_HOUR - datetime.now(UTC))
+    def start_beat(self, tasks, at):
+        self.write("tasks.py", tasks)
+        self.clock.skip(at - datetime.now(UTC))
         return self.first.start(*shlex.split(self.recipe, comments=True))
+
+
+class BeatWhenClocksGoBack(BeatWithAShiftedClock):
+    """The application has the zone of Berlin and a task at 02:30. Another task ticks, to show that beat is at work."""
 
     def loads_after_more_ticks(self, beat):
         self.await_notes(beat, "ticks", len(self.notes("ticks")) + 3)
         return len(self.notes("loads"))
 
     def test_the_task_is_sent_once(self):
-        beat = self.start_beat(BEAT_SETTINGS)
+        beat = self.start_beat(BEAT_IN_BERLIN + BEAT_SETTINGS, at=IN_THE_REPEATED_HOUR)
         expect(self.loads_after_more_ticks(beat), 0, "copies before the task is due")
         self.clock.skip(timedelta(minutes=80))  # To 02:30 in UTC.
         self.await_notes(beat, "loads", 1)
         expect(self.loads_after_more_ticks(beat), 1, "copies after the task was due")
 
     def test_control_in_the_local_zone(self):
-        self.await_notes(self.start_beat(settings=""), "loads", 3)
+        self.await_notes(self.start_beat(BEAT_IN_BERLIN, at=IN_THE_REPEATED_HOUR), "loads", 3)
+
+
+#: Beat runs the task itself, so that one process has the shifted clock. The locks are in its memory, because MinIO
+#: would refuse its requests.
+HOURLY_BEAT = """
+import time
+import leaselock
+from celery import Celery, schedules
+from shop import note
+
+app = Celery()
+app.conf.task_always_eager = True
+app.conf.beat_schedule = {
+    "load": {"task": "tasks.load", "schedule": schedules.crontab(minute=0)},
+    "tick": {"task": "tasks.tick", "schedule": 1},
+}
+nightly = leaselock.open("memory:///").once_per("nightly", "30 2 * * *", zone="Europe/Berlin")
+
+@app.task
+def load():
+    nightly.run(lambda: note("runs", time.gmtime().tm_hour))
+    note("calls", time.gmtime().tm_hour)
+
+@app.task
+def tick():
+    note("ticks", "sent")
+"""
+
+
+class BeatOnALocalClock(BeatWithAShiftedClock):
+    """Beat sends a task every hour, and `once_per` lets it work at 02:30 in Berlin."""
+
+    def hours_with_work(self, night):
+        """Returns those of the hours 23, 0, 1, 2 and 3 in UTC in which the task has worked."""
+        beat = self.start_beat(HOURLY_BEAT + BEAT_SETTINGS, at=night - timedelta(minutes=110))
+        self.await_notes(beat, "ticks", 1)
+        for calls in range(1, 6):
+            self.clock.skip(timedelta(hours=1))
+            self.await_notes(beat, "calls", calls)
+        expect(self.notes("calls"), ["23", "0", "1", "2", "3"], "hours with a call")
+        return [int(hour) for hour in self.notes("runs")]
+
+    # In each night, the call of 23:00 works too, because it is the first one in the period of the day before.
+
+    def test_an_ordinary_night(self):
+        expect(self.hours_with_work(datetime(2024, 1, 15, tzinfo=UTC)), [23, 2], "hours with work")
+
+    def test_the_night_without_that_time(self):
+        expect(self.hours_with_work(datetime(2024, 3, 31, tzinfo=UTC)), [23, 1], "hours with work")
+
+    def test_the_night_that_has_that_time_twice(self):
+        expect(self.hours_with_work(datetime(2024, 10, 27, tzinfo=UTC)), [23, 1], "hours with work")
 
 
 class Queue(Runner):
@@ -582,4 +636,4 @@ class PrefectTasks(Scheduled):
         self.expect_a_rival_to_get_in(self.start_a_run(Prefect.script))
 
 
-main(Beat, BeatWhenClocksGoBack, Rq, Celery, Dbt, Snakemake, Dagster, Prefect, PrefectTasks)
+main(Beat, BeatWhenClocksGoBack, BeatOnALocalClock, Rq, Celery, Dbt, Snakemake, Dagster, Prefect, PrefectTasks)
