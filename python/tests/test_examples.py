@@ -18,11 +18,11 @@ WORKER = """
 import os, sys, time, leaselock, shards
 
 def work(shard, guard):
-    print(shard, guard.token, os.getpid(), file=log, flush=True)
+    note = b"%d %d %d\\n" % (shard, guard.token, os.getpid())
+    os.write(1, note)
     time.sleep(0.02)
-    print(shard, guard.token, os.getpid(), file=log, flush=True)
+    os.write(1, note)
 
-log = open(sys.argv[3], "a")
 shards.PAUSE = 0.1
 shards.run_worker(leaselock.open(sys.argv[1]), work, ttl=float(sys.argv[2]))
 """
@@ -34,14 +34,22 @@ def start():
     started = []
     path = os.pathsep.join([str(EXAMPLES), *sys.path])
 
-    def start(*arguments):
-        started.append(subprocess.Popen([sys.executable, *map(str, arguments)], env={**os.environ, "PYTHONPATH": path}))
+    def start(*arguments, stdout=None):
+        command = [sys.executable, *map(str, arguments)]
+        started.append(subprocess.Popen(command, env={**os.environ, "PYTHONPATH": path}, stdout=stdout))
         return started[-1]
 
     yield start
     for process in started:
         process.kill()
         process.wait(PATIENCE)
+
+
+@pytest.fixture
+def log(tmp_path):
+    """An open file for all workers. If each opened it, their appends could overwrite each other on Windows."""
+    with open(tmp_path / "log", "ab") as file:
+        yield file
 
 
 @pytest.fixture
@@ -52,16 +60,13 @@ def barrier(monkeypatch):
     return barrier
 
 
-def test_workers_cover_all_shards_and_never_share_one(start, shared_url, tmp_path):
-    log = tmp_path / "log"
-    log.touch()
-
+def test_workers_cover_all_shards_and_never_share_one(start, shared_url, log):
     def start_worker():
-        return start("-c", WORKER, shared_url, SHORT_TTL, log)
+        return start("-c", WORKER, shared_url, SHORT_TTL, stdout=log)
 
     def notes():
         # The last line may be incomplete.
-        return [tuple(map(int, line.split())) for line in log.read_text().split("\n")[:-1]]
+        return [tuple(map(int, line.split())) for line in Path(log.name).read_text().split("\n")[:-1]]
 
     def wait_for_even_shares(*workers):
         earlier = len(notes())
