@@ -1,6 +1,8 @@
-//! A clock that only tests move.
+//! The three clocks of the tests. A [`VirtualClock`] moves when all tasks wait, a [`ManualClock`] when
+//! the test says so, and a [`HookedClock`] changes the readings of another clock.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -10,6 +12,74 @@ use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use leaselock::{Store, StoreBuilder, TaskRuntime};
 use object_store::ObjectStore;
+use tokio::time::Instant;
+
+/// How long the host has been running when a test begins.
+const UPTIME: Duration = Duration::from_secs(3600);
+
+/// The wall clock when a test begins, in microseconds since 1970. It is in November 2026.
+const START_MICROS: i64 = 1_795_000_000_000_000;
+
+/// A [`Clock`] on tokio's paused time, which jumps to the next timer whenever all tasks wait. Timers
+/// are rounded up to whole milliseconds. Clones share the time.
+#[derive(Clone, Debug)]
+pub struct VirtualClock {
+    start: Instant,
+    wall_at_start: WallTime,
+}
+
+#[allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
+impl VirtualClock {
+    /// A clock in the year 2026, on a host that started an hour ago.
+    ///
+    /// # Panics
+    /// Outside a test with `#[tokio::test(start_paused = true)]`.
+    #[allow(clippy::new_without_default, reason = "it depends on the runtime")]
+    pub fn new() -> Self {
+        Self::starting_at(WallTime::from_micros(START_MICROS))
+    }
+
+    /// Like [`new`](Self::new), with a wall clock that shows `wall` now.
+    pub fn starting_at(wall: WallTime) -> Self {
+        let start = Instant::now();
+        // Otherwise the test would wait in real time, perhaps for a year.
+        assert!(start.elapsed().is_zero(), "this test needs #[tokio::test(start_paused = true)]");
+        Self { start, wall_at_start: wall }
+    }
+
+    /// The time since the clock was made.
+    pub fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// Lets `time` pass. All tasks of this thread run when they are due.
+    pub async fn pass(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+
+    /// Awaits `work`, or drops it and returns `None` after `limit`.
+    pub async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout(limit, work).await.ok()
+    }
+}
+
+impl Clock for VirtualClock {
+    fn now(&self) -> ClockReading {
+        let elapsed = self.elapsed();
+        ClockReading {
+            boot: BootTime::new(UPTIME + elapsed),
+            wall: self.wall_at_start.plus(elapsed),
+        }
+    }
+
+    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
+        match self.start.checked_add(until.since_origin().saturating_sub(UPTIME)) {
+            Some(deadline) => Box::pin(tokio::time::sleep_until(deadline)),
+            // The library sleeps "for ever" until a time that no `Instant` can hold.
+            None => Box::pin(std::future::pending()),
+        }
+    }
+}
 
 /// A [`Clock`] that stops until a test moves it. Clones share the time.
 #[derive(Clone, Debug, Default)]
@@ -28,23 +98,15 @@ impl ManualClock {
     /// A clock in the year 2026, on a host that started an hour ago.
     pub fn new() -> Self {
         let clock = Self::default();
-        clock.state().boot = Duration::from_secs(3600);
-        clock.state().wall = 1_795_000_000_000_000;
+        clock.state().boot = UPTIME;
+        clock.state().wall = START_MICROS;
         clock
     }
 
-    /// A store builder for one simulated process. It uses this clock and the test's own runtime.
-    ///
-    /// Its jitter is the same in each run of a test that has a process to itself, as under nextest.
-    /// Otherwise a bound on times or requests could fail once in a thousand runs, and never again.
+    /// A builder of a process with this clock, on objects that are no part of a
+    /// [`World`](crate::world::World).
     pub fn process(&self, objects: Arc<dyn ObjectStore>) -> StoreBuilder {
-        // Equal seeds would give equal ids, so these stay clear of the small ones that tests choose.
-        static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
-        Store::from_object_store(objects)
-            .seed(NEXT_SEED.fetch_add(1, Ordering::Relaxed))
-            .check_preconditions(false)
-            .runtime(TaskRuntime::Current)
-            .clock(Arc::new(self.clone()))
+        process_builder(self, objects)
     }
 
     /// Moves both clocks forward and wakes the sleepers that are due.
@@ -164,6 +226,65 @@ impl Drop for Sleep {
             self.clock.state().sleepers.remove(&number);
         }
     }
+}
+
+/// A [`Clock`] that passes each reading of another clock through a hook, which may falsify it or
+/// cause a fault at that moment. Sleeps are those of the other clock.
+#[derive(Clone)]
+pub struct HookedClock {
+    inner: Arc<dyn Clock>,
+    hook: Arc<dyn Fn(ClockReading) -> ClockReading + Send + Sync>,
+}
+
+impl HookedClock {
+    /// A clock that shows what `hook` makes of each reading of `inner`.
+    pub fn new(
+        inner: &(impl Clock + Clone),
+        hook: impl Fn(ClockReading) -> ClockReading + Send + Sync + 'static,
+    ) -> Self {
+        Self { inner: Arc::new(inner.clone()), hook: Arc::new(hook) }
+    }
+
+    /// A clock whose wall time is `micros` microseconds ahead of `inner`, or behind if that is negative.
+    pub fn skewed(inner: &(impl Clock + Clone), micros: i64) -> Self {
+        Self::new(inner, move |reading| ClockReading {
+            wall: WallTime::from_micros(reading.wall.micros() + micros),
+            ..reading
+        })
+    }
+}
+
+impl Clock for HookedClock {
+    fn now(&self) -> ClockReading {
+        (self.hook)(self.inner.now())
+    }
+
+    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
+        self.inner.sleep_until(until)
+    }
+}
+
+impl fmt::Debug for HookedClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("HookedClock").field(&self.inner).finish()
+    }
+}
+
+/// A store builder for one simulated process, which runs on the test's own runtime.
+///
+/// Its jitter is the same in each run of a test that has a process to itself, as under nextest.
+/// Otherwise a bound on times or requests could fail once in a thousand runs, and never again.
+pub(crate) fn process_builder(
+    clock: &(impl Clock + Clone),
+    objects: Arc<dyn ObjectStore>,
+) -> StoreBuilder {
+    // Equal seeds would give equal ids, so these stay clear of the small ones that tests choose.
+    static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
+    Store::from_object_store(objects)
+        .seed(NEXT_SEED.fetch_add(1, Ordering::Relaxed))
+        .check_preconditions(false)
+        .runtime(TaskRuntime::Current)
+        .clock(Arc::new(clock.clone()))
 }
 
 /// Lets all ready tasks of this thread run.

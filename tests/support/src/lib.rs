@@ -19,3 +19,4 @@ pub mod recorder;
 pub mod relay;
 pub mod test_store;
 pub mod timing;
+pub mod world;
