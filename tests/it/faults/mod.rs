@@ -18,5 +18,6 @@ mod pause;
 mod regressions;
 mod renewal;
 mod restored_bucket;
+mod shutdown;
 mod takeover;
 mod write_limit;

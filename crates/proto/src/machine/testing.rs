@@ -84,6 +84,8 @@ pub(super) struct TestEnv {
     rng: Box<dyn Randomness>,
     /// The tickets that it holds, each with the time of its last renewal.
     pub(super) tickets: BTreeMap<HolderId, ClockReading>,
+    /// Clear this to make the machine ask for a check of the store before it writes.
+    pub(super) is_store_verified: bool,
     /// Set this to make all guards report that their lease has expired.
     pub(super) has_expired: bool,
     /// Asking this guard about a loss panics, as a faulty clock of the user would.
@@ -95,6 +97,7 @@ impl TestEnv {
         Self {
             rng: Box::new(SeededRandomness::new(1)),
             tickets: BTreeMap::new(),
+            is_store_verified: true,
             has_expired: false,
             panicking_guard: None,
         }
@@ -112,7 +115,7 @@ impl Environment for TestEnv {
     }
 
     fn store(&self) -> StoreProfile {
-        StoreProfile { is_verified: true, ..StoreProfile::default() }
+        StoreProfile { is_verified: self.is_store_verified, ..StoreProfile::default() }
     }
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {

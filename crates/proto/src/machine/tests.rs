@@ -12,14 +12,15 @@ use crate::machine::testing::{
 };
 use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
-    Response, Update, Wait, Write,
+    Response, TicketLiveness, TicketState, Update, Wait, Write,
 };
+use crate::protocol::admission::queue::ListedTicket;
 use crate::protocol::expiry::{takeover_delay, ticket};
 use crate::protocol::testing::{admitted, listed, without_first_holder};
 use crate::record::{
     EndReason, HolderEntry, Kind, Mode, OnceResult, PendingBreak, Record, StoredResult, Ticket,
 };
-use crate::storage::{Read, StoreTimeBounds, WriteOutcome};
+use crate::storage::{Read, StoreTimeBounds, Throttled, WriteOutcome};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::Owner;
 use crate::types::time::{BootTime, ClockReading};
@@ -111,6 +112,14 @@ impl Conversation {
         self.expect_read();
         let read = self.read_of(record);
         self.respond(Response::Read(Ok(read)));
+    }
+
+    #[track_caller]
+    fn expect_query(&mut self) -> Query {
+        match self.next_action() {
+            Some(Action::Query(query, _)) => query,
+            other => panic!("{other:?}"),
+        }
     }
 
     #[track_caller]
@@ -220,6 +229,53 @@ fn lost_race_ends_a_single_attempt_as_busy() {
 }
 
 #[test]
+fn race_that_another_task_loses_ends_a_single_attempt_too() {
+    let mut talk = Conversation::new();
+    talk.machine.update(UPDATE);
+    let op = talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&free());
+
+    // The update goes first, and the caller gets no turn for as long as it keeps losing.
+    talk.expect_write_and_refuse(&held_by_another());
+
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
+}
+
+#[test]
+fn backoff_after_conflicts_stays_brief_for_a_caller_whose_wait_is_over() {
+    let mut talk = Conversation::new();
+    talk.env = TestEnv::with_longest_delays();
+    talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&free());
+    talk.expect_write_and_refuse(&free());
+
+    for expected_millis in [50, 100, 200, 250, 250] {
+        talk.expect_write_and_refuse(&free());
+        let refused_at = talk.now.boot;
+        talk.sleep_until_timeout();
+        assert_eq!(talk.now.boot.since(refused_at).as_millis(), expected_millis);
+        talk.expect_read_and_return(&free());
+    }
+}
+
+#[test]
+fn caller_does_not_fail_by_a_check_of_the_store_that_began_before_it_asked() {
+    let mut talk = Conversation::new();
+    talk.env.is_store_verified = false;
+    let earlier = talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&free());
+    assert!(matches!(talk.expect_query(), Query::CheckStore));
+    talk.acquire(2, Wait::Try);
+
+    talk.respond(Response::Query(Err(Error::new(ErrorKind::PermissionDenied, "denied"))));
+
+    assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == earlier));
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&free());
+    assert!(matches!(talk.expect_query(), Query::CheckStore));
+}
+
+#[test]
 fn caller_is_not_told_busy_by_a_read_that_was_sent_before_it_asked() {
     let mut talk = Conversation::new();
     talk.acquire(1, Wait::Try);
@@ -319,6 +375,27 @@ fn cancelling_after_a_timeout_rewrites_the_record_so_that_the_late_write_must_fa
     assert!(rewrite.record.holders.is_empty());
 }
 
+/// The creation may have been applied, and its record may have issued tokens and been deleted since.
+#[test]
+fn cleanup_of_an_ambiguous_creation_asks_again_where_tokens_start() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read();
+    talk.respond(Response::Read(Ok(absent().into())));
+    talk.expect_query();
+    talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(5000)))));
+    talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+
+    assert!(matches!(talk.expect_query(), Query::InitialToken(None)));
+    talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(9000)))));
+    let record = talk.expect_write_and_apply();
+    assert!(record.holders.is_empty());
+    assert_eq!(record.token, token(9000));
+}
+
 #[test]
 fn only_an_acknowledged_renewal_extends_the_lease() {
     let (mut talk, guard, _) = Conversation::holding();
@@ -335,6 +412,20 @@ fn only_an_acknowledged_renewal_extends_the_lease() {
     talk.pass(SECOND);
     talk.acknowledge_write();
     assert!(matches!(talk.events()[0], Event::Renewed(of, from) if of == guard && from == sent));
+}
+
+#[test]
+fn throttled_renewal_is_repeated_only_after_a_pause_although_a_release_waits() {
+    let (mut talk, guard, _) = Conversation::holding();
+    talk.machine.submit(guard, LeaseOp::Renew(None)).unwrap();
+    talk.expect_write();
+    talk.machine.release(guard, ReleaseKind::Release).unwrap();
+
+    talk.respond(Response::Write(WriteOutcome::Failed(unavailable().with_detail(Throttled))));
+
+    talk.sleep_until_timeout();
+    assert_eq!(talk.expect_write_and_apply().holders[0].renewals, 1);
+    assert!(talk.expect_write_and_apply().holders.is_empty());
 }
 
 #[test]
@@ -548,6 +639,12 @@ fn fair_request(mode: Mode) -> AcquireRequest {
 fn later_ticket(number: u32, mode: Mode) -> Ticket {
     let since = later(SECOND * number).wall;
     Ticket::new(since, id(100 + u128::from(number)), TTL, mode, 1, &Owner::default())
+}
+
+/// The ticket of a writer in another process, which has arrived `number` seconds before the start.
+fn earlier_ticket(number: u32) -> Ticket {
+    let since = START.wall.minus(SECOND * number);
+    Ticket::new(since, id(200 + u128::from(number)), TTL, Mode::Exclusive, 1, &Owner::default())
 }
 
 /// Enough readers to make a crowd.
@@ -802,6 +899,23 @@ fn lost_lease_leaves_its_ticket_to_expire() {
 }
 
 #[test]
+fn lost_lease_deletes_its_ticket_if_a_renewal_in_flight_moves_the_entry_off_it() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+    let FirstWaiter { mut talk, ticket, .. } = waiter;
+    talk.sleep_until_timeout();
+    assert_eq!(talk.expect_write().record.holders[0].ticket, None);
+
+    talk.env.has_expired = true;
+    assert!(!talk.expect_closing(&ticket));
+    talk.respond(Response::TicketClosed(ticket.id, false));
+    talk.expect_no_action();
+
+    talk.acknowledge_write();
+    assert!(talk.expect_closing(&ticket));
+}
+
+#[test]
 fn broken_lease_leaves_its_ticket_to_expire() {
     let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
     let entry = waiter.admit_with(&[]).entry;
@@ -883,6 +997,145 @@ fn waiter_takes_a_new_ticket_if_listings_have_come_to_start_behind_its_own() {
     assert!(
         actions.iter().any(|it| matches!(it, Action::CloseTicket { ticket, .. } if *ticket == old))
     );
+}
+
+#[test]
+fn holder_does_not_mark_the_lock_as_wanted_for_its_own_ticket() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let late = talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    talk.pass(TTL / 2);
+    talk.expect_read();
+    talk.respond(talk.not_modified());
+    let ticket = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(&[ticket]);
+
+    // The first write arrives after all. Its entry does not name the ticket, and needs a renewal.
+    talk.expect_write_and_refuse(&late.record);
+
+    assert_eq!(talk.expect_write_and_apply().wanted_since, None);
+    talk.expect_grant(op);
+}
+
+#[test]
+fn cleanup_outlasts_its_ticket_while_an_entry_with_its_own_lease_may_still_arrive() {
+    let mut talk = Conversation::new();
+    let op = talk.begin(fair_request(Mode::Shared));
+    talk.expect_read_and_return(&without_first_holder(&held_by_a_writer()));
+    let late = talk.expect_write();
+    assert_eq!(late.record.holders[0].ticket_id(), None);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    // The second attempt meets a crowd, and so puts the entry under a ticket.
+    talk.sleep_until_timeout();
+    talk.expect_read();
+    talk.respond(talk.not_modified());
+    let ticket = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(&crowd());
+    assert_eq!(talk.expect_write().record.holders[0].ticket_id(), Some(ticket.id));
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.expect_closing(&ticket);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    let rewrite = talk.expect_write();
+    assert_eq!(rewrite.expected, late.expected);
+    assert!(rewrite.record.entry(id(1)).is_none());
+}
+
+#[test]
+fn listing_resets_the_count_of_unlisted_turns_only_if_nobody_has_had_a_turn_since() {
+    for (turns_since_listing, expected) in [(0, 0), (1, 4)] {
+        let FirstWaiter { mut talk, record, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+        let mut record = without_first_holder(&record);
+        record.token = token(8 + turns_since_listing);
+        record.unlisted_turns = 3;
+
+        talk.sleep_until_timeout();
+        talk.expect_read_and_return(&record);
+
+        assert_eq!(talk.expect_write().record.unlisted_turns, expected);
+    }
+}
+
+#[test]
+fn single_attempt_does_not_chase_tickets_that_appear_ahead_of_it() {
+    let (first, second) = (earlier_ticket(2), earlier_ticket(1));
+    let mut record = free();
+    record.wanted_since = Some(first.since);
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&record);
+    talk.expect_listing_and_return(std::slice::from_ref(&first));
+    assert!(matches!(talk.expect_query(), Query::CheckTickets { .. }));
+
+    let states = vec![(first, TicketState::Closed)];
+    talk.respond(Response::Query(Ok(QueryResult::TicketsChecked(states))));
+    talk.expect_listing_and_return(&[second]);
+
+    talk.expect_no_action();
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+}
+
+/// Whether the second waiter for `record` lists the queue again within 20 seconds in which nothing
+/// changes. Its first listing has shown the ticket ahead of it with this `age`.
+fn second_waiter_lists_again(mut record: Record, age: Option<Duration>) -> bool {
+    let ahead = earlier_ticket(60);
+    record.wanted_since = Some(ahead.since);
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    talk.expect_read_and_return(&record);
+    talk.expect_ticket_and_create();
+    talk.expect_listing();
+    talk.respond(Response::Tickets(Ok(vec![ListedTicket { ticket: ahead.clone(), age }])));
+
+    let until = START.boot.plus(takeover_delay(TTL));
+    let open = TicketState::Open(TicketLiveness { until, renewed_by: until });
+    while talk.now.boot < START.boot.plus(SECOND * 20) {
+        match talk.next_action() {
+            Some(Action::ListTickets(..)) => return true,
+            Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
+            Some(Action::Query(Query::CheckTickets { .. }, _)) => {
+                let states = vec![(ahead.clone(), open)];
+                talk.respond(Response::Query(Ok(QueryResult::TicketsChecked(states))));
+            }
+            Some(other) => panic!("{other:?}"),
+            None => talk.sleep_until_timeout(),
+        }
+    }
+    false
+}
+
+/// A newer ticket can go ahead of ours and die. Without ages, it expires a TTL after we first see it.
+#[test]
+fn waiter_keeps_listing_only_where_listings_tell_no_ages() {
+    assert!(second_waiter_lists_again(held_by_a_writer(), None));
+    assert!(!second_waiter_lists_again(held_by_a_writer(), Some(Duration::ZERO)));
+}
+
+#[test]
+fn waiter_for_a_free_lock_lists_again_once_the_ticket_ahead_may_look_expired() {
+    let record = without_first_holder(&held_by_a_writer());
+
+    assert!(second_waiter_lists_again(record.clone(), Some(TTL - SECOND * 5)));
+    assert!(!second_waiter_lists_again(record, Some(Duration::ZERO)));
+}
+
+#[test]
+fn priority_ticket_that_a_release_has_seen_makes_the_next_acquisition_list() {
+    let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
+    waiter.admit_with(&[]);
+    let FirstWaiter { mut talk, op, ticket, .. } = waiter;
+    talk.machine.release(op, ReleaseKind::Release).unwrap();
+    talk.expect_listing_and_return(&[Ticket::with_priority(START.wall, id(100), TTL)]);
+    assert_eq!(talk.expect_write_and_apply().wanted_since, None, "the record gives no sign of it");
+    talk.expect_closing(&ticket);
+
+    talk.begin(AcquireRequest { id: id(2), ..fair_request(Mode::Exclusive) });
+
+    talk.expect_listing();
 }
 
 #[test]
