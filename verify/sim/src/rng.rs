@@ -43,7 +43,7 @@ pub(crate) trait Draw {
     /// A number below `limit`.
     fn below(&mut self, limit: usize) -> usize;
     /// Stands in for a choice that no longer exists. Without it all later draws would shift, and
-    /// the seeds that once found a fault would give other runs.
+    /// every seed would give another run, including those that the documents show.
     fn skip_draw(&mut self);
 }
 

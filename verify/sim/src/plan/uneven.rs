@@ -28,7 +28,6 @@ pub(super) struct Uneven {
 impl Uneven {
     /// One run in four is uneven.
     pub(super) fn draw(seed: u64) -> Option<Self> {
-        // With this stream, the seeds that showed faults on an even network keep their plans.
         if !number(seed, &[132_792]).is_multiple_of(4) {
             return None;
         }
