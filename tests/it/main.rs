@@ -14,6 +14,7 @@ mod architecture;
 mod crowd;
 mod faults;
 mod format;
+mod network;
 mod primitives;
-mod queue_world;
+mod process;
 mod stores;

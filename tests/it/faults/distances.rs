@@ -7,19 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
+use leaselock::clock::Clock;
 use leaselock::inspect::EndReason;
-use leaselock::{
-    Break, Lock, LockGuard, LockOptions, LossReason, ReleaseOutcome, Result, Store, TaskRuntime,
-};
+use leaselock::{Break, Lock, LockGuard, LockOptions, LossReason, ReleaseOutcome, Result, Store};
 use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::record::{record_in, tickets_in};
-use object_store::memory::InMemory;
-use proto::record::Record;
+use leaselock_test_support::clock::HookedClock;
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::crowd::under_ticket;
 
@@ -38,98 +34,53 @@ const READER: Kind = |store| store.rwlock("x").reader();
 const WRITER: Kind = |store| store.rwlock("x").writer();
 const PERMIT: Kind = |store| store.semaphore("x", 4).permits(1);
 
-/// The clocks of a host, which follow tokio's.
-#[derive(Clone, Debug)]
-struct HostClock {
-    start: Instant,
-    behind: Duration,
+async fn process_at(world: &World, round_trip: Duration) -> (Store, Bucket) {
+    process_behind(world, round_trip, Duration::ZERO).await
 }
 
-impl Clock for HostClock {
-    fn now(&self) -> ClockReading {
-        let elapsed = self.start.elapsed();
-        let wall = WallTime::from_micros(1_795_000_000_000_000).plus(elapsed).minus(self.behind);
-        ClockReading { boot: BootTime::new(elapsed), wall }
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep_until(
-            self.start + until.since_origin().min(SECOND * 1_000_000),
-        ))
-    }
+/// A process whose wall clock is `behind` that of the store.
+async fn process_behind(world: &World, round_trip: Duration, behind: Duration) -> (Store, Bucket) {
+    let connection = world.bucket.connect();
+    connection.answer_after(&world.clock, round_trip);
+    let clock = HookedClock::skewed(&world.clock, -(behind.as_secs() as i64));
+    let builder = world.builder_on(&connection).clock(Arc::new(clock));
+    (builder.open().await.expect("opens"), connection)
 }
 
-struct World {
-    clock: HostClock,
-    raw: Arc<InMemory>,
-    server: Bucket,
-    processes: AtomicU64,
+/// One new process after another takes the lock near the store, as a shell loop does.
+async fn start_neighbour(world: &World, kind: Kind) -> Neighbour {
+    repeat(world, move |store| async move {
+        let guard = kind(&store).acquire().await.expect("acquires");
+        sleep(SHORT_HOLD).await;
+        guard.release().await.expect("releases");
+    })
+    .await
 }
 
-impl World {
-    fn new() -> Arc<Self> {
-        let clock = HostClock { start: Instant::now(), behind: Duration::ZERO };
-        let raw = Arc::new(InMemory::new());
-        let server = Bucket::new(Arc::clone(&raw) as _);
-        server.stamp_by(&clock);
-        Arc::new(Self { clock, raw, server, processes: AtomicU64::new(0) })
-    }
+/// Runs `turn` again and again, each time in a new process near the store.
+async fn repeat<F: Future<Output = ()> + Send>(
+    world: &World,
+    turn: impl Fn(Store) -> F + Send + 'static,
+) -> Neighbour {
+    let turns = Arc::new(AtomicU64::new(0));
+    let (world, counter) = (world.clone(), Arc::clone(&turns));
+    let task = tokio::spawn(async move {
+        loop {
+            let (store, _) = process_at(&world, NEAR).await;
+            turn(store).await;
+            counter.fetch_add(1, SeqCst);
+        }
+    });
+    sleep(SECOND).await;
+    Neighbour { turns, task }
+}
 
-    async fn process(&self, round_trip: Duration) -> (Store, Bucket) {
-        self.process_behind(round_trip, Duration::ZERO).await
-    }
-
-    /// A process whose wall clock is `behind` that of the store.
-    async fn process_behind(&self, round_trip: Duration, behind: Duration) -> (Store, Bucket) {
-        let connection = self.server.connect();
-        connection.answer_after(&self.clock, round_trip);
-        let builder = Store::from_object_store(connection.as_store())
-            .check_preconditions(false)
-            .runtime(TaskRuntime::Current)
-            .clock(Arc::new(HostClock { behind, ..self.clock.clone() }))
-            .seed(self.processes.fetch_add(1, SeqCst));
-        (builder.open().await.expect("opens"), connection)
-    }
-
-    /// One new process after another takes the lock near the store, as a shell loop does.
-    async fn start_neighbour(self: &Arc<Self>, kind: Kind) -> Neighbour {
-        self.repeat(move |store| async move {
-            let guard = kind(&store).acquire().await.expect("acquires");
-            sleep(SHORT_HOLD).await;
-            guard.release().await.expect("releases");
-        })
-        .await
-    }
-
-    /// Runs `turn` again and again, each time in a new process near the store.
-    async fn repeat<F: Future<Output = ()> + Send>(
-        self: &Arc<Self>,
-        turn: impl Fn(Store) -> F + Send + 'static,
-    ) -> Neighbour {
-        let turns = Arc::new(AtomicU64::new(0));
-        let (world, counter) = (Arc::clone(self), Arc::clone(&turns));
-        let task = tokio::spawn(async move {
-            loop {
-                let (store, _) = world.process(NEAR).await;
-                turn(store).await;
-                counter.fetch_add(1, SeqCst);
-            }
-        });
-        sleep(SECOND).await;
-        Neighbour { turns, task }
-    }
-
-    /// A process that waits for the fair lock until it is killed by a cut of its line.
-    async fn waiter(&self) -> (Bucket, JoinHandle<Result<LockGuard>>) {
-        let (store, line) = self.process(NEAR).await;
-        let waiting = tokio::spawn(async move { FAIR(&store).acquire().await });
-        sleep(SECOND / 4).await;
-        (line, waiting)
-    }
-
-    fn record(&self) -> Record {
-        record_in(&self.raw, "x.lock").expect("is there")
-    }
+/// A process that waits for the fair lock until it is killed by a cut of its line.
+async fn waiter(world: &World) -> (Bucket, JoinHandle<Result<LockGuard>>) {
+    let (store, line) = process_at(world, NEAR).await;
+    let waiting = tokio::spawn(async move { FAIR(&store).acquire().await });
+    sleep(SECOND / 4).await;
+    (line, waiting)
 }
 
 struct Neighbour {
@@ -157,8 +108,8 @@ async fn distant_waiter_is_served_beside_a_busy_neighbour() {
     for (near, far) in pairs {
         for round_trip in FAR {
             let world = World::new();
-            let neighbour = world.start_neighbour(near).await;
-            let (store, _) = world.process(round_trip).await;
+            let neighbour = start_neighbour(&world, near).await;
+            let (store, _) = process_at(&world, round_trip).await;
 
             let guard = timeout(round_trip * 12 + SECOND, far(&store).acquire()).await;
 
@@ -173,9 +124,9 @@ async fn distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_
     for kind in [READER, PERMIT] {
         for round_trip in FAR {
             let world = World::new();
-            let (store, _) = world.process(round_trip).await;
+            let (store, _) = process_at(&world, round_trip).await;
             let guard = kind(&store).acquire().await.expect("is free");
-            let neighbour = world.start_neighbour(kind).await;
+            let neighbour = start_neighbour(&world, kind).await;
             let turns_a_second = neighbour.turns();
 
             sleep(SECOND * 39).await;
@@ -186,10 +137,10 @@ async fn distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_
             let id = guard.id();
             assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
             assert_eq!(
-                world.record().history_entry(id).expect("is recent").ended,
+                world.record("x").history_entry(id).expect("is recent").ended,
                 EndReason::Failed
             );
-            assert!(!tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()));
+            assert!(!world.tickets().iter().any(|ticket| ticket.has_priority()));
         }
     }
 }
@@ -197,14 +148,13 @@ async fn distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_
 #[tokio::test(start_paused = true)]
 async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_refused() {
     let world = World::new();
-    let (store, _) = world.process(FAR[1]).await;
+    let (store, _) = process_at(&world, FAR[1]).await;
     let guard = READER(&store).acquire().await.expect("is free");
-    let neighbour = world
-        .repeat(|store| async move {
-            let guard = READER(&store).try_acquire().await.expect("has room");
-            guard.release().await.expect("releases");
-        })
-        .await;
+    let neighbour = repeat(&world, |store| async move {
+        let guard = READER(&store).try_acquire().await.expect("has room");
+        guard.release().await.expect("releases");
+    })
+    .await;
 
     sleep(SECOND * 35).await;
 
@@ -214,15 +164,14 @@ async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_r
 #[tokio::test(start_paused = true)]
 async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
     let world = World::new();
-    let (store, _) = world.process(FAR[2]).await;
+    let (store, _) = process_at(&world, FAR[2]).await;
     let guard = FAIR(&store).acquire().await.expect("is free");
     // Each of them writes its sign into the record, and removes it again.
-    let neighbour = world
-        .repeat(|store| async move {
-            assert!(FAIR(&store).acquire_timeout(SECOND / 10).await.is_busy());
-            FAIR(&store).flush().await;
-        })
-        .await;
+    let neighbour = repeat(&world, |store| async move {
+        assert!(FAIR(&store).acquire_timeout(SECOND / 10).await.is_busy());
+        FAIR(&store).flush().await;
+    })
+    .await;
 
     sleep(SECOND * 35).await;
 
@@ -233,14 +182,14 @@ async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
 async fn distant_operator_can_change_a_busy_record() {
     for round_trip in FAR {
         let world = World::new();
-        let (holder, _) = world.process(NEAR).await;
+        let (holder, _) = process_at(&world, NEAR).await;
         let guard = PERMIT(&holder).acquire().await.expect("is free");
-        let _neighbour = world.start_neighbour(PERMIT).await;
-        let (store, _) = world.process(round_trip).await;
+        let _neighbour = start_neighbour(&world, PERMIT).await;
+        let (store, _) = process_at(&world, round_trip).await;
 
         PERMIT(&store).break_lease(Break::expecting(guard.token())).await.expect("breaks");
 
-        assert!(!tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()));
+        assert!(!world.tickets().iter().any(|ticket| ticket.has_priority()));
         assert!(matches!(guard.lost().await, LossReason::Broken { .. }));
     }
 }
@@ -248,11 +197,11 @@ async fn distant_operator_can_change_a_busy_record() {
 #[tokio::test(start_paused = true)]
 async fn priority_ticket_of_a_dead_holder_stops_others_only_briefly() {
     let world = World::new();
-    let (store, line) = world.process(FAR[2]).await;
+    let (store, line) = process_at(&world, FAR[2]).await;
     let _guard = READER(&store).acquire().await.expect("is free");
-    let neighbour = world.start_neighbour(READER).await;
-    while !tickets_in(&world.raw).iter().any(|ticket| ticket.has_priority()) {
-        assert!(world.clock.start.elapsed() < SECOND * 20, "it takes a priority ticket");
+    let neighbour = start_neighbour(&world, READER).await;
+    while !world.tickets().iter().any(|ticket| ticket.has_priority()) {
+        assert!(world.clock.elapsed() < SECOND * 20, "it takes a priority ticket");
         sleep(NEAR).await;
     }
 
@@ -272,14 +221,13 @@ async fn call_whose_wait_is_over_returns_after_a_few_round_trips() {
         for limit in [Duration::ZERO, round_trip / 2, round_trip * 2] {
             let world = World::new();
             // It leaves the lock free nearly all the time, so that each of our reads invites a write.
-            let _neighbour = world
-                .repeat(|store| async move {
-                    let guard = PLAIN(&store).acquire().await.expect("acquires");
-                    guard.release().await.expect("releases");
-                    sleep(NEAR * 2).await;
-                })
-                .await;
-            let (store, _) = world.process(round_trip).await;
+            let _neighbour = repeat(&world, |store| async move {
+                let guard = PLAIN(&store).acquire().await.expect("acquires");
+                guard.release().await.expect("releases");
+                sleep(NEAR * 2).await;
+            })
+            .await;
+            let (store, _) = process_at(&world, round_trip).await;
 
             for _ in 0..10 {
                 let lock = PLAIN(&store);
@@ -295,8 +243,8 @@ async fn call_whose_wait_is_over_returns_after_a_few_round_trips() {
 async fn distant_reader_that_does_not_wait_is_admitted_by_those_who_beat_it() {
     for round_trip in FAR {
         let world = World::new();
-        let _neighbour = world.start_neighbour(READER).await;
-        let (store, _) = world.process(round_trip).await;
+        let _neighbour = start_neighbour(&world, READER).await;
+        let (store, _) = process_at(&world, round_trip).await;
 
         let guard = timeout(round_trip * 16 + SECOND, READER(&store).try_acquire()).await;
 
@@ -308,7 +256,7 @@ async fn distant_reader_that_does_not_wait_is_admitted_by_those_who_beat_it() {
 async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
     for is_under_ticket in [false, true] {
         let world = World::new();
-        let (store, line) = world.process(NEAR).await;
+        let (store, line) = process_at(&world, NEAR).await;
         let (guard, rival) = if is_under_ticket {
             (under_ticket(READER(&store)).await, WRITER)
         } else {
@@ -319,18 +267,18 @@ async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
         // Their clocks put them before the patient waiter, and none stays long enough to see an expiry.
         let mut patient = None;
         for _ in 0..5 {
-            let (store, _) = world.process_behind(NEAR, SECOND * 3600).await;
+            let (store, _) = process_behind(&world, NEAR, SECOND * 3600).await;
             tokio::spawn(async move { rival(&store).acquire_timeout(SECOND * 20).await.map(drop) });
             sleep(SECOND / 4).await;
             if patient.is_none() {
-                let (store, _) = world.process(NEAR).await;
+                let (store, _) = process_at(&world, NEAR).await;
                 patient = Some(tokio::spawn(async move { rival(&store).acquire().await }));
             }
             sleep(SECOND * 10).await;
         }
 
         assert_eq!(
-            world.record().history_entry(guard.id()).expect("has ended").ended,
+            world.record("x").history_entry(guard.id()).expect("has ended").ended,
             EndReason::Expired
         );
     }
@@ -340,8 +288,8 @@ async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
 async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
     for dead in [1, 3, 10] {
         let world = World::new();
-        world.server.configure(|profile| profile.lists_only_keys = true);
-        let (store, line) = world.process(NEAR).await;
+        world.bucket.configure(|profile| profile.lists_only_keys = true);
+        let (store, line) = process_at(&world, NEAR).await;
         let _guard = PLAIN(&store)
             .options(LockOptions::new().store_clock(false))
             .fair()
@@ -350,9 +298,9 @@ async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
             .expect("is free");
         let mut lines = vec![line];
         for _ in 0..dead {
-            lines.push(world.waiter().await.0);
+            lines.push(waiter(&world).await.0);
         }
-        let (store, _) = world.process(NEAR).await;
+        let (store, _) = process_at(&world, NEAR).await;
         let waiting = tokio::spawn(async move {
             PLAIN(&store).options(LockOptions::new().store_clock(false)).fair().acquire().await
         });
@@ -370,13 +318,13 @@ async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
 #[tokio::test(start_paused = true)]
 async fn distant_waiter_that_times_a_short_ticket_still_polls() {
     let world = World::new();
-    world.server.configure(|profile| profile.lists_only_keys = true);
-    let (holder, _) = world.process(NEAR).await;
+    world.bucket.configure(|profile| profile.lists_only_keys = true);
+    let (holder, _) = process_at(&world, NEAR).await;
     let _guard = FAIR(&holder).acquire().await.expect("is free");
-    let (store, _) = world.process(NEAR).await;
+    let (store, _) = process_at(&world, NEAR).await;
     let _first = tokio::spawn(async move { FAIR(&store).ttl(SECOND).acquire().await });
     sleep(SECOND).await;
-    let (store, line) = world.process(FAR[2]).await;
+    let (store, line) = process_at(&world, FAR[2]).await;
     let _second = tokio::spawn(async move { FAIR(&store).acquire().await });
     sleep(SECOND * 5).await;
 
@@ -395,9 +343,9 @@ async fn distant_waiter_that_times_a_short_ticket_still_polls() {
 async fn fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings() {
     for fate in [Fate::Late(SECOND * 6), Fate::Lost, Fate::THROTTLED] {
         let world = World::new();
-        let (holder, _) = world.process(NEAR).await;
+        let (holder, _) = process_at(&world, NEAR).await;
         let guard = FAIR(&holder).acquire().await.expect("is free");
-        let (store, line) = world.process(NEAR).await;
+        let (store, line) = process_at(&world, NEAR).await;
         line.on_request(move |request| if request.verb == Verb::List { fate } else { Fate::Plain });
         let waiting = tokio::spawn(async move { FAIR(&store).acquire_timeout(SECOND * 30).await });
         sleep(SECOND * 3).await;
@@ -415,16 +363,16 @@ async fn listings_start_behind_old_tickets_and_a_waiter_from_before_that_is_stil
     let world = World::new();
     let began = world.clock.now().wall;
     sleep(SECOND * 600).await;
-    let (holder, _) = world.process(NEAR).await;
+    let (holder, _) = process_at(&world, NEAR).await;
     let guard = FAIR(&holder).acquire().await.expect("is free");
-    let (_, first) = world.waiter().await;
-    let start = world.record().queue_from.expect("the first waiter has set it");
+    let (_, first) = waiter(&world).await;
+    let start = world.record("x").queue_from.expect("the first waiter has set it");
     assert!(start > began.plus(SECOND * 500));
 
-    let (store, _) = world.process_behind(NEAR, SECOND * 3600).await;
+    let (store, _) = process_behind(&world, NEAR, SECOND * 3600).await;
     let behind = tokio::spawn(async move { FAIR(&store).acquire().await });
     sleep(SECOND).await;
-    assert!(tickets_in(&world.raw).iter().all(|ticket| ticket.since >= start));
+    assert!(world.tickets().iter().all(|ticket| ticket.since >= start));
     guard.release().await.expect("releases");
 
     for waiting in [behind, first] {

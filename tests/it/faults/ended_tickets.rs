@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::inspect::EndReason;
 use leaselock::{Break, LockGuard, LossReason, Store, TaskRuntime};
-use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::emulators::Backend;
@@ -14,6 +13,7 @@ use leaselock_test_support::loss::is_held_after_pause;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
+use leaselock_test_support::world::World;
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::crowd::under_ticket;
@@ -26,112 +26,98 @@ async fn tickets_in(objects: &dyn ObjectStore, folder: &object_store::path::Path
 }
 
 /// A process that has held the lock "x" under a ticket, and has been silent for a minute.
-struct World {
-    clock: ManualClock,
-    objects: Bucket,
+struct SilentHolder {
     /// Its clock stands still, so it renews nothing.
-    silent_clock: ManualClock,
+    clock: ManualClock,
     guard: LockGuard,
     /// The first write of the ticket's record, with its key.
     creation: (object_store::path::Path, Vec<u8>),
 }
 
-impl World {
-    /// The process has run for `lifetime` before.
-    async fn new(lifetime: Duration) -> Self {
-        let clock = ManualClock::new();
-        let objects = Bucket::in_memory();
-        objects.stamp_by(&clock);
-        let first_write = Arc::new(OnceLock::new());
-        let seen = Arc::clone(&first_write);
-        objects.on_put(move |key, _, body| {
-            if key.as_ref().ends_with(".ticket") {
-                seen.get_or_init(|| (key.clone(), body.to_vec()));
-            }
-        });
+/// The process has run for `lifetime` before.
+async fn world_with_silent_holder(lifetime: Duration) -> (World<ManualClock>, SilentHolder) {
+    let world = World::manual();
+    let first_write = Arc::new(OnceLock::new());
+    let seen = Arc::clone(&first_write);
+    world.bucket.on_put(move |key, _, body| {
+        if key.as_ref().ends_with(".ticket") {
+            seen.get_or_init(|| (key.clone(), body.to_vec()));
+        }
+    });
 
-        let silent_clock = ManualClock::new();
-        let store = silent_clock
-            .process(objects.as_store())
-            .late_renewals(true)
-            .open()
-            .await
-            .expect("opens");
-        let guard = under_ticket(store.rwlock("x").reader().ttl(TTL)).await;
-        let creation = first_write.get().expect("has created the ticket").clone();
-        silent_clock.pass(lifetime).await;
-        clock.advance(lifetime + MINUTE);
+    let silent_clock = ManualClock::new();
+    let store = world
+        .builder()
+        .clock(Arc::new(silent_clock.clone()))
+        .late_renewals(true)
+        .open()
+        .await
+        .expect("opens");
+    let guard = under_ticket(store.rwlock("x").reader().ttl(TTL)).await;
+    let creation = first_write.get().expect("has created the ticket").clone();
+    silent_clock.pass(lifetime).await;
+    world.clock.advance(lifetime + MINUTE);
 
-        let world = Self { clock, objects, silent_clock, guard, creation };
-        assert_eq!(world.tickets().await, 1);
-        world
-    }
+    assert_eq!(world.tickets().len(), 1);
+    (world, SilentHolder { clock: silent_clock, guard, creation })
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
-
-    /// A new process takes the lock over, releases it and exits. Returns how the hold before ended.
-    async fn take_over(&self) -> EndReason {
-        let store = self.process().await;
-        let guard = store.rwlock("x").writer().try_acquire().await.expect("has expired");
-        let ended = guard.previous().expect("was held").ended;
-        guard.release().await.expect("releases");
-        store.shutdown().await;
-        ended
-    }
-
-    async fn tickets(&self) -> usize {
-        tickets_in(&*self.objects.as_store(), &".leaselock/queue".into()).await
-    }
+/// A new process takes the lock over, releases it and exits. Returns how the hold before ended.
+async fn take_over(world: &World<ManualClock>) -> EndReason {
+    let store = world.process().await;
+    let guard = store.rwlock("x").writer().try_acquire().await.expect("has expired");
+    let ended = guard.previous().expect("was held").ended;
+    guard.release().await.expect("releases");
+    store.shutdown().await;
+    ended
 }
 
 #[tokio::test]
 async fn takeover_deletes_the_ticket_and_still_shows_the_crash() {
-    let world = World::new(Duration::ZERO).await;
+    let (world, _holder) = world_with_silent_holder(Duration::ZERO).await;
 
-    assert_eq!(world.take_over().await, EndReason::Expired);
+    assert_eq!(take_over(&world).await, EndReason::Expired);
 
-    assert_eq!(world.tickets().await, 0);
+    assert_eq!(world.tickets().len(), 0);
 }
 
 #[tokio::test]
 async fn break_deletes_an_expired_ticket() {
-    let world = World::new(Duration::ZERO).await;
+    let (world, _holder) = world_with_silent_holder(Duration::ZERO).await;
     world.process().await.rwlock("x").writer().break_lease(Break::force()).await.expect("breaks");
-    assert_eq!(world.tickets().await, 0);
+    assert_eq!(world.tickets().len(), 0);
 }
 
 #[tokio::test]
 async fn takeover_needs_no_right_to_delete() {
-    let world = World::new(Duration::ZERO).await;
-    world.objects.deny_deletes();
-    assert_eq!(world.take_over().await, EndReason::Expired);
-    assert_eq!(world.tickets().await, 1);
+    let (world, _holder) = world_with_silent_holder(Duration::ZERO).await;
+    world.bucket.deny_deletes();
+    assert_eq!(take_over(&world).await, EndReason::Expired);
+    assert_eq!(world.tickets().len(), 1);
 }
 
 #[tokio::test]
 async fn paused_owner_of_a_deleted_ticket_learns_of_a_takeover() {
-    let world = World::new(TTL / 2).await;
-    world.take_over().await;
+    let (world, holder) = world_with_silent_holder(TTL / 2).await;
+    take_over(&world).await;
 
-    world.silent_clock.advance(MINUTE);
+    holder.clock.advance(MINUTE);
 
-    let reason = world.silent_clock.passing(world.guard.lost()).await;
+    let reason = holder.clock.passing(holder.guard.lost()).await;
     assert_eq!(reason, LossReason::TakenOver { by: None });
 }
 
 #[tokio::test]
 async fn h66_copy_of_its_creation_does_not_continue_a_deleted_ticket() {
     for lifetime in [Duration::ZERO, TTL / 2] {
-        let world = World::new(lifetime).await;
-        world.take_over().await;
-        let (key, body) = world.creation.clone();
-        world.objects.put(&key, body.into()).await.expect("writes");
+        let (world, holder) = world_with_silent_holder(lifetime).await;
+        take_over(&world).await;
+        let (key, body) = holder.creation.clone();
+        world.bucket.put(&key, body.into()).await.expect("writes");
 
-        world.silent_clock.advance(MINUTE);
+        holder.clock.advance(MINUTE);
 
-        assert!(!world.silent_clock.passing(is_held_after_pause(&world.guard)).await);
+        assert!(!holder.clock.passing(is_held_after_pause(&holder.guard)).await);
     }
 }
 

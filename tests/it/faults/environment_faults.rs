@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading};
+use leaselock::clock::Clock;
 use leaselock::{ErrorKind, LockGuard, ReleaseOutcome};
-use leaselock_test_support::bucket::{Bucket, FailKind};
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::bucket::FailKind;
+use leaselock_test_support::clock::{HookedClock, ManualClock};
+use leaselock_test_support::world::World;
 
 use crate::crowd::under_ticket;
 
@@ -56,52 +56,35 @@ impl Tripwire {
     }
 }
 
-#[derive(Debug)]
-struct TrippingClock(ManualClock, Arc<Tripwire>);
-
-impl Clock for TrippingClock {
-    fn now(&self) -> ClockReading {
-        self.1.step();
-        self.0.now()
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        self.1.step();
-        self.0.sleep_until(until)
-    }
-}
-
 /// Returns a guard whose clock and store can panic.
-async fn acquire(
-    clock: &ManualClock,
-    tripwire: &Arc<Tripwire>,
-    is_under_ticket: bool,
-) -> LockGuard {
-    let objects = Bucket::in_memory();
+async fn acquire(world: &World, tripwire: &Arc<Tripwire>, is_under_ticket: bool) -> LockGuard {
     let tripping = Arc::clone(tripwire);
-    objects.on_put(move |_, _, _| tripping.step());
-    let tripping = TrippingClock(clock.clone(), Arc::clone(tripwire));
-    let store = clock.process(objects.as_store()).clock(Arc::new(tripping));
-    let store = store.open().await.expect("opens");
+    world.bucket.on_put(move |_, _, _| tripping.step());
+    let tripping = Arc::clone(tripwire);
+    let clock = HookedClock::new(&world.clock, move |reading| {
+        tripping.step();
+        reading
+    });
+    let store = world.process_with_clock(&clock).await;
     if is_under_ticket {
         return under_ticket(store.rwlock("x").reader().ttl(TTL)).await;
     }
     store.lock("x").ttl(TTL).acquire().await.expect("acquires")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn renewal_continues_after_a_panic_at_any_step() {
     for is_under_ticket in [false, true] {
         let mut step = 0;
         loop {
-            let (clock, tripwire) = (ManualClock::new(), Tripwire::new());
-            let guard = acquire(&clock, &tripwire, is_under_ticket).await;
+            let (world, tripwire) = (World::new(), Tripwire::new());
+            let guard = acquire(&world, &tripwire, is_under_ticket).await;
             tripwire.set(step);
             // One renewal is due in this time.
-            clock.pass(TTL * 2 / 5).await;
+            world.clock.pass(TTL * 2 / 5).await;
             let panicked = tripwire.clear();
-            clock.pass(TTL).await;
+            world.clock.pass(TTL).await;
             let status = guard.watch().status();
             assert!(guard.is_held(), "after a panic at step {step}: {status:?}");
             assert!(status.renewals >= 2, "after a panic at step {step}: {status:?}");
@@ -137,107 +120,107 @@ async fn open_times_out_on_a_hanging_credentials_file() {
 
 // ------------------------------------------------------------------------------------- a slow link
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_link_holds_locks_with_a_long_ttl() {
     for needs in [6, 12, 25].map(Duration::from_secs) {
-        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-        objects.answer_after(&clock, needs);
-        let store = clock.process(objects.as_store()).check_preconditions(true);
+        let world = World::new();
+        world.bucket.answer_after(&world.clock, needs);
+        let store = world.builder().check_preconditions(true);
         let store = store.open().await.expect("opens");
         let ttl = Duration::from_secs(600);
-        let acquiring = clock.passing(store.lock("x").ttl(ttl).acquire()).await;
+        let acquiring = store.lock("x").ttl(ttl).acquire().await;
         let guard = acquiring.unwrap_or_else(|error| panic!("{needs:?}: {error:?}"));
-        clock.pass(ttl).await;
+        world.clock.pass(ttl).await;
         assert!(guard.is_held(), "{needs:?}: {:?}", guard.watch().status());
-        let released = clock.passing(guard.release()).await.expect("releases");
+        let released = guard.release().await.expect("releases");
         assert_eq!(released, ReleaseOutcome::Released, "{needs:?}");
     }
 }
 
 /// `leaselock run` stops its command 5.5 s before the end of the lease.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lease_survives_a_link_that_becomes_slow() {
     for case in [(36, 5_500), (60, 6_000), (60, 9_500), (66, 10_500), (120, 19_000), (600, 95_000)]
     {
         let (ttl, needs) = (Duration::from_secs(case.0), Duration::from_millis(case.1));
-        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-        let store = clock.process(objects.as_store()).open().await.expect("opens");
+        let world = World::new();
+        let store = world.process().await;
         let guard = store.lock("x").ttl(ttl).acquire().await.expect("acquires");
-        objects.answer_after(&clock, needs);
+        world.bucket.answer_after(&world.clock, needs);
         for _ in 0..ttl.as_secs() * 2 {
-            clock.pass(Duration::from_secs(1)).await;
+            world.clock.pass(Duration::from_secs(1)).await;
             assert!(guard.remaining() > Duration::from_millis(5_500), "{case:?}");
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn inspect_over_a_slow_link_succeeds() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    objects.answer_after(&clock, Duration::from_secs(6));
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
-    clock.passing(store.lock("x").inspect()).await.expect("the answer is waited for");
+    let world = World::new();
+    world.bucket.answer_after(&world.clock, Duration::from_secs(6));
+    let store = world.process().await;
+    store.lock("x").inspect().await.expect("the answer is waited for");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
-    objects.hold_puts();
+    let world = World::new();
+    let store = world.process().await;
+    world.bucket.hold_puts();
     let lock = store.lock("x").ttl(Duration::from_secs(600));
-    let error = clock.passing(lock.try_acquire()).await.expect_err("nothing is written");
+    let error = lock.try_acquire().await.expect_err("nothing is written");
     assert_ne!(error.kind(), leaselock::ErrorKind::Busy);
-    objects.answer_after(&clock, Duration::from_secs(3600));
-    let asked = clock.now().boot;
-    clock.passing(store.lock("x").inspect()).await.expect_err("nothing is read");
-    let patience = clock.now().boot.since(asked);
+    world.bucket.answer_after(&world.clock, Duration::from_secs(3600));
+    let asked = world.clock.now().boot;
+    store.lock("x").inspect().await.expect_err("nothing is read");
+    let patience = world.clock.now().boot.since(asked);
     assert!(patience < Duration::from_secs(60), "{patience:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_timeout_holds_while_the_store_hangs() {
     for limit in [3, 60].map(Duration::from_secs) {
-        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-        let store = clock.process(objects.as_store()).open().await.expect("opens");
-        objects.answer_after(&clock, Duration::from_secs(3600));
+        let world = World::new();
+        let store = world.process().await;
+        world.bucket.answer_after(&world.clock, Duration::from_secs(3600));
         let lock = store.lock("x").ttl(Duration::from_secs(600));
-        let asked = clock.now().boot;
-        let error = clock.passing(lock.acquire_timeout(limit)).await.expect_err("gets no answer");
+        let asked = world.clock.now().boot;
+        let error = lock.acquire_timeout(limit).await.expect_err("gets no answer");
         assert_ne!(error.kind(), leaselock::ErrorKind::Busy);
-        let waited = clock.now().boot.since(asked);
+        let waited = world.clock.now().boot.since(asked);
         assert!(waited <= limit + Duration::from_secs(5), "{waited:?} of {limit:?}");
     }
 }
 
 // ---------------------------------------------------------------------------- a renewal that fails
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_renewal_reports_its_reason() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let world = World::new();
+    let store = world.process().await;
     let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
-    objects.fail_next_puts(1000, FailKind::BeforeGeneric);
-    clock.pass(TTL * 2 / 3).await;
+    world.bucket.fail_next_puts(1000, FailKind::BeforeGeneric);
+    world.clock.pass(TTL * 2 / 3).await;
     let trouble = guard.watch().status().last_error.expect("no renewal has succeeded");
     assert!(trouble.contains("a failure before the write"), "{trouble}");
-    clock.pass(TTL).await;
+    world.clock.pass(TTL).await;
     let reason = guard.lost().await.to_string();
     assert!(reason.contains("a failure before the write"), "{reason}");
 }
 
 // --------------------------------------------------------------------------------------- a full disk
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_disk_ends_an_acquisition_at_once() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let world = World::new();
+    let store = world.process().await;
     let lock = store.lock("x");
-    clock.passing(lock.acquire()).await.expect("acquires").release().await.expect("releases");
-    objects.fail_next_puts(u64::MAX, FailKind::BeforeFull);
-    let began = clock.now().boot;
-    let error = clock.passing(lock.acquire()).await.expect_err("the disk is full");
+    lock.acquire().await.expect("acquires").release().await.expect("releases");
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeFull);
+    let began = world.clock.now().boot;
+    let error = lock.acquire().await.expect_err("the disk is full");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.hint().is_some_and(|hint| hint.contains("df -h")), "{error:?}");
-    let waited = clock.now().boot.since(began);
+    let waited = world.clock.now().boot.since(began);
     assert!(waited < Duration::from_secs(5), "{waited:?}");
 }

@@ -2,67 +2,37 @@
 //! command.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::clock::{Clock, ClockReading, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
 };
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::clock::{HookedClock, ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
+use leaselock_test_support::proxy::draw;
+use leaselock_test_support::world::World;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_IN_MICROS: i64 = 86_400_000_000;
 
-/// A store in memory that counts requests and fails on command, and a manual clock.
-struct World {
-    objects: Bucket,
-    clock: ManualClock,
-    runtime: TaskRuntime,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock")
 }
 
-impl World {
-    fn new() -> Self {
-        Self {
-            objects: Bucket::in_memory().ignoring(".leaselock"),
-            clock: ManualClock::new(),
-            // On the test's own thread, the result does not depend on the host's load.
-            runtime: TaskRuntime::Current,
-        }
-    }
+/// The lock in a new process. The store-clock rule is off here, and has its own tests.
+async fn new_lock(world: &World<ManualClock>) -> Lock {
+    world.process().await.lock("x").ttl(TTL).store_clock(false)
+}
 
-    /// Another process, with its own clock.
-    async fn process(&self, clock: &ManualClock) -> Store {
-        Store::from_object_store(self.objects.as_store())
-            .check_preconditions(false)
-            .clock(Arc::new(clock.clone()))
-            .runtime(self.runtime)
-            .open()
-            .await
-            .expect("opens")
-    }
-
-    /// The store dates objects by the host's real clock, not by the manual one. The store-clock
-    /// rule is therefore off here, and has its own tests.
-    async fn lock(&self) -> Lock {
-        self.process(&self.clock).await.lock("x").ttl(TTL).store_clock(false)
-    }
-
-    async fn acquire(&self) -> LockGuard {
-        self.lock().await.acquire().await.expect("acquires")
-    }
-
-    /// Advances the clock in small steps, so that all tasks do what is due in between.
-    async fn pass(&self, time: Duration) {
-        self.clock.pass(time).await;
-    }
+async fn acquire(world: &World<ManualClock>) -> LockGuard {
+    new_lock(world).await.acquire().await.expect("acquires")
 }
 
 async fn is_held(lock: &Lock) -> bool {
@@ -72,24 +42,24 @@ async fn is_held(lock: &Lock) -> bool {
 // ----------------------------------------------------- H1: own write mistaken for another holder's
 
 async fn assert_cycle_survives(kind: FailKind) {
-    let world = World::new();
-    world.objects.fail_next_puts(1, kind);
-    let lock = world.lock().await;
+    let world = new_world();
+    world.bucket.fail_next_puts(1, kind);
+    let lock = new_lock(&world).await;
     let acquiring = tokio::spawn(async move { lock.acquire().await });
     let guard = world.clock.passing(acquiring).await.expect("no panic").expect("acquires");
     assert!(guard.is_held());
-    world.objects.fail_next_puts(1, kind);
+    world.bucket.fail_next_puts(1, kind);
     let renewing = async { guard.renew().await };
     let renewed = world.clock.passing(renewing).await;
     renewed.expect("renews");
     assert!(guard.is_held());
-    world.objects.fail_next_puts(1, kind);
+    world.bucket.fail_next_puts(1, kind);
     let released = tokio::spawn(guard.release());
     assert_eq!(
         world.clock.passing(released).await.expect("no panic").expect("releases"),
         ReleaseOutcome::Released
     );
-    assert!(!is_held(&world.lock().await).await);
+    assert!(!is_held(&new_lock(&world).await).await);
 }
 
 #[tokio::test]
@@ -117,32 +87,32 @@ async fn h6_write_that_fails_before_the_commit_is_sent_again() {
 
 #[tokio::test]
 async fn h2_acquisition_that_arrives_late_is_refused() {
-    let world = World::new();
-    drop(world.acquire().await);
-    let observer = world.lock().await;
+    let world = new_world();
+    drop(acquire(&world).await);
+    let observer = new_lock(&world).await;
     eventually_free(&world, &observer).await;
     // Every attempt of the write hangs on its way to the store until it times out.
-    world.objects.hold_puts();
-    let store = world.process(&world.clock).await;
+    world.bucket.hold_puts();
+    let store = world.process().await;
     let lock = store.lock("x").ttl(TTL).store_clock(false);
     let attempt = tokio::spawn(async move { lock.acquire_timeout(SECOND).await });
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     while !attempt.is_finished() {
         world.clock.advance(Duration::from_millis(500));
         run_ready_tasks().await;
     }
     let given_up = attempt.await.expect("no panic").expect_err("no answer");
     assert_eq!(given_up.kind(), ErrorKind::Unavailable);
-    assert!(world.objects.abandoned() >= 1, "a write is in flight");
+    assert!(world.bucket.abandoned() >= 1, "a write is in flight");
     // The network recovers and the library cleans up. Only then the old write arrives.
-    world.objects.release_puts();
+    world.bucket.release_puts();
     world.clock.passing(store.shutdown()).await;
-    let results = world.objects.apply_abandoned().await;
+    let results = world.bucket.apply_abandoned().await;
     assert!(results.iter().all(Result::is_err), "the store refuses them: {results:?}");
     assert!(!is_held(&observer).await);
 }
 
-async fn eventually_free(world: &World, lock: &Lock) {
+async fn eventually_free(world: &World<ManualClock>, lock: &Lock) {
     loop {
         world.clock.advance(Duration::from_millis(10));
         run_ready_tasks().await;
@@ -156,12 +126,12 @@ async fn eventually_free(world: &World, lock: &Lock) {
 
 #[tokio::test]
 async fn h3_every_write_has_a_unique_body() {
-    let world = World::new();
+    let world = new_world();
     let bodies = Arc::new(std::sync::Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
-    world.objects.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
+    world.bucket.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
     // The clock does not move, so that these writes differ only in their nonce.
-    let guard = world.acquire().await;
+    let guard = acquire(&world).await;
     for _ in 0..5 {
         guard.renew().await.expect("renews");
     }
@@ -181,8 +151,8 @@ fn nonce(body: &[u8]) -> String {
 
 #[tokio::test]
 async fn h7_process_knows_after_a_freeze_that_its_lease_is_over() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     assert!(guard.is_held());
     // The process is frozen: time passes, and none of its tasks runs.
     world.clock.advance(TTL);
@@ -193,8 +163,8 @@ async fn h7_process_knows_after_a_freeze_that_its_lease_is_over() {
 
 #[tokio::test]
 async fn h7_wall_clock_ends_the_lease_if_the_monotonic_clock_froze() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     world.clock.move_wall(27_000_000);
     assert!(!guard.is_held());
 }
@@ -202,13 +172,13 @@ async fn h7_wall_clock_ends_the_lease_if_the_monotonic_clock_froze() {
 /// The driver task reads both clocks once a second, which alone is too late for a short lease.
 #[tokio::test]
 async fn h7_loss_is_reported_in_time_if_the_monotonic_clock_lags() {
-    let world = World::new();
-    let lock = world.lock().await.ttl(4 * SECOND).auto_renew(false);
+    let world = new_world();
+    let lock = new_lock(&world).await.ttl(4 * SECOND).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     let mut lost = Box::pin(guard.lost());
     run_ready_tasks().await;
     world.clock.move_wall(1_500_000);
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     world.clock.advance(Duration::from_millis(1_090));
     run_ready_tasks().await;
     assert!((&mut lost).now_or_never().is_none(), "3.59 of 3.6 s have passed");
@@ -219,24 +189,25 @@ async fn h7_loss_is_reported_in_time_if_the_monotonic_clock_lags() {
 
 #[tokio::test]
 async fn h8_wall_clock_set_back_does_not_change_a_lease() {
-    let world = World::new();
-    let lock = world.lock().await.auto_renew(false);
+    let world = new_world();
+    let lock = new_lock(&world).await.auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     world.clock.move_wall(-DAY_IN_MICROS);
-    world.pass(Duration::from_secs(26)).await;
+    world.clock.pass(Duration::from_secs(26)).await;
     assert!(guard.is_held());
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert!(!guard.is_held(), "0.9 of the TTL have passed");
 }
 
 #[tokio::test]
 async fn h8_contender_ignores_its_own_wall_clock() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     for jump in [DAY_IN_MICROS, -DAY_IN_MICROS, -DAY_IN_MICROS] {
         let elsewhere = ManualClock::new();
         elsewhere.move_wall(jump);
-        let other = world.process(&elsewhere).await.lock("x").ttl(TTL).store_clock(false);
+        let other =
+            world.process_with_clock(&elsewhere).await.lock("x").ttl(TTL).store_clock(false);
         assert!(is_held(&other).await);
     }
     assert!(guard.is_held());
@@ -247,29 +218,29 @@ async fn h8_contender_ignores_its_own_wall_clock() {
 #[tokio::test]
 async fn h9_renewal_does_not_create_a_deleted_record() {
     use object_store::ObjectStoreExt;
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.as_store().delete(&"x.lock".into()).await.expect("deletes");
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.as_store().delete(&"x.lock".into()).await.expect("deletes");
     let error = guard.renew().await.expect_err("is gone");
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert_eq!(guard.lost().await, LossReason::RecordDeleted);
-    assert_eq!(world.lock().await.inspect().await.expect("reads").state, LockState::Absent);
+    assert_eq!(new_lock(&world).await.inspect().await.expect("reads").state, LockState::Absent);
 }
 
 // --------------------------------------------- H11: a renewal that hangs while the deadline passes
 
 #[tokio::test]
 async fn h11_answer_after_the_deadline_does_not_revive_the_lease() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.pass(SECOND).await;
-    world.objects.hold_put_answers();
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.clock.pass(SECOND).await;
+    world.bucket.hold_put_answers();
     let (renewed, ()) = tokio::join!(guard.renew(), async {
-        world.objects.wait_for_held(1).await;
+        world.bucket.wait_for_held(1).await;
         // Only the wall clock moves, so that no request times out.
         world.clock.move_wall(i64::try_from(guard.remaining().as_micros()).expect("fits"));
         assert!(!guard.is_held());
-        world.objects.release_puts();
+        world.bucket.release_puts();
     });
     assert!(!guard.is_held());
     assert_eq!(renewed.expect_err("is too late").kind(), ErrorKind::Lost);
@@ -277,27 +248,27 @@ async fn h11_answer_after_the_deadline_does_not_revive_the_lease() {
 
 #[tokio::test]
 async fn h11_lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.hold_put_answers();
-    world.objects.fail_gets(true);
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.hold_put_answers();
+    world.bucket.fail_gets(true);
     let lost = tokio::spawn(guard.lost());
     let mut warned = false;
     // Renewals are applied, but their answers do not arrive. The old deadline counts.
     for _ in 0..53 {
-        world.pass(SECOND / 2).await;
+        world.clock.pass(SECOND / 2).await;
         warned |= guard.watch().status().phase == LeasePhase::AtRisk;
         assert!(guard.is_held());
     }
     assert!(warned, "the warning comes before the loss");
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
     let lost = lost.await.expect("no panic");
     assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
     // The late answers do not revive the lease.
-    world.objects.release_puts();
-    world.objects.fail_gets(false);
-    world.pass(SECOND).await;
+    world.bucket.release_puts();
+    world.bucket.fail_gets(false);
+    world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
 }
 
@@ -305,43 +276,43 @@ async fn h11_lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
 
 #[tokio::test]
 async fn h12_release_waits_for_the_renewal_in_flight_and_is_the_last_write() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.hold_puts();
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.hold_puts();
     world.clock.advance(Duration::from_secs(11));
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     let releasing = tokio::spawn(guard.release());
     run_ready_tasks().await;
-    assert_eq!(world.objects.held(), 1, "one write at a time");
-    world.objects.release_puts();
+    assert_eq!(world.bucket.held(), 1, "one write at a time");
+    world.bucket.release_puts();
     assert_eq!(releasing.await.expect("no panic").expect("releases"), ReleaseOutcome::Released);
-    let after = world.objects.counts().writes();
-    world.pass(TTL * 2).await;
-    assert_eq!(world.objects.counts().writes(), after, "a released holder never writes again");
+    let after = world.bucket.counts().writes();
+    world.clock.pass(TTL * 2).await;
+    assert_eq!(world.bucket.counts().writes(), after, "a released holder never writes again");
 }
 
 #[tokio::test]
 async fn a_lost_holder_never_writes_again() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     world.clock.advance(TTL);
     assert!(!guard.is_held());
-    let before = world.objects.counts().writes();
-    world.pass(TTL).await;
+    let before = world.bucket.counts().writes();
+    world.clock.pass(TTL).await;
     drop(guard);
-    world.pass(TTL).await;
-    assert_eq!(world.objects.counts().writes(), before);
+    world.clock.pass(TTL).await;
+    assert_eq!(world.bucket.counts().writes(), before);
 }
 
 // ------------------------------------------------------------------------- H13: storms of refusals
 
 #[tokio::test]
 async fn h13_lease_survives_errors_that_end_before_its_deadline() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     // More failures than one renewal has attempts.
-    world.objects.fail_next_puts(5, FailKind::BeforeGeneric);
-    world.pass(Duration::from_secs(20)).await;
+    world.bucket.fail_next_puts(5, FailKind::BeforeGeneric);
+    world.clock.pass(Duration::from_secs(20)).await;
     assert!(guard.is_held());
     assert!(guard.watch().status().renewals >= 1);
     assert_eq!(guard.watch().status().phase, LeasePhase::Held);
@@ -349,10 +320,10 @@ async fn h13_lease_survives_errors_that_end_before_its_deadline() {
 
 #[tokio::test]
 async fn h13_outage_ends_the_lease_at_its_deadline_with_its_reason() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-    world.pass(Duration::from_secs(28)).await;
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.clock.pass(Duration::from_secs(28)).await;
     let lost = guard.lost().await;
     assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
 }
@@ -361,14 +332,17 @@ async fn h13_outage_ends_the_lease_at_its_deadline_with_its_reason() {
 
 #[test]
 fn h15_guard_dropped_outside_any_runtime_is_released() {
-    let world = World { runtime: TaskRuntime::Dedicated, ..World::new() };
+    let world = new_world();
     let runtime = tokio::runtime::Runtime::new().expect("starts");
-    let guard = runtime.block_on(world.acquire());
+    let guard = runtime.block_on(async {
+        let store = world.builder().runtime(TaskRuntime::Dedicated).open().await.expect("opens");
+        store.lock("x").acquire().await.expect("acquires")
+    });
     drop(runtime);
     drop(guard);
     let runtime = tokio::runtime::Runtime::new().expect("starts");
     runtime.block_on(async {
-        let lock = world.lock().await;
+        let lock = new_lock(&world).await;
         eventually_free(&world, &lock).await;
     });
 }
@@ -376,66 +350,66 @@ fn h15_guard_dropped_outside_any_runtime_is_released() {
 #[tokio::test]
 async fn h16_acquisition_dropped_during_its_write_is_undone() {
     for answers_only in [false, true] {
-        let world = World::new();
+        let world = new_world();
         if answers_only {
-            world.objects.hold_put_answers();
+            world.bucket.hold_put_answers();
         } else {
-            world.objects.hold_puts();
+            world.bucket.hold_puts();
         }
-        let store = world.process(&world.clock).await;
+        let store = world.process().await;
         let lock = store.lock("x").ttl(TTL).store_clock(false);
         let acquiring = tokio::spawn(async move { lock.acquire().await });
-        world.objects.wait_for_held(1).await;
+        world.bucket.wait_for_held(1).await;
         acquiring.abort();
         assert!(acquiring.await.expect_err("is aborted").is_cancelled());
-        world.objects.release_puts();
+        world.bucket.release_puts();
         world.clock.passing(store.shutdown()).await;
-        assert_eq!(world.objects.abandoned(), 0, "no write was dropped half-way");
-        let state = world.lock().await.inspect().await.expect("reads").state;
+        assert_eq!(world.bucket.abandoned(), 0, "no write was dropped half-way");
+        let state = new_lock(&world).await.inspect().await.expect("reads").state;
         assert_eq!(state, LockState::Free, "answers only: {answers_only}");
     }
 }
 
 #[tokio::test]
 async fn h16_dropped_waiter_stops_polling() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    let store = world.process(&world.clock).await;
+    let world = new_world();
+    let guard = acquire(&world).await;
+    let store = world.process().await;
     let lock = store.lock("x").ttl(TTL).store_clock(false);
     let waiting = tokio::spawn(async move { lock.acquire().await });
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     waiting.abort();
     world.clock.passing(store.shutdown()).await;
-    let before = world.objects.counts();
+    let before = world.bucket.counts();
     world.clock.advance(SECOND * 3);
     run_ready_tasks().await;
-    assert_eq!(world.objects.counts().conditional_gets, before.conditional_gets, "polls no more");
+    assert_eq!(world.bucket.counts().conditional_gets, before.conditional_gets, "polls no more");
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn h16_release_continues_after_its_future_is_dropped() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.hold_puts();
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.hold_puts();
     let releasing = tokio::spawn(guard.release());
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     releasing.abort();
-    world.objects.release_puts();
-    eventually_free(&world, &world.lock().await).await;
+    world.bucket.release_puts();
+    eventually_free(&world, &new_lock(&world).await).await;
 }
 
 // ------------------------------------------------ H17: a driver task that holds a hung job's lock
 
 #[tokio::test]
 async fn h17_lease_ends_at_its_maximum_hold() {
-    let world = World::new();
-    let lock = world.lock().await.max_hold(Duration::from_secs(100));
+    let world = new_world();
+    let lock = new_lock(&world).await.max_hold(Duration::from_secs(100));
     let guard = lock.acquire().await.expect("acquires");
-    world.pass(Duration::from_secs(99)).await;
+    world.clock.pass(Duration::from_secs(99)).await;
     assert!(guard.is_held());
     assert!(guard.remaining() <= SECOND);
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(guard.lost().await, LossReason::MaxHold);
 }
 
@@ -443,8 +417,8 @@ async fn h17_lease_ends_at_its_maximum_hold() {
 
 #[tokio::test]
 async fn h18_handles_of_one_process_exclude_each_other() {
-    let world = World::new();
-    let store = world.process(&world.clock).await;
+    let world = new_world();
+    let store = world.process().await;
     let lock = store.lock("x").ttl(TTL).store_clock(false);
     let guard = lock.acquire().await.expect("acquires");
     assert!(
@@ -457,13 +431,13 @@ async fn h18_handles_of_one_process_exclude_each_other() {
 
 #[tokio::test]
 async fn h20_lease_survives_requests_that_fail_for_16_seconds() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(3, FailKind::BeforeGeneric);
-    world.objects.fail_gets(true);
-    world.pass(Duration::from_secs(16)).await;
-    world.objects.fail_gets(false);
-    world.pass(Duration::from_secs(12)).await;
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(3, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(true);
+    world.clock.pass(Duration::from_secs(16)).await;
+    world.bucket.fail_gets(false);
+    world.clock.pass(Duration::from_secs(12)).await;
     assert!(guard.is_held());
 }
 
@@ -471,10 +445,10 @@ async fn h20_lease_survives_requests_that_fail_for_16_seconds() {
 
 #[tokio::test]
 async fn waiter_takes_over_as_soon_as_the_unchanged_lease_expires() {
-    let world = World::new();
-    let lock = world.lock().await.auto_renew(false);
+    let world = new_world();
+    let lock = new_lock(&world).await.auto_renew(false);
     std::mem::forget(lock.acquire().await.expect("acquires"));
-    let lock = world.lock().await;
+    let lock = new_lock(&world).await;
     let began = world.clock.now().boot;
     let waiting = tokio::spawn(async move { lock.acquire().await });
     while !waiting.is_finished() {
@@ -490,59 +464,52 @@ async fn waiter_takes_over_as_soon_as_the_unchanged_lease_expires() {
 
 #[tokio::test]
 async fn renewal_at_the_last_moment_keeps_the_lock() {
-    let world = World::new();
-    let guard = world.lock().await.auto_renew(false).acquire().await.expect("acquires");
-    let lock = world.lock().await;
+    let world = new_world();
+    let guard = new_lock(&world).await.auto_renew(false).acquire().await.expect("acquires");
+    let lock = new_lock(&world).await;
     let waiting = tokio::spawn(async move { lock.acquire_timeout(TTL * 2).await });
-    world.pass(Duration::from_secs(26)).await;
+    world.clock.pass(Duration::from_secs(26)).await;
     guard.renew().await.expect("renews");
-    world.pass(Duration::from_secs(26)).await;
+    world.clock.pass(Duration::from_secs(26)).await;
     assert!(guard.is_held() && !waiting.is_finished());
     guard.renew().await.expect("renews");
-    world.pass(Duration::from_secs(10)).await;
+    world.clock.pass(Duration::from_secs(10)).await;
     let waited = waiting.await.expect("no panic");
     assert!(waited.is_busy());
 }
 
 #[tokio::test]
 async fn acquisition_that_outlasts_its_lease_is_renewed_before_its_guard() {
-    let world = World::new();
-    let lock = world.lock().await;
-    world.objects.hold_put_answers();
+    let world = new_world();
+    let lock = new_lock(&world).await;
+    world.bucket.hold_put_answers();
     let acquiring = tokio::spawn(async move { lock.acquire_timeout(TTL * 4).await });
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     // The process is frozen for longer than the lease that it has just written.
     world.clock.advance(TTL + SECOND);
-    world.objects.release_puts();
+    world.bucket.release_puts();
     let guard = world.clock.passing(acquiring).await.expect("no panic").acquired();
     let guard = guard.expect("is free");
     assert!(guard.remaining() > Duration::from_secs(20), "not the stale lease");
-    let holders = world.lock().await.inspect().await.expect("reads").holders;
+    let holders = new_lock(&world).await.inspect().await.expect("reads").holders;
     assert_eq!((holders[0].id, holders[0].renewals), (guard.id(), 1));
 }
 
-/// Reads one clock later than the other, as a thread does that is interrupted in between.
-#[derive(Debug, Default)]
-struct InterruptedClock(AtomicU32);
-
-impl Clock for InterruptedClock {
-    fn now(&self) -> ClockReading {
-        let boot = SystemClock.now().boot;
-        if self.0.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
+/// Often reads one clock later than the other, as a thread does that is interrupted in between.
+fn interrupted_clock() -> HookedClock {
+    let readings = AtomicU64::new(0);
+    HookedClock::new(&SystemClock, move |reading| {
+        if draw(1, readings.fetch_add(1, Ordering::Relaxed)).is_multiple_of(2) {
             std::thread::sleep(Duration::from_millis(2));
         }
-        ClockReading { boot, wall: SystemClock.now().wall }
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        SystemClock.sleep_until(until)
-    }
+        ClockReading { wall: SystemClock.now().wall, ..reading }
+    })
 }
 
 /// The library stops trusting the store's clock if front ends disagree. A pause is no disagreement.
 #[tokio::test]
 async fn h24_pause_between_two_clock_reads_keeps_the_store_clock_trusted() {
-    let store = Store::builder("memory:///").clock(Arc::new(InterruptedClock::default()));
+    let store = Store::builder("memory:///").clock(Arc::new(interrupted_clock()));
     let store = store.open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("acquires");
     for _ in 0..20 {

@@ -1,6 +1,6 @@
 //! Single requests that stall, and the copies that are sent beside them (hazard H71).
 //!
-//! Time is virtual. Reads take 25 ms, listings 50 ms, and writes and deletions 60 ms.
+//! Time is virtual. Reads take 25 ms, and all other requests 60 ms.
 
 #![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
 
@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all, try_join_all};
-use futures::{StreamExt, TryStreamExt, stream};
-use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
-use leaselock::{ErrorKind, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use futures::StreamExt;
+use futures::future::try_join_all;
+use leaselock::clock::Clock;
+use leaselock::{ErrorKind, ReleaseOutcome, Store};
+use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Verb};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-use leaselock_test_support::proxy::draw;
-use object_store::{ObjectStore, ObjectStoreExt};
+use leaselock_test_support::world::{World, one_way_to_a_cloud};
+use object_store::ObjectStoreExt;
 use tokio::time::{Instant, sleep};
 
 use crate::crowd::{MAX_OWN_LEASES, under_ticket};
@@ -25,74 +25,21 @@ const MS: Duration = Duration::from_millis(1);
 const STALL: Duration = Duration::from_secs(3);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Tokio's paused clock, which jumps to the next timer whenever all tasks wait.
-#[derive(Clone, Debug)]
-struct VirtualClock {
-    start: Instant,
+/// A cloud tells its time in every response, so the probes for it are free here.
+fn connect(world: &World) -> Bucket {
+    let connection = world.bucket.connect().ignoring(".leaselock/time");
+    connection.delay_each_way(&world.clock, one_way_to_a_cloud);
+    connection
 }
 
-impl Clock for VirtualClock {
-    fn now(&self) -> ClockReading {
-        let elapsed = self.start.elapsed();
-        let wall = WallTime::from_micros(1_795_000_000_000_000).plus(elapsed);
-        ClockReading { boot: BootTime::new(HOUR + elapsed), wall }
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep_until(self.start + until.since_origin().saturating_sub(HOUR)))
-    }
-}
-
-fn one_way(request: &Request) -> Duration {
-    match request.verb {
-        Verb::Get => 12 * MS + MS / 2,
-        Verb::List => 25 * MS,
-        Verb::Put | Verb::Delete => 30 * MS,
-    }
-}
-
-struct World {
-    clock: VirtualClock,
-    server: Bucket,
-    processes: AtomicU64,
-}
-
-impl World {
-    fn new() -> Self {
-        let (clock, server) = (VirtualClock { start: Instant::now() }, Bucket::in_memory());
-        server.stamp_by(&clock);
-        Self { clock, server, processes: AtomicU64::new(0) }
-    }
-
-    /// A cloud tells its time in every response, so the probes for it are free here.
-    fn connect(&self) -> Bucket {
-        let connection = self.server.connect().ignoring(".leaselock/time");
-        connection.delay_each_way(&self.clock, one_way);
-        connection
-    }
-
-    fn builder(&self, connection: &Bucket) -> StoreBuilder {
-        let builder = Store::from_object_store(connection.as_store()).check_preconditions(false);
-        builder
-            .runtime(TaskRuntime::Current)
-            .clock(Arc::new(self.clock.clone()))
-            .seed(self.processes.fetch_add(1, SeqCst))
-    }
-
-    /// A process that has learned how long its requests usually take.
-    async fn process(&self) -> (Store, Bucket) {
-        let connection = self.connect();
-        let store = self.builder(&connection).open().await.expect("opens");
-        let guard = store.lock("warm-up").acquire().await.expect("acquires");
-        guard.release().await.expect("releases");
-        connection.reset();
-        (store, connection)
-    }
-
-    async fn tickets(&self) -> usize {
-        let listing = self.server.list(Some(&".leaselock/queue".into()));
-        listing.try_collect::<Vec<_>>().await.expect("lists").len()
-    }
+/// A process that has learned how long its requests usually take.
+async fn warm_process(world: &World) -> (Store, Bucket) {
+    let connection = connect(world);
+    let store = world.process_on(&connection).await;
+    let guard = store.lock("warm-up").acquire().await.expect("acquires");
+    guard.release().await.expect("releases");
+    connection.reset();
+    (store, connection)
 }
 
 /// Gives the next requests with this `verb` these `fates`.
@@ -104,24 +51,6 @@ fn script<const N: usize>(connection: &Bucket, verb: Verb, fates: [Fate; N]) {
     });
 }
 
-/// Lets one request in a hundred arrive 1 to 5 s late, or go unanswered.
-fn stall_at_random(connection: &Bucket, seed: u64) {
-    let seen = AtomicU64::new(0);
-    connection.on_request(move |_| {
-        let drawn = draw(seed, seen.fetch_add(1, SeqCst));
-        match drawn % 200 {
-            0 => Fate::Late(Duration::from_millis(1000 + (drawn >> 32) % 4000)),
-            1 => Fate::Unanswered,
-            _ => Fate::Plain,
-        }
-    });
-}
-
-async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
-    let began = Instant::now();
-    (work.await, began.elapsed())
-}
-
 #[tokio::test(start_paused = true)]
 async fn h71_copy_overtakes_a_stalled_request_which_then_changes_nothing() {
     for (verb, fate) in [
@@ -131,10 +60,10 @@ async fn h71_copy_overtakes_a_stalled_request_which_then_changes_nothing() {
         (Verb::Put, Fate::Unanswered),
     ] {
         let world = World::new();
-        let (store, connection) = world.process().await;
+        let (store, connection) = warm_process(&world).await;
         script(&connection, verb, [fate]);
 
-        let (guard, took) = timed(store.lock("x").try_acquire()).await;
+        let (guard, took) = world.clock.timed(store.lock("x").try_acquire()).await;
 
         assert!(took < 350 * MS, "{verb:?} {fate:?}: {took:?}");
         assert_eq!(connection.counts().writes(), if verb == Verb::Put { 2 } else { 1 });
@@ -150,10 +79,10 @@ async fn h71_copy_overtakes_a_stalled_request_which_then_changes_nothing() {
 async fn h71_refusal_of_the_copy_is_no_answer_while_the_original_may_be_applied() {
     for refusal in [FailKind::BeforeConflict409, FailKind::BeforeNotSupported] {
         let world = World::new();
-        let (store, connection) = world.process().await;
+        let (store, connection) = warm_process(&world).await;
         script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Fails(refusal)]);
 
-        let (guard, took) = timed(store.lock("x").try_acquire()).await;
+        let (guard, took) = world.clock.timed(store.lock("x").try_acquire()).await;
 
         assert!(guard.expect("acquires").is_held());
         assert!(took > STALL && took < STALL + 100 * MS, "{refusal:?}: {took:?}");
@@ -166,13 +95,16 @@ async fn h71_write_has_only_failed_if_its_copy_has_too() {
     let refused = Fate::Fails(FailKind::BeforeNotSupported);
     for (copy, is_applied) in [(Fate::Late(STALL), true), (refused, false)] {
         let world = World::new();
-        let (store, connection) = world.process().await;
+        let (store, connection) = warm_process(&world).await;
         script(&connection, Verb::Put, [refused, copy]);
         // The original is refused after the copy has been sent.
         let extra = Mutex::new(Some(500 * MS));
         connection.delay_each_way(&world.clock, move |request| match request.verb {
-            Verb::Put => one_way(request) + extra.lock().expect("locks").take().unwrap_or_default(),
-            _ => one_way(request),
+            Verb::Put => {
+                one_way_to_a_cloud(request)
+                    + extra.lock().expect("locks").take().unwrap_or_default()
+            }
+            _ => one_way_to_a_cloud(request),
         });
 
         let result = store.lock("x").try_acquire().await;
@@ -186,11 +118,12 @@ async fn h71_write_has_only_failed_if_its_copy_has_too() {
 #[tokio::test(start_paused = true)]
 async fn h71_copy_that_has_lost_a_race_reports_the_winner() {
     let world = World::new();
-    let ((slow, connection), (rival, _)) = (world.process().await, world.process().await);
+    let ((slow, connection), (rival, _)) = (warm_process(&world).await, warm_process(&world).await);
     script(&connection, Verb::Put, [Fate::Late(STALL)]);
 
     let (slow, rival) = (slow.lock("x"), rival.lock("x"));
-    let ((lost, took), won) = tokio::join!(timed(slow.try_acquire()), rival.try_acquire());
+    let ((lost, took), won) =
+        tokio::join!(world.clock.timed(slow.try_acquire()), rival.try_acquire());
 
     assert_eq!(lost.expect_err("is busy").kind(), ErrorKind::Busy);
     assert!(took < 500 * MS, "{took:?}");
@@ -201,22 +134,22 @@ async fn h71_copy_that_has_lost_a_race_reports_the_winner() {
 #[tokio::test(start_paused = true)]
 async fn h71_overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
     let world = World::new();
-    let (store, connection) = world.process().await;
+    let (store, connection) = warm_process(&world).await;
     script(&connection, Verb::Put, [Fate::Late(2 * HOUR)]);
     let mut last_token = None;
     for _ in 0..3 {
-        let (guard, took) = timed(store.lock("x").acquire()).await;
+        let (guard, took) = world.clock.timed(store.lock("x").acquire()).await;
         let guard = guard.expect("acquires");
         assert!(took < STALL, "the copy has created the record");
         last_token = Some(guard.token());
         guard.release().await.expect("releases");
     }
     sleep(HOUR + STALL).await;
-    world.server.delete(&"x.lock".into()).await.expect("deletes");
+    world.bucket.delete(&"x.lock".into()).await.expect("deletes");
     sleep(HOUR).await;
-    world.server.get(&"x.lock".into()).await.expect("the original has brought the record back");
+    world.bucket.get(&"x.lock".into()).await.expect("the original has brought the record back");
 
-    let guard = world.process().await.0.lock("x").acquire().await.expect("acquires");
+    let guard = warm_process(&world).await.0.lock("x").acquire().await.expect("acquires");
 
     assert!(Some(guard.token()) > last_token);
 }
@@ -224,7 +157,8 @@ async fn h71_overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
 #[tokio::test(start_paused = true)]
 async fn h71_tickets_are_not_written_twice() {
     let world = World::new();
-    let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+    let ((holder, _), (waiter, connection)) =
+        (warm_process(&world).await, warm_process(&world).await);
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
     connection.on_request(move |request| {
@@ -248,7 +182,7 @@ async fn h71_tickets_are_not_written_twice() {
     reader.release().await.expect("releases");
     sleep(2 * STALL).await;
 
-    assert_eq!(world.tickets().await, 0);
+    assert_eq!(world.tickets(), []);
     let bodies = bodies.lock().expect("locks");
     assert!(bodies.len() >= 4, "the creation and a renewal of each ticket");
     assert_eq!(bodies.iter().collect::<HashSet<_>>().len(), bodies.len());
@@ -257,7 +191,7 @@ async fn h71_tickets_are_not_written_twice() {
 #[tokio::test(start_paused = true)]
 async fn read_finds_a_ticket_whose_answer_has_stalled() {
     let world = World::new();
-    let (store, connection) = world.process().await;
+    let (store, connection) = warm_process(&world).await;
     let reader = store.rwlock("x").reader();
     let mut crowd = Vec::new();
     for _ in 0..MAX_OWN_LEASES {
@@ -266,7 +200,7 @@ async fn read_finds_a_ticket_whose_answer_has_stalled() {
     connection.reset();
     script(&connection, Verb::Put, [Fate::Unanswered]);
 
-    let (guard, took) = timed(reader.acquire()).await;
+    let (guard, took) = world.clock.timed(reader.acquire()).await;
 
     assert!(guard.expect("has room").watch().is_under_ticket());
     assert_eq!(connection.counts().writes(), 2, "the ticket and the record");
@@ -278,7 +212,8 @@ async fn read_finds_a_ticket_whose_answer_has_stalled() {
 async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion() {
     for verb in [Verb::List, Verb::Delete] {
         let world = World::new();
-        let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+        let ((holder, _), (waiter, connection)) =
+            (warm_process(&world).await, warm_process(&world).await);
         let guard = holder.lock("x").fair().acquire().await.expect("acquires");
         let (second, third) = (waiter.lock("x").fair(), holder.lock("x").fair());
         let release = async {
@@ -290,7 +225,7 @@ async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion(
             sleep(STALL).await;
             connection.reset();
             script(&connection, verb, [Fate::Lost]);
-            timed(turn.expect("acquires").release()).await.1
+            world.clock.timed(turn.expect("acquires").release()).await.1
         };
 
         let (_next, took) = tokio::join!(third.acquire(), release);
@@ -304,7 +239,8 @@ async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion(
 #[tokio::test(start_paused = true)]
 async fn listing_that_is_always_slow_gets_only_one_copy() {
     let world = World::new();
-    let ((holder, _), (waiter, connection)) = (world.process().await, world.process().await);
+    let ((holder, _), (waiter, connection)) =
+        (warm_process(&world).await, warm_process(&world).await);
     let (last_sent, copies) = (Mutex::new(None::<Instant>), Arc::new(AtomicU64::new(0)));
     let counter = Arc::clone(&copies);
     connection.on_request(move |request| {
@@ -335,22 +271,22 @@ async fn listing_that_is_always_slow_gets_only_one_copy() {
 #[tokio::test(start_paused = true)]
 async fn stall_that_gets_no_copy_does_not_delay_the_next_copy() {
     let world = World::new();
-    let (store, connection) = world.process().await;
+    let (store, connection) = warm_process(&world).await;
     script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Late(STALL)]);
 
-    let (written, took) = timed(store.objects().put_new("data", "1")).await;
+    let (written, took) = world.clock.timed(store.objects().put_new("data", "1")).await;
     written.expect("writes");
     assert!(took > STALL);
     assert_eq!(connection.counts().writes(), 1, "the user's own objects are not hedged");
 
-    let (guard, took) = timed(store.lock("x").acquire()).await;
+    let (guard, took) = world.clock.timed(store.lock("x").acquire()).await;
     assert!(guard.is_ok() && took < 300 * MS, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn at_most_a_tenth_of_the_requests_get_a_copy() {
     let world = World::new();
-    let (store, connection) = world.process().await;
+    let (store, connection) = warm_process(&world).await;
     let seen = AtomicU64::new(0);
     connection.on_request(move |_| match seen.fetch_add(1, SeqCst) % 3 {
         0 => Fate::Late(STALL),
@@ -370,8 +306,8 @@ async fn no_copy_is_sent_while_the_slots_are_full() {
     // Half of the slots are for reads.
     for (reads, copies) in [(7, 1), (8, 0)] {
         let world = World::new();
-        let connection = world.connect();
-        let store = world.builder(&connection).max_requests(16).open().await.expect("opens");
+        let connection = connect(&world);
+        let store = world.builder_on(&connection).max_requests(16).open().await.expect("opens");
         connection.on_request(|_| Fate::Late(STALL));
 
         let locks: Vec<_> = (0..reads).map(|number| store.lock(number.to_string())).collect();
@@ -398,46 +334,4 @@ async fn h7_process_that_was_frozen_sends_no_copy() {
 
     assert!(renewed.is_err());
     assert_eq!(objects.counts().writes(), 1);
-}
-
-/// Pays under a new key, and returns how long that took.
-async fn pay(store: &Store, key: usize) -> Duration {
-    let once = store.once(key.to_string());
-    let (paid, took) = timed(once.run(async |_| Ok::<_, ()>(1))).await;
-    assert!(matches!(paid, Ok(leaselock::once::Outcome::Ran(1))), "{paid:?}");
-    took
-}
-
-#[tokio::test(start_paused = true)]
-async fn stalls_hardly_slow_payments_down() {
-    const PAYMENTS: usize = 1000;
-    for (is_each_process_new, limit) in [(false, 360 * MS), (true, 600 * MS)] {
-        let world = World::new();
-        let (warm, connection) = world.process().await;
-        stall_at_random(&connection, 1);
-
-        let payments = stream::iter(0..PAYMENTS).map(async |key| match is_each_process_new {
-            true => pay(&world.builder(&connection).open().await.expect("opens"), key).await,
-            false => pay(&warm, key).await,
-        });
-        let mut times: Vec<_> = payments.buffer_unordered(20).collect().await;
-
-        times.sort();
-        let percentile = times[PAYMENTS * 99 / 100];
-        assert!(percentile > 200 * MS, "over 1 % have met a stall: {percentile:?}");
-        assert!(percentile <= limit, "{percentile:?}");
-        assert!(connection.counts().total() <= PAYMENTS as u64 * 31 / 10);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn twice_the_requests_in_flight_allow_twice_the_payments() {
-    let mut times = Vec::new();
-    for limit in [16, 32] {
-        let world = World::new();
-        let store =
-            world.builder(&world.connect()).max_requests(limit).open().await.expect("opens");
-        times.push(timed(join_all((0..150).map(|key| pay(&store, key)))).await.1);
-    }
-    assert!(times[0].div_duration_f64(times[1]) > 1.8, "{times:?}");
 }

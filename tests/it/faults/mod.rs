@@ -1,10 +1,14 @@
 //! What happens when requests, clocks, processes or records fail.
 
 mod ambiguity;
+#[cfg(unix)]
+mod cached_share;
 mod connections;
 mod corruption;
+mod dates;
 mod dead_tickets;
 mod distances;
+mod duplicates;
 mod ended_tickets;
 mod environment_faults;
 mod freezes;
@@ -13,10 +17,12 @@ mod hedging;
 mod identity;
 mod late_creation;
 mod late_renewals;
+mod newcomers;
 mod once_recording;
 mod pause;
 mod regressions;
 mod renewal;
 mod restored_bucket;
 mod takeover;
+mod waiters;
 mod write_limit;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::inspect::LockState;
 use leaselock::once::{Forget, Once, Outcome, Start};
-use leaselock::{Break, ErrorKind, LockOptions, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind};
-use leaselock_test_support::clock::ManualClock;
+use leaselock::{Break, ErrorKind, LockOptions};
+use leaselock_test_support::bucket::FailKind;
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
 
 use crate::primitives::once::start_run;
@@ -17,47 +17,34 @@ const TTL: Duration = Duration::from_secs(6);
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A store in memory that fails on command, and the clock of all its processes.
-struct World {
-    objects: Bucket,
-    clock: ManualClock,
+fn new_world() -> World {
+    World::new().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-impl World {
-    fn new() -> Self {
-        let objects = Bucket::in_memory().ignoring(".leaselock");
-        Self { objects, clock: ManualClock::new() }
-    }
+async fn new_once(world: &World) -> Once {
+    world.process().await.once("x").ttl(TTL)
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
+fn fail_writes(world: &World, kind: FailKind) {
+    world.bucket.fail_next_puts(u64::MAX, kind);
+}
 
-    async fn once(&self) -> Once {
-        self.process().await.once("x").ttl(TTL)
-    }
+fn allow_writes(world: &World) {
+    world.bucket.fail_next_puts(0, FailKind::BeforeGeneric);
+}
 
-    fn fail_writes(&self, kind: FailKind) {
-        self.objects.fail_next_puts(u64::MAX, kind);
-    }
+/// Runs work that returns 1, and whose success the store refuses until the library gives up.
+async fn fail_to_record(world: &World, once: &Once) {
+    let run = start_run(once).await;
+    fail_writes(world, FailKind::BeforeDenied);
+    let error = run.finish(&1).await.expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
+    allow_writes(world);
+}
 
-    fn allow_writes(&self) {
-        self.objects.fail_next_puts(0, FailKind::BeforeGeneric);
-    }
-
-    /// Runs work that returns 1, and whose success the store refuses until the library gives up.
-    async fn fail_to_record(&self, once: &Once) {
-        let run = start_run(once).await;
-        self.fail_writes(FailKind::BeforeDenied);
-        let error = self.clock.passing(run.finish(&1)).await.expect_err("is refused");
-        assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
-        self.allow_writes();
-    }
-
-    /// What a caller gets whose own work would return 2.
-    async fn call(&self, once: &Once) -> Outcome<u32, Infallible> {
-        self.clock.passing(duplicate(once)).await.expect("no panic")
-    }
+/// What a caller gets whose own work would return 2.
+async fn call(once: &Once) -> Outcome<u32, Infallible> {
+    duplicate(once).await.expect("no panic")
 }
 
 /// A duplicate of the request, whose work would return 2.
@@ -73,10 +60,10 @@ fn assert_not_repeated(outcome: &Outcome<u32, Infallible>) {
     assert!(matches!(outcome, Outcome::AlreadyDone(1)), "{outcome:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn late_result_replaces_its_entry_in_one_write_ahead_of_a_waiter() {
-    let world = World::new();
-    let once = world.once().await.ttl(MINUTE);
+    let world = new_world();
+    let once = new_once(&world).await.ttl(MINUTE);
     let run =
         start_run(&once.clone().options(LockOptions::new().ttl(MINUTE).max_hold(SECOND))).await;
     let token = run.guard().token();
@@ -84,102 +71,102 @@ async fn late_result_replaces_its_entry_in_one_write_ahead_of_a_waiter() {
     world.clock.pass(2 * SECOND).await;
     assert!(!run.guard().is_held() && !waiter.is_finished());
 
-    world.objects.reset();
-    let recorded = world.clock.passing(run.finish(&1)).await;
+    world.bucket.reset();
+    let recorded = run.finish(&1).await;
 
-    assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
+    assert_not_repeated(&waiter.await.expect("no panic"));
     recorded.expect("records");
-    assert_eq!(world.objects.counts().writes(), 1);
+    assert_eq!(world.bucket.counts().writes(), 1);
     assert_eq!(once.inspect().await.expect("reads").done.expect("is done").token, token);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn success_is_recorded_after_failures_that_outlast_the_lease() {
     for kind in [FailKind::BeforeGeneric, FailKind::BeforeDenied, FailKind::BeforeFull] {
         for outage in [SECOND, TTL + SECOND, 4 * MINUTE] {
-            let world = World::new();
-            let run = start_run(&world.once().await).await;
-            world.fail_writes(kind);
+            let world = new_world();
+            let run = start_run(&new_once(&world).await).await;
+            fail_writes(&world, kind);
             let recording = tokio::spawn(async move { run.finish(&1).await });
             world.clock.pass(outage).await;
-            world.allow_writes();
+            allow_writes(&world);
 
-            let recorded = world.clock.passing(recording).await.expect("no panic");
+            let recorded = recording.await.expect("no panic");
 
             recorded.unwrap_or_else(|error| panic!("{kind:?} for {outage:?}: {error:?}"));
-            assert_not_repeated(&world.call(&world.once().await).await);
+            assert_not_repeated(&call(&new_once(&world).await).await);
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recording_goes_on_without_its_caller() {
-    let world = World::new();
-    let run = start_run(&world.once().await).await;
-    world.fail_writes(FailKind::BeforeGeneric);
+    let world = new_world();
+    let run = start_run(&new_once(&world).await).await;
+    fail_writes(&world, FailKind::BeforeGeneric);
     let recording = tokio::spawn(async move { run.finish(&1).await });
     world.clock.pass(SECOND).await;
     recording.abort();
 
     world.clock.pass(MINUTE).await;
-    world.allow_writes();
+    allow_writes(&world);
     world.clock.pass(TTL).await;
 
-    assert_not_repeated(&world.call(&world.once().await).await);
+    assert_not_repeated(&call(&new_once(&world).await).await);
 }
 
 /// The client's retry waits through the outage, and then races the recording for the expired entry.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded() {
     let mut takeovers = 0;
     for seconds in 10..30 {
-        let world = World::new();
-        let once = world.once().await;
+        let world = new_world();
+        let once = new_once(&world).await;
         let run = start_run(&once).await;
         let waiter = duplicate(&once);
-        world.fail_writes(FailKind::BeforeGeneric);
+        fail_writes(&world, FailKind::BeforeGeneric);
         let recording = tokio::spawn(async move { run.finish(&1).await });
         world.clock.pass(seconds * SECOND).await;
-        world.allow_writes();
+        allow_writes(&world);
 
-        assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
-        world.clock.passing(recording).await.expect("no panic").expect("records");
+        assert_not_repeated(&waiter.await.expect("no panic"));
+        recording.await.expect("no panic").expect("records");
         takeovers += once.inspect().await.expect("reads").history.len() - 1;
     }
     assert!(takeovers > 0, "the waiter never won the race");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_call_records_a_success_that_could_not_be_recorded() {
-    let world = World::new();
-    let once = world.once().await.fingerprint("5 cents");
-    world.fail_to_record(&once).await;
+    let world = new_world();
+    let once = new_once(&world).await.fingerprint("5 cents");
+    fail_to_record(&world, &once).await;
 
     let other_request = once.clone().fingerprint("500 cents");
-    let refused = world.clock.passing(other_request.start()).await.expect_err("is done");
+    let refused = other_request.start().await.expect_err("is done");
     assert_eq!(refused.kind(), ErrorKind::FingerprintMismatch);
 
-    assert_not_repeated(&world.call(&once).await);
-    assert_not_repeated(&world.call(&world.once().await).await);
+    assert_not_repeated(&call(&once).await);
+    assert_not_repeated(&call(&new_once(&world).await).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unrecorded_success_outlasts_the_failed_run_of_another_process() {
-    let world = World::new();
-    let once = world.once().await;
-    world.fail_to_record(&once).await;
-    let rival = world.clock.passing(start_run(&world.once().await)).await;
+    let world = new_world();
+    let once = new_once(&world).await;
+    fail_to_record(&world, &once).await;
+    let rival = start_run(&new_once(&world).await).await;
     rival.fail("the provider has seen this key").await.expect("ends");
 
-    assert_not_repeated(&world.call(&once).await);
+    assert_not_repeated(&call(&once).await);
 }
 
 /// The holder may be an operator, or a caller that takes the key over only to find it too early.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn success_without_its_entry_waits_for_a_holder_that_does_not_work() {
     for is_plain in [true, false] {
-        let world = World::new();
-        let run = start_run(&world.once().await).await;
+        let world = new_world();
+        let run = start_run(&new_once(&world).await).await;
         let other = world.process().await;
         other.lock("x").break_lease(Break::force().now()).await.expect("breaks");
         let give_back = if is_plain {
@@ -193,89 +180,89 @@ async fn success_without_its_entry_waits_for_a_holder_that_does_not_work() {
         let recording = tokio::spawn(async move { run.finish(&1).await });
         world.clock.pass(MINUTE).await;
         assert!(!recording.is_finished());
-        world.clock.passing(give_back).await.expect("releases");
+        give_back.await.expect("releases");
 
-        world.clock.passing(recording).await.expect("no panic").expect("records");
-        assert_not_repeated(&world.call(&world.once().await).await);
+        recording.await.expect("no panic").expect("records");
+        assert_not_repeated(&call(&new_once(&world).await).await);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn success_that_has_waited_in_vain_is_recorded_by_the_next_call() {
-    let world = World::new();
-    let once = world.once().await.record_timeout(MINUTE);
+    let world = new_world();
+    let once = new_once(&world).await.record_timeout(MINUTE);
     let run = start_run(&once).await;
     let lock = world.process().await.lock("x");
     lock.break_lease(Break::force().now()).await.expect("breaks");
     let guard = lock.acquire().await.expect("is free");
 
-    let error = world.clock.passing(run.finish(&1)).await.expect_err("is held back");
+    let error = run.finish(&1).await.expect_err("is held back");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
 
-    world.clock.passing(guard.release()).await.expect("releases");
-    assert_not_repeated(&world.call(&once).await);
+    guard.release().await.expect("releases");
+    assert_not_repeated(&call(&once).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unrecorded_success_does_not_undo_a_forget() {
-    let world = World::new();
-    let once = world.once().await;
-    world.fail_to_record(&once).await;
-    let other = world.once().await;
-    assert!(matches!(world.call(&other).await, Outcome::Ran(2)));
+    let world = new_world();
+    let once = new_once(&world).await;
+    fail_to_record(&world, &once).await;
+    let other = new_once(&world).await;
+    assert!(matches!(call(&other).await, Outcome::Ran(2)));
     other.forget(Forget::force()).await.expect("forgets");
     start_run(&other).await.fail("exit 1").await.expect("ends");
 
-    assert!(matches!(world.call(&once).await, Outcome::Ran(2)));
+    assert!(matches!(call(&once).await, Outcome::Ran(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unrecorded_success_ends_with_its_retention() {
-    let world = World::new();
-    let once = world.once().await.retention(10 * MINUTE);
-    world.fail_to_record(&once).await;
-    world.clock.advance(10 * MINUTE);
+    let world = new_world();
+    let once = new_once(&world).await.retention(10 * MINUTE);
+    fail_to_record(&world, &once).await;
+    world.clock.pass(10 * MINUTE).await;
 
-    assert!(matches!(world.call(&once).await, Outcome::Ran(2)));
+    assert!(matches!(call(&once).await, Outcome::Ran(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn success_is_recorded_under_a_new_entry_although_the_store_fails_meanwhile() {
-    let world = World::new();
-    let run = start_run(&world.once().await).await;
-    let operator = world.once().await;
+    let world = new_world();
+    let run = start_run(&new_once(&world).await).await;
+    let operator = new_once(&world).await;
     operator.break_lease(Break::force().now()).await.expect("breaks");
-    world.fail_writes(FailKind::BeforeGeneric);
+    fail_writes(&world, FailKind::BeforeGeneric);
     let recording = tokio::spawn(async move { run.finish(&1).await });
     world.clock.pass(2 * MINUTE).await;
-    world.allow_writes();
+    allow_writes(&world);
 
-    world.clock.passing(recording).await.expect("no panic").expect("records");
-    assert_not_repeated(&world.call(&operator).await);
+    recording.await.expect("no panic").expect("records");
+    assert_not_repeated(&call(&operator).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn run_keeps_its_key_through_a_shutdown_and_records_its_success() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let run = start_run(&store.once("x").ttl(TTL)).await;
-    let waiter = duplicate(&world.once().await);
+    let waiter = duplicate(&new_once(&world).await);
 
-    world.clock.passing(store.shutdown()).await;
+    store.shutdown().await;
     world.clock.pass(5 * TTL).await;
 
     assert!(run.guard().is_held());
-    world.clock.passing(run.finish(&1)).await.expect("records");
-    assert_not_repeated(&world.clock.passing(waiter).await.expect("no panic"));
+    run.finish(&1).await.expect("records");
+    assert_not_repeated(&waiter.await.expect("no panic"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn run_that_fails_after_a_shutdown_frees_its_key() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let run = start_run(&store.once("x").ttl(TTL)).await;
-    world.clock.passing(store.shutdown()).await;
-    let other = world.once().await;
+    store.shutdown().await;
+    let other = new_once(&world).await;
     assert_eq!(other.inspect().await.expect("reads").state, LockState::Held);
 
     run.fail("exit 1").await.expect("ends");

@@ -13,51 +13,50 @@ use leaselock::{ErrorKind, LeasePhase, Lock, LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::is_held_after_pause;
+use leaselock_test_support::world::World;
 
 use crate::crowd::{under_one_ticket, under_ticket};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-struct World {
-    clock: ManualClock,
-    /// The requests of the holder alone.
-    own: Bucket,
-    holder: Store,
+struct Holder {
+    store: Store,
+    connection: Bucket,
     /// The holder's lock, as another process would take it for itself alone.
     rival: Lock,
 }
 
-async fn holding(is_under_ticket: bool) -> (World, LockGuard) {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let own = Bucket::new(objects.as_store());
-    let holder = clock.process(own.as_store()).late_renewals(true).open().await.expect("opens");
-    let other = clock.process(objects.as_store()).open().await.expect("opens");
+async fn holding(is_under_ticket: bool) -> (World<ManualClock>, Holder, LockGuard) {
+    let world = World::manual().with_stopped_store_clock();
+    let connection = world.bucket.connect();
+    let store = world.builder_on(&connection).late_renewals(true).open().await.expect("opens");
+    let other = world.process().await;
     let (guard, rival) = if is_under_ticket {
-        (under_ticket(holder.rwlock("x").reader()).await, other.rwlock("x").writer())
+        (under_ticket(store.rwlock("x").reader()).await, other.rwlock("x").writer())
     } else {
-        (holder.lock("x").acquire().await.expect("acquires"), other.lock("x"))
+        (store.lock("x").acquire().await.expect("acquires"), other.lock("x"))
     };
     // A ticket could not continue after a pause before its first renewal.
-    clock.pass(MINUTE / 5).await;
-    (World { clock, own, holder, rival }, guard)
+    world.clock.pass(MINUTE / 5).await;
+    (world, Holder { store, connection, rival }, guard)
 }
 
-impl World {
+impl Holder {
     fn cut_off(&self, is_cut: bool) {
-        self.own.fail_next_puts(if is_cut { u64::MAX } else { 0 }, FailKind::BeforeDenied);
+        self.connection.fail_next_puts(if is_cut { u64::MAX } else { 0 }, FailKind::BeforeDenied);
     }
 }
 
 #[tokio::test]
 async fn guard_continues_with_its_token_after_each_sleep() {
     for is_under_ticket in [false, true] {
-        let (world, guard) = holding(is_under_ticket).await;
+        let (world, holder, guard) = holding(is_under_ticket).await;
         for _ in 0..2 {
             world.clock.advance(MINUTE * 600);
             assert!(!guard.is_held());
             assert!(world.clock.passing(is_held_after_pause(&guard)).await);
         }
-        let info = world.rival.inspect().await.expect("reads");
+        let info = holder.rival.inspect().await.expect("reads");
         assert_eq!(info.holders[0].token, guard.token());
     }
 }
@@ -65,22 +64,22 @@ async fn guard_continues_with_its_token_after_each_sleep() {
 #[tokio::test]
 async fn guard_is_overdue_beside_its_successor_and_lost_once_the_store_answers() {
     for is_under_ticket in [false, true] {
-        let (world, guard) = holding(is_under_ticket).await;
-        world.cut_off(true);
-        let next = world.clock.passing(world.rival.acquire()).await.expect("acquires");
+        let (world, holder, guard) = holding(is_under_ticket).await;
+        holder.cut_off(true);
+        let next = world.clock.passing(holder.rival.acquire()).await.expect("acquires");
         assert!(!guard.is_held());
         next.release().await.expect("releases");
-        world.cut_off(false);
+        holder.cut_off(false);
         assert!(!world.clock.passing(is_held_after_pause(&guard)).await);
     }
 }
 
 #[tokio::test]
 async fn run_fails_as_soon_as_the_lease_is_overdue() {
-    let (world, guard) = holding(true).await;
-    let several = world.holder.lock_all(["a", "b"]).acquire().await.expect("acquires");
+    let (world, holder, guard) = holding(true).await;
+    let several = holder.store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     let began = world.clock.now().boot;
-    world.cut_off(true);
+    holder.cut_off(true);
 
     let runs = join(guard.run(pending::<()>()), several.run(pending::<()>()));
     let (one, both) = world.clock.passing(runs).await;
@@ -94,18 +93,18 @@ async fn run_fails_as_soon_as_the_lease_is_overdue() {
 /// The ticket survives the outage, so it would keep the entries for ever.
 #[tokio::test]
 async fn guards_that_end_while_overdue_free_their_locks_when_the_ticket_is_held_again() {
-    let (world, _guard) = holding(false).await;
-    let reader = world.holder.rwlock("table").reader();
+    let (world, holder, _guard) = holding(false).await;
+    let reader = holder.store.rwlock("table").reader();
     let [patient, dropped, released] = under_one_ticket([(); 3].map(|()| reader.clone())).await;
     world.clock.pass(MINUTE / 2).await;
 
-    world.cut_off(true);
+    holder.cut_off(true);
     world.clock.pass(MINUTE / 2).await;
     assert_eq!(dropped.watch().status().phase, LeasePhase::Overdue);
     drop(dropped);
     assert_eq!(released.release().await.expect_err("is overdue").kind(), ErrorKind::Lost);
 
-    world.cut_off(false);
+    holder.cut_off(false);
     assert!(world.clock.passing(is_held_after_pause(&patient)).await);
     world.clock.pass(MINUTE / 2).await;
     let info = reader.inspect().await.expect("reads");
@@ -117,8 +116,8 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_ticket_is_held_
 /// it back. A late renewal could not tell.
 #[tokio::test]
 async fn reader_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
-    let (world, _guard) = holding(false).await;
-    let reader = under_ticket(world.holder.rwlock("table").reader()).await;
+    let (world, holder, _guard) = holding(false).await;
+    let reader = under_ticket(holder.store.rwlock("table").reader()).await;
     world.clock.advance(MINUTE * 600);
     assert!(!world.clock.passing(is_held_after_pause(&reader)).await);
 }

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::clock::{Clock, ClockReading, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{
     ErrorKind, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store, StoreBuilder,
@@ -15,7 +14,7 @@ use leaselock::{
 };
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
+use leaselock_test_support::clock::{HookedClock, ManualClock, eventually, eventually_async};
 use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, SHORT_TTL};
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -228,34 +227,20 @@ async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
     assert_eq!(objects.counts().deletes, 2, "one probe in 30 s: {:?}", objects.counts());
 }
 
-/// The host's clock, which a test can set ahead.
-#[derive(Debug, Default)]
-struct JumpingClock {
-    ahead: Mutex<Duration>,
-}
-
-impl Clock for JumpingClock {
-    fn now(&self) -> ClockReading {
-        let ahead = *self.ahead.lock().expect("no panic");
-        let now = SystemClock.now();
-        ClockReading { boot: now.boot.plus(ahead), wall: now.wall.plus(ahead) }
-    }
-
-    fn sleep_until(&self, at: BootTime) -> BoxFuture<'static, ()> {
-        let left = at.since(self.now().boot);
-        SystemClock.sleep_until(SystemClock.now().boot.plus(left))
-    }
-}
-
 /// The host sleeps while the first write of the lock is on its way.
 #[tokio::test]
 async fn lease_that_begins_too_late_is_reported_as_unavailable() {
-    let clock = Arc::new(JumpingClock::default());
+    let slept = Arc::new(Mutex::new(Duration::ZERO));
+    let ahead = Arc::clone(&slept);
+    let clock = HookedClock::new(&SystemClock, move |now| {
+        let ahead = *ahead.lock().expect("no panic");
+        ClockReading { boot: now.boot.plus(ahead), wall: now.wall.plus(ahead) }
+    });
     let objects = Bucket::in_memory().ignoring(".leaselock/time");
-    let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
+    let store = on(&objects).clock(Arc::new(clock)).open().await.expect("opens");
     let failing = objects.clone();
     objects.on_put(move |_, _, _| {
-        *clock.ahead.lock().expect("no panic") = Duration::from_secs(3600);
+        *slept.lock().expect("no panic") = Duration::from_secs(3600);
         // The cleanup of that write comes later than the next read.
         failing.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     });

@@ -4,76 +4,48 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use leaselock::clock::{Clock, ClockReading};
+use leaselock::clock::Clock;
 use leaselock::inspect::LockState;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, Payload, ReleaseOutcome, Store,
 };
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
+use leaselock_test_support::clock::{HookedClock, ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::record::{record_in, tickets_in};
 use leaselock_test_support::timing::SHORT_TTL;
+use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
-use proto::record::Record;
 use proto::types::holder::Nonce;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-struct World {
-    /// The same objects, without counts and failures.
-    raw: Arc<InMemory>,
-    objects: Bucket,
-    clock: ManualClock,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock")
 }
 
-impl World {
-    fn new() -> Self {
-        let raw = Arc::new(InMemory::new());
-        let objects = Bucket::new(Arc::clone(&raw) as _).ignoring(".leaselock");
-        Self { raw, objects, clock: ManualClock::new() }
-    }
+async fn new_lock(world: &World<ManualClock>) -> Lock {
+    world.process().await.lock("x").ttl(TTL).store_clock(false)
+}
 
-    fn builder(&self) -> leaselock::StoreBuilder {
-        self.clock.process(self.objects.as_store())
-    }
+async fn acquire(world: &World<ManualClock>) -> LockGuard {
+    let guard = new_lock(world).await.acquire().await.expect("acquires");
+    world.bucket.reset();
+    guard
+}
 
-    async fn lock(&self) -> Lock {
-        self.builder().open().await.expect("opens").lock("x").ttl(TTL).store_clock(false)
-    }
+/// Acquires without automatic renewal.
+async fn acquire_without_renewal(world: &World<ManualClock>) -> LockGuard {
+    let guard = new_lock(world).await.auto_renew(false).acquire().await.expect("acquires");
+    world.bucket.reset();
+    guard
+}
 
-    async fn acquire(&self) -> LockGuard {
-        let guard = self.lock().await.acquire().await.expect("acquires");
-        self.objects.reset();
-        guard
-    }
-
-    /// Acquires without automatic renewal.
-    async fn acquire_without_renewal(&self) -> LockGuard {
-        let guard = self.lock().await.auto_renew(false).acquire().await.expect("acquires");
-        self.objects.reset();
-        guard
-    }
-
-    async fn pass(&self, time: Duration) {
-        self.clock.pass(time).await;
-    }
-
-    /// Advances the clock until `work` is done.
-    async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
-        self.clock.passing(work).await
-    }
-
-    async fn state(&self) -> LockState {
-        self.lock().await.inspect().await.expect("reads").state
-    }
-
-    fn record(&self) -> Record {
-        record_in(&self.raw, "x.lock").expect("is there")
-    }
+async fn state(world: &World<ManualClock>) -> LockState {
+    new_lock(world).await.inspect().await.expect("reads").state
 }
 
 /// Renews the holder's entry as a clone of the process would, which has the same id.
@@ -99,7 +71,7 @@ fn rewrite(raw: &InMemory, nonce: u128) {
 
 #[tokio::test]
 async fn guard_reports_its_entry_in_the_record() {
-    let world = World::new();
+    let world = new_world();
     let store = world.builder().prefix("team").open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("acquires");
     assert_eq!(guard.name(), "x");
@@ -116,19 +88,19 @@ async fn guard_reports_its_entry_in_the_record() {
 
 #[tokio::test]
 async fn dropped_guard_is_released_and_not_lost() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     let watch = guard.watch();
     drop(guard);
     assert_eq!(watch.status().phase, LeasePhase::Released);
-    eventually("it is free", || world.record().holders.is_empty()).await;
+    eventually("it is free", || world.record("x").holders.is_empty()).await;
     assert_eq!(watch.status().phase, LeasePhase::Released);
 }
 
 #[tokio::test]
 async fn work_that_outlasts_its_lease_returns_an_error() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     let error = guard.run(async { world.clock.advance(TTL) }).await.expect_err("is lost");
     assert_eq!(error.kind(), ErrorKind::Lost);
     // Once lost, work does not begin.
@@ -138,8 +110,8 @@ async fn work_that_outlasts_its_lease_returns_an_error() {
 
 #[tokio::test]
 async fn lease_is_at_risk_after_half_its_ttl() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     assert_eq!(guard.at_risk().now_or_never(), None);
     world.clock.advance(TTL / 2 - SECOND);
     assert_eq!(guard.at_risk().now_or_never(), None);
@@ -154,7 +126,7 @@ async fn lease_is_at_risk_after_half_its_ttl() {
 
 #[tokio::test]
 async fn lease_ends_with_the_runtime_of_its_renewal_task() {
-    let world = World::new();
+    let world = new_world();
     let runtime = tokio::runtime::Runtime::new().expect("starts");
     let builder = world.builder();
     let acquiring = runtime.spawn(async move {
@@ -170,8 +142,8 @@ async fn lease_ends_with_the_runtime_of_its_renewal_task() {
 
 #[tokio::test]
 async fn watch_reports_renewals_the_warning_and_the_end() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     let mut watch = guard.watch();
     assert!(watch.changed().now_or_never().is_none());
     guard.renew().await.expect("renews");
@@ -190,32 +162,32 @@ async fn watch_reports_renewals_the_warning_and_the_end() {
 
 #[tokio::test]
 async fn requested_renewal_is_tried_three_times() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     for reads_fail in [false, true] {
-        world.objects.reset();
-        world.objects.fail_gets(reads_fail);
-        world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-        let error = world.passing(guard.renew()).await.expect_err("nothing is written");
+        world.bucket.reset();
+        world.bucket.fail_gets(reads_fail);
+        world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+        let error = world.clock.passing(guard.renew()).await.expect_err("nothing is written");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        let counts = world.objects.counts();
+        let counts = world.bucket.counts();
         assert_eq!((counts.updates, counts.gets), (3, 3), "one read after each write");
     }
     assert!(guard.is_held());
-    world.objects.fail_gets(false);
-    world.objects.fail_next_puts(0, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(false);
+    world.bucket.fail_next_puts(0, FailKind::BeforeGeneric);
     guard.renew().await.expect("renews");
-    assert_eq!(world.record().holders[0].renewals, 1);
+    assert_eq!(world.record("x").holders[0].renewals, 1);
 }
 
 #[tokio::test]
 async fn denied_renewal_is_not_repeated_for_its_caller() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
-    let error = world.passing(guard.renew()).await.expect_err("is denied");
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+    let error = world.clock.passing(guard.renew()).await.expect_err("is denied");
     assert_eq!(error.kind(), ErrorKind::PermissionDenied);
-    assert_eq!(world.objects.counts().updates, 1);
+    assert_eq!(world.bucket.counts().updates, 1);
     world.clock.advance(TTL);
     let lost = guard.lost().await;
     assert!(matches!(lost, LossReason::Denied { .. }), "{lost}");
@@ -223,20 +195,20 @@ async fn denied_renewal_is_not_repeated_for_its_caller() {
 
 #[tokio::test]
 async fn renewal_of_a_lost_lease_sends_no_request() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     world.clock.advance(TTL);
     assert_eq!(guard.renew().await.expect_err("is lost").kind(), ErrorKind::Lost);
-    assert_eq!(world.objects.counts().total(), 0);
+    assert_eq!(world.bucket.counts().total(), 0);
 }
 
 #[tokio::test]
 async fn renewals_are_a_third_of_the_ttl_apart() {
-    let world = World::new();
+    let world = new_world();
     let times = Arc::new(Mutex::new(Vec::new()));
     let (seen, clock) = (Arc::clone(&times), world.clock.clone());
-    world.objects.on_put(move |_, _, _| seen.lock().expect("no panic").push(clock.now().boot));
-    let guard = world.lock().await.acquire().await.expect("acquires");
+    world.bucket.on_put(move |_, _, _| seen.lock().expect("no panic").push(clock.now().boot));
+    let guard = new_lock(&world).await.acquire().await.expect("acquires");
     let step = Duration::from_millis(100);
     while times.lock().expect("no panic").len() < 8 {
         world.clock.advance(step);
@@ -252,22 +224,22 @@ async fn renewals_are_a_third_of_the_ttl_apart() {
 /// Whether a lease with the default settings survives an `outage` in which requests fail at once. The
 /// outage is counted from the first failed renewal, because that is the worst moment for it to begin.
 async fn lease_survives(outage: Duration, seed: u64) -> bool {
-    let world = World::new();
+    let world = new_world();
     let store = world.builder().seed(seed).open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("acquires");
     let watch = guard.watch();
 
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-    world.objects.fail_gets(true);
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(true);
     while watch.status().last_error.is_none() {
         assert!(guard.is_held(), "no renewal was tried");
-        world.pass(SECOND / 10).await;
+        world.clock.pass(SECOND / 10).await;
     }
-    world.pass(outage).await;
-    world.objects.fail_next_puts(0, FailKind::BeforeGeneric);
-    world.objects.fail_gets(false);
+    world.clock.pass(outage).await;
+    world.bucket.fail_next_puts(0, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(false);
 
-    world.pass(TTL).await;
+    world.clock.pass(TTL).await;
     guard.is_held()
 }
 
@@ -293,13 +265,13 @@ async fn backoff_shortens_the_outage_that_a_lease_survives() {
 /// A renewal is applied and its answer is lost. The next renewal finds the change in the record.
 #[tokio::test]
 async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     renew_with_a_lost_answer(&world, &guard).await;
-    assert_eq!(world.record().holders[0].renewals, 1, "it has been applied");
+    assert_eq!(world.record("x").holders[0].renewals, 1, "it has been applied");
     for renewals in 2..5 {
         guard.renew().await.expect("recognises its own");
-        assert_eq!(world.record().holders[0].renewals, renewals);
+        assert_eq!(world.record("x").holders[0].renewals, renewals);
     }
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
@@ -309,16 +281,16 @@ async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
 /// still its own.
 #[tokio::test]
 async fn h27_renewal_with_a_lost_answer_is_recognised_in_a_rewritten_record() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
-    world.objects.fail_next_puts(1, FailKind::AfterPrecondition);
-    world.objects.hold_put_answers();
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
+    world.bucket.fail_next_puts(1, FailKind::AfterPrecondition);
+    world.bucket.hold_put_answers();
     let renewal = async { guard.renew().await };
     let others = async {
-        world.objects.wait_for_held(1).await;
-        assert_eq!(world.record().holders[0].renewals, 1, "it has been applied");
+        world.bucket.wait_for_held(1).await;
+        assert_eq!(world.record("x").holders[0].renewals, 1, "it has been applied");
         rewrite(&world.raw, 0x0123);
-        world.objects.release_puts();
+        world.bucket.release_puts();
     };
     let (renewed, ()) = tokio::join!(renewal, others);
     renewed.expect("recognises its own");
@@ -326,19 +298,19 @@ async fn h27_renewal_with_a_lost_answer_is_recognised_in_a_rewritten_record() {
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-async fn renew_with_a_lost_answer(world: &World, guard: &LockGuard) {
-    world.objects.hold_put_answers();
-    world.objects.fail_gets(true);
-    let error = world.passing(guard.renew()).await.expect_err("gets no answer");
+async fn renew_with_a_lost_answer(world: &World<ManualClock>, guard: &LockGuard) {
+    world.bucket.hold_put_answers();
+    world.bucket.fail_gets(true);
+    let error = world.clock.passing(guard.renew()).await.expect_err("gets no answer");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    world.objects.release_puts();
-    world.objects.fail_gets(false);
+    world.bucket.release_puts();
+    world.bucket.fail_gets(false);
 }
 
 #[tokio::test]
 async fn h22_renewal_of_a_clone_loses_the_lease() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     guard.renew().await.expect("renews");
     renew_as_a_clone(&world.raw);
     assert_eq!(guard.renew().await.expect_err("is a clone's").kind(), ErrorKind::Lost);
@@ -348,11 +320,11 @@ async fn h22_renewal_of_a_clone_loses_the_lease() {
 /// Only one renewal is unconfirmed at a time. A second unknown one is a clone's.
 #[tokio::test]
 async fn h22_renewal_of_a_clone_after_an_unconfirmed_one_loses_the_lease() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     renew_with_a_lost_answer(&world, &guard).await;
     let (raw, writes) = (Arc::clone(&world.raw), Mutex::new(0));
-    world.objects.on_put(move |_, _, _| {
+    world.bucket.on_put(move |_, _, _| {
         let mut writes = writes.lock().expect("no panic");
         *writes += 1;
         // The store refuses the first write because of the unconfirmed renewal, and the second because of the
@@ -367,55 +339,41 @@ async fn h22_renewal_of_a_clone_after_an_unconfirmed_one_loses_the_lease() {
 
 #[tokio::test]
 async fn renewal_of_a_constantly_rewritten_record_gives_up() {
-    let world = World::new();
-    let guard = world.acquire_without_renewal().await;
+    let world = new_world();
+    let guard = acquire_without_renewal(&world).await;
     let raw = Arc::clone(&world.raw);
     let nonces = Mutex::new(0);
-    world.objects.on_put(move |_, _, _| {
+    world.bucket.on_put(move |_, _, _| {
         let mut nonces = nonces.lock().expect("no panic");
         *nonces += 1;
         rewrite(&raw, *nonces);
     });
-    let error = world.passing(guard.renew()).await.expect_err("never the latest version");
+    let error = world.clock.passing(guard.renew()).await.expect_err("never the latest version");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert_eq!(world.objects.counts().updates, 3 * 8);
+    assert_eq!(world.bucket.counts().updates, 3 * 8);
     assert!(guard.is_held());
     assert_eq!(
-        world.passing(guard.release()).await.expect("gives up"),
+        world.clock.passing(guard.release()).await.expect("gives up"),
         ReleaseOutcome::Unconfirmed
     );
-    let releases = world.objects.counts().updates - 3 * 8;
+    let releases = world.bucket.counts().updates - 3 * 8;
     assert!((8..400).contains(&releases), "with a pause after each eight: {releases}");
-}
-
-/// A clock that advances by 10 ms at each reading, as if the process paused every time.
-#[derive(Clone, Debug)]
-struct Ticking(ManualClock);
-
-impl Clock for Ticking {
-    fn now(&self) -> ClockReading {
-        let now = self.0.now();
-        self.0.advance(Duration::from_millis(10));
-        now
-    }
-
-    fn sleep_until(
-        &self,
-        until: leaselock::clock::BootTime,
-    ) -> futures::future::BoxFuture<'static, ()> {
-        self.0.sleep_until(until)
-    }
 }
 
 /// The record must not name an earlier end than the holder trusts.
 #[tokio::test]
 async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
-    let world = World::new();
-    let clock = Arc::new(Ticking(world.clock.clone()));
-    let store = world.builder().clock(clock).open().await.expect("opens");
+    let world = new_world();
+    // The clock advances by 10 ms at each reading, as if the process paused every time.
+    let clock = world.clock.clone();
+    let ticking = HookedClock::new(&world.clock, move |reading| {
+        clock.advance(Duration::from_millis(10));
+        reading
+    });
+    let store = world.process_with_clock(&ticking).await;
     let guard = store.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("acquires");
     for _ in 0..2 {
-        let recorded = world.record().holders[0].expires_at;
+        let recorded = world.record("x").holders[0].expires_at;
         let trusted: leaselock::clock::WallTime = guard.watch().status().wall_deadline.into();
         assert!(trusted.plus(TTL / 10) <= recorded, "trusts {trusted:?}, recorded {recorded:?}");
         guard.renew().await.expect("renews");
@@ -426,43 +384,43 @@ async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
 
 #[tokio::test]
 async fn release_refused_as_unsupported_is_an_error() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeNotSupported);
-    let error = world.passing(guard.release()).await.expect_err("is refused");
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeNotSupported);
+    let error = world.clock.passing(guard.release()).await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
-    assert_eq!(world.objects.counts().writes(), 1, "a retry would not help");
+    assert_eq!(world.bucket.counts().writes(), 1, "a retry would not help");
 }
 
 #[tokio::test]
 async fn release_continues_after_a_short_outage() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(1, FailKind::AfterGeneric);
-    world.objects.fail_gets(true);
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(1, FailKind::AfterGeneric);
+    world.bucket.fail_gets(true);
     let releasing = tokio::spawn(guard.release());
-    world.pass(SECOND * 5).await;
+    world.clock.pass(SECOND * 5).await;
     assert!(!releasing.is_finished());
-    assert!(world.objects.counts().gets > 1, "reads again");
-    world.objects.fail_gets(false);
-    let released = world.passing(releasing).await.expect("no panic");
+    assert!(world.bucket.counts().gets > 1, "reads again");
+    world.bucket.fail_gets(false);
+    let released = world.clock.passing(releasing).await.expect("no panic");
     assert_eq!(released.expect("releases"), ReleaseOutcome::Released);
-    assert_eq!(world.lock().await.inspect().await.expect("reads").history.len(), 1);
+    assert_eq!(new_lock(&world).await.inspect().await.expect("reads").history.len(), 1);
 }
 
 #[tokio::test]
 async fn shutdown_that_runs_out_of_time_counts_every_guard() {
-    let world = World::new();
+    let world = new_world();
     // The store ignores our failures for this name.
     let objects = Bucket::new(Arc::clone(&world.raw) as _).ignoring("reachable");
-    let store = world.clock.process(objects.as_store()).open().await.expect("opens");
+    let store = world.process_on(&objects).await;
     let mut guards = Vec::new();
     for name in ["a", "b", "reachable"] {
         guards.push(store.lock(name).ttl(4 * TTL).acquire().await.expect("acquires"));
     }
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
 
-    let report = world.passing(store.shutdown()).await;
+    let report = world.clock.passing(store.shutdown()).await;
 
     assert_eq!((report.released, report.unconfirmed), (1, 2));
 }
@@ -470,21 +428,21 @@ async fn shutdown_that_runs_out_of_time_counts_every_guard() {
 #[tokio::test]
 async fn release_is_retried_until_the_lease_ends() {
     for reads_fail in [false, true] {
-        let world = World::new();
-        let guard = world.acquire().await;
+        let world = new_world();
+        let guard = acquire(&world).await;
         let began = world.clock.now().boot;
         let last = Arc::new(Mutex::new(began));
         let (seen, clock) = (Arc::clone(&last), world.clock.clone());
-        world.objects.on_put(move |_, _, _| *seen.lock().expect("no panic") = clock.now().boot);
-        world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-        world.objects.fail_gets(reads_fail);
-        let released = world.passing(guard.release()).await;
+        world.bucket.on_put(move |_, _, _| *seen.lock().expect("no panic") = clock.now().boot);
+        world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+        world.bucket.fail_gets(reads_fail);
+        let released = world.clock.passing(guard.release()).await;
         assert_eq!(released.expect("gives up"), ReleaseOutcome::Unconfirmed);
         let took = world.clock.now().boot.since(began);
         assert!(took > TTL / 10 * 7 && took < TTL / 10 * 9 + SECOND, "{took:?}");
         let last = last.lock().expect("no panic").since(began);
         assert!(last < TTL / 10 * 9, "{last:?}");
-        let counts = world.objects.counts();
+        let counts = world.bucket.counts();
         assert!(counts.gets >= 10, "keeps reading: {counts:?}");
         assert!((10..60).contains(&counts.writes()), "with pauses: {counts:?}");
     }
@@ -493,95 +451,95 @@ async fn release_is_retried_until_the_lease_ends() {
 /// The pause between two attempts is short by itself, and long if the process freezes.
 #[tokio::test]
 async fn h7_process_frozen_between_two_attempts_does_not_send_the_second() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     let releasing = tokio::spawn(guard.release());
     run_ready_tasks().await;
-    let before = world.objects.counts().writes();
+    let before = world.bucket.counts().writes();
     assert!(before >= 1);
     // This is the exact end of the lease.
     world.clock.advance(TTL / 10 * 9);
     let released = releasing.await.expect("no panic");
     assert_eq!(released.expect("gives up"), ReleaseOutcome::Unconfirmed);
-    assert_eq!(world.objects.counts().writes(), before);
+    assert_eq!(world.bucket.counts().writes(), before);
 }
 
 #[tokio::test]
 async fn release_delayed_past_the_lease_writes_nothing() {
-    let world = World::new();
+    let world = new_world();
     let store = world.builder().without_hedging().open().await.expect("opens");
     let guard = store.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("acquires");
-    world.objects.reset();
+    world.bucket.reset();
     world.clock.advance(Duration::from_secs(24));
-    world.objects.hold_puts();
+    world.bucket.hold_puts();
     // The driver task executes the command even if its caller stops waiting.
     assert!(guard.renew().now_or_never().is_none());
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     let releasing = tokio::spawn(guard.release());
-    world.pass(Duration::from_secs(6)).await;
+    world.clock.pass(Duration::from_secs(6)).await;
     let released = releasing.await.expect("no panic");
     assert_eq!(released.expect("is too late"), ReleaseOutcome::Unconfirmed);
-    assert_eq!(world.objects.counts().writes(), 1, "the renewal");
+    assert_eq!(world.bucket.counts().writes(), 1, "the renewal");
 }
 
 #[tokio::test]
 async fn release_with_a_lost_answer_is_recognised_after_a_takeover() {
-    let world = World::new();
-    let guard = world.acquire().await;
-    world.objects.fail_next_puts(1, FailKind::AfterGeneric);
-    world.objects.fail_gets(true);
+    let world = new_world();
+    let guard = acquire(&world).await;
+    world.bucket.fail_next_puts(1, FailKind::AfterGeneric);
+    world.bucket.fail_gets(true);
     let releasing = tokio::spawn(guard.release());
     run_ready_tasks().await;
     // The successor reaches the same store over a working network.
     let store = Store::from_object_store(Arc::clone(&world.raw) as _).check_preconditions(false);
     let store = store.open().await.expect("opens");
     let _successor = store.lock("x").acquire().await.expect("is free");
-    world.objects.fail_gets(false);
-    let released = world.passing(releasing).await.expect("no panic");
+    world.bucket.fail_gets(false);
+    let released = world.clock.passing(releasing).await.expect("no panic");
     assert_eq!(released.expect("has been applied"), ReleaseOutcome::Released);
 }
 
 #[tokio::test]
 async fn release_after_a_break_reports_the_break() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     let order = leaselock::Break::expecting(guard.token()).by("ops").reason("stuck");
-    world.lock().await.break_lease(order).await.expect("breaks");
+    new_lock(&world).await.break_lease(order).await.expect("breaks");
     let gone = LossReason::Broken { by: Some("ops".into()), reason: Some("stuck".into()) };
     assert_eq!(loss_of(guard.release().await), gone);
 }
 
 #[tokio::test]
 async fn release_without_a_readable_record_writes_nothing() {
-    let world = World::new();
-    let guard = world.acquire().await;
+    let world = new_world();
+    let guard = acquire(&world).await;
     world.raw.delete(&"x.lock".into()).await.expect("deletes");
     assert_eq!(loss_of(guard.release().await), LossReason::RecordDeleted);
-    assert_eq!(world.state().await, LockState::Absent);
-    let guard = world.acquire().await;
+    assert_eq!(state(&world).await, LockState::Absent);
+    let guard = acquire(&world).await;
     world.raw.put(&"x.lock".into(), "nonsense".into()).await.expect("writes");
     assert_eq!(loss_of(guard.release().await), LossReason::RecordUnreadable);
 }
 
 #[tokio::test]
 async fn shutdown_waits_for_the_release_of_dropped_guards() {
-    let world = World::new();
-    let store = world.builder().open().await.expect("opens");
+    let world = new_world();
+    let store = world.process().await;
     let lost = store.lock("y").ttl(TTL).auto_renew(false).acquire().await.expect("acquires");
     world.clock.advance(TTL);
     assert!(!lost.is_held());
     let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
-    world.objects.hold_puts();
+    world.bucket.hold_puts();
     drop(guard);
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     let down = tokio::spawn(async move { store.shutdown().await });
     run_ready_tasks().await;
     assert!(!down.is_finished(), "the lock is not free yet");
-    world.objects.release_puts();
+    world.bucket.release_puts();
     let report = down.await.expect("no panic");
     assert_eq!((report.released, report.unconfirmed), (0, 0), "nothing was left to release");
-    assert!(world.record().holders.is_empty());
+    assert!(world.record("x").holders.is_empty());
     drop(lost);
 }
 
@@ -589,33 +547,34 @@ async fn shutdown_waits_for_the_release_of_dropped_guards() {
 
 #[tokio::test]
 async fn first_write_is_recognised_if_it_arrives_after_the_waiter_has_taken_a_ticket() {
-    let world = World::new();
+    let world = new_world();
+    let network = world.bucket.connect();
     let (raw, first) = (Arc::clone(&world.raw), Mutex::new(None));
-    world.objects.on_put(move |path, _, body| {
+    world.bucket.on_put(move |path, _, body| {
         // The first write is applied just before the second.
         if let Some(first) = first.lock().expect("no panic").replace(body.to_vec()) {
             assert_eq!(tickets_in(&raw).len(), 1);
-            raw.put(path, first.into()).now_or_never().expect("at once").expect("is written");
+            network.put(path, first.into()).now_or_never().expect("at once").expect("is written");
         }
     });
-    world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
-    let lock = world.lock().await;
-    let guard = world.passing(lock.acquire()).await.expect("acquires");
-    assert_eq!(world.objects.counts().writes(), 2);
+    world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
+    let lock = new_lock(&world).await;
+    let guard = world.clock.passing(lock.acquire()).await.expect("acquires");
+    assert_eq!(world.bucket.counts().writes(), 2);
     assert_eq!(record_in(&world.raw, "x.lock").expect("is there").holders[0].id, guard.id());
-    world.objects.on_put(|_, _, _| {});
+    world.bucket.on_put(|_, _, _| {});
 }
 
 #[tokio::test]
 async fn first_write_without_an_answer_is_repeated_under_the_same_id() {
-    let world = World::new();
+    let world = new_world();
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
-    world.objects.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
-    world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
-    let lock = world.lock().await;
+    world.bucket.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
+    world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
+    let lock = new_lock(&world).await;
     // A call that waits would join the queue, and take its id from its ticket.
-    let guard = world.passing(lock.try_acquire()).await.expect("acquires");
+    let guard = world.clock.passing(lock.try_acquire()).await.expect("acquires");
     let bodies = bodies.lock().expect("no panic");
     assert_eq!(bodies.len(), 2);
     // The first one might have been applied in place of the second.
@@ -627,66 +586,66 @@ async fn first_write_without_an_answer_is_repeated_under_the_same_id() {
 #[tokio::test]
 async fn loser_of_a_race_reads_the_winner_and_writes_no_more() {
     for absent in [true, false] {
-        let world = World::new();
+        let world = new_world();
         if !absent {
-            let guard = world.acquire().await;
+            let guard = acquire(&world).await;
             assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
         }
-        world.objects.hold_puts();
-        world.objects.reset();
-        let first = world.lock().await;
+        world.bucket.hold_puts();
+        world.bucket.reset();
+        let first = new_lock(&world).await;
         let first = tokio::spawn(async move { first.try_acquire().await });
-        let second = world.lock().await;
+        let second = new_lock(&world).await;
         let second = tokio::spawn(async move { second.try_acquire().await });
-        world.objects.wait_for_held(2).await;
-        world.objects.release_puts();
+        world.bucket.wait_for_held(2).await;
+        world.bucket.release_puts();
         let first = first.await.expect("no panic").acquired();
         let second = second.await.expect("no panic").acquired();
         assert_eq!(u8::from(first.is_some()) + u8::from(second.is_some()), 1);
-        let counts = world.objects.counts();
+        let counts = world.bucket.counts();
         assert_eq!((counts.writes(), counts.gets), (2, 3), "one read each, and one of the winner");
     }
 }
 
 #[tokio::test]
 async fn acquisition_that_lost_a_race_is_not_sent_again() {
-    let world = World::new();
+    let world = new_world();
     let raw = Arc::clone(&world.raw);
     let rival = include_bytes!("../format/golden/held.json");
-    world.objects.on_put(move |_, _, _| {
+    world.bucket.on_put(move |_, _, _| {
         let body = rival.to_vec().into();
         raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
     });
-    world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
-    let lock = world.lock().await;
+    world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
+    let lock = new_lock(&world).await;
     assert!(lock.try_acquire().await.is_busy());
-    assert_eq!(world.objects.counts().writes(), 1);
+    assert_eq!(world.bucket.counts().writes(), 1);
 }
 
 #[tokio::test]
 async fn record_that_would_be_too_large_is_not_written() {
-    let world = World::new();
+    let world = new_world();
     let free = include_str!("../format/golden/free.json");
     let mut document: serde_json::Value = serde_json::from_str(free).expect("is JSON");
     document["from_the_future"] = "x".repeat((1 << 20) - 6000).into();
     let body = document.to_string().into_bytes();
     world.raw.put(&"x.lock".into(), body.clone().into()).await.expect("writes");
     let payload = Payload::from_serialize(&"y".repeat(16_000)).expect("is small");
-    let lock = world.lock().await;
+    let lock = new_lock(&world).await;
     let error = lock.clone().payload(payload).acquire().await.expect_err("is too large");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error:?}");
-    assert_eq!(world.objects.counts().writes(), 0);
+    assert_eq!(world.bucket.counts().writes(), 0);
     let _guard = lock.acquire().await.expect("is small enough without");
 }
 
 #[tokio::test]
 async fn store_without_conditional_writes_gets_one_request() {
-    let world = World::new();
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeNotSupported);
-    let lock = world.lock().await;
-    let error = world.passing(lock.acquire()).await.expect_err("cannot");
+    let world = new_world();
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeNotSupported);
+    let lock = new_lock(&world).await;
+    let error = world.clock.passing(lock.acquire()).await.expect_err("cannot");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
-    assert_eq!(world.objects.counts().writes(), 1);
+    assert_eq!(world.bucket.counts().writes(), 1);
 }
 
 // ---------------------------------------------------- a store that refuses connections for a while

@@ -3,36 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading};
+use leaselock::clock::Clock;
 use leaselock::{Lock, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
-
-/// An allowance for the test's clock, which advances in steps of 0.1 s.
-const STEPS: Duration = Duration::from_millis(200);
-
-/// The clock of a host whose wall clock is wrong by a number of seconds.
-#[derive(Debug)]
-struct WrongClock(ManualClock, i64);
-
-impl Clock for WrongClock {
-    fn now(&self) -> ClockReading {
-        let ClockReading { boot, wall } = self.0.now();
-        let by = Duration::from_secs(self.1.unsigned_abs());
-        ClockReading { boot, wall: if self.1 < 0 { wall.minus(by) } else { wall.plus(by) } }
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        self.0.sleep_until(until)
-    }
-}
+use leaselock_test_support::clock::{HookedClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 
 /// A holder that crashes, and a waiter for its lock.
 struct Pair {
-    clock: ManualClock,
-    objects: Bucket,
+    world: World,
     ttl: Duration,
     /// By how many seconds the waiter's wall clock is wrong.
     clock_error: i64,
@@ -41,9 +21,9 @@ struct Pair {
 
 impl Pair {
     fn new(ttl: u64, clock_error: i64, configure: fn(Lock) -> Lock) -> Self {
-        let objects = Bucket::in_memory().ignoring(".leaselock/time");
+        let world = World::new().with_stopped_store_clock();
         let ttl = Duration::from_secs(ttl);
-        Self { clock: ManualClock::new(), objects, ttl, clock_error, configure }
+        Self { world, ttl, clock_error, configure }
     }
 
     fn lock(&self, store: &Store) -> Lock {
@@ -58,31 +38,30 @@ impl Pair {
         until_wait: Duration,
         until_crash: Duration,
     ) -> (Duration, u64, bool) {
-        let holder_requests = Bucket::new(self.objects.as_store());
-        let holder = self.clock.process(holder_requests.as_store()).open().await.expect("opens");
+        let world = &self.world;
+        let (holder, holder_requests) = world.process_with_connection().await;
         let guard = self.lock(&holder).acquire().await.expect("acquires");
-        let last = Arc::new(std::sync::Mutex::new(self.clock.now().boot));
-        let (clock, renewed) = (self.clock.clone(), Arc::clone(&last));
+        let last = Arc::new(std::sync::Mutex::new(world.clock.now().boot));
+        let (clock, renewed) = (world.clock.clone(), Arc::clone(&last));
         holder_requests
             .on_put(move |_, _, _| *renewed.lock().expect("no panic") = clock.now().boot);
 
-        self.clock.pass(until_wait).await;
-        let waiter_requests = Bucket::new(self.objects.as_store());
-        let clock_error = Arc::new(WrongClock(self.clock.clone(), self.clock_error));
-        let process = self.clock.process(waiter_requests.as_store()).clock(clock_error);
+        world.clock.pass(until_wait).await;
+        let waiter_requests = world.bucket.connect();
+        let clock_error = Arc::new(HookedClock::skewed(&world.clock, self.clock_error));
+        let process = world.builder_on(&waiter_requests).clock(clock_error);
         let waiter = process.open().await.expect("opens");
         let lock = self.lock(&waiter);
         let waiting = tokio::spawn(async move { lock.acquire().await });
         run_ready_tasks().await;
         waiter_requests.reset();
-        let crash = self.clock.now().boot.plus(until_crash - until_wait);
-        self.clock.passing(self.clock.sleep_until(crash)).await;
+        world.clock.pass(until_crash - until_wait).await;
         let reads = waiter_requests.counts().reads();
         let last = *last.lock().expect("no panic");
         holder_requests.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
 
-        let taken = self.clock.passing(waiting).await.expect("no panic").expect("acquires");
-        let after = self.clock.now().boot.since(last);
+        let taken = waiting.await.expect("no panic").expect("acquires");
+        let after = world.clock.now().boot.since(last);
         assert!(!guard.is_held());
         let is_under_ticket =
             self.lock(&waiter).inspect().await.expect("reads").holders[0].ticket.is_some();
@@ -95,7 +74,7 @@ impl Pair {
         let (after, reads, is_under_ticket) = self.time_to_takeover(until_wait, until_crash).await;
         // The waiter sees the last renewal with its next poll. It reads a ticket once for each renewal.
         let poll = if is_under_ticket { self.ttl / 30 * 11 } else { self.ttl.min(seconds(5.0)) };
-        let bound = self.ttl * 102 / 100 + Duration::from_millis(100) + poll + STEPS;
+        let bound = self.ttl * 102 / 100 + Duration::from_millis(100) + poll;
         assert!(
             after <= bound && after >= self.ttl,
             "TTL {:?}: a waiter from {until_wait:?} on, for a holder that crashed after {until_crash:?}, \
@@ -113,7 +92,7 @@ fn unchanged(lock: Lock) -> Lock {
     lock
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiter_acquires_soon_after_the_lease_of_a_crashed_holder() {
     let pair = Pair::new(30, 0, unchanged);
     for until_wait in [0.4, 4.0, 8.5] {
@@ -123,7 +102,7 @@ async fn waiter_acquires_soon_after_the_lease_of_a_crashed_holder() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_clocks_do_not_delay_a_waiter_that_has_seen_renewals() {
     for clock_error in [3, -3, 3600, -3600] {
         let pair = Pair::new(30, clock_error, unchanged);
@@ -133,7 +112,7 @@ async fn wrong_clocks_do_not_delay_a_waiter_that_has_seen_renewals() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn first_in_the_queue_acquires_within_one_more_renewal() {
     let pair = Pair::new(30, 0, Lock::fair);
@@ -142,7 +121,7 @@ async fn first_in_the_queue_acquires_within_one_more_renewal() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn short_leases_are_taken_over_within_a_second_lease() {
     let pair = Pair::new(3, 0, unchanged);
     for until_crash in [2.0, 2.9, 4.1, 5.0] {
@@ -155,24 +134,24 @@ async fn short_leases_are_taken_over_within_a_second_lease() {
 }
 
 /// The check of a store takes many round trips. They must not come on top of the wait for the lease.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let holder = clock.process(objects.as_store()).open().await.expect("opens");
+    let world = World::new().with_stopped_store_clock();
+    let holder = world.process().await;
     let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
-    let line = Bucket::new(objects.as_store());
-    line.answer_after(&clock, Duration::from_millis(100));
-    let waiter = clock.process(line.as_store()).check_preconditions(true);
+    let line = world.bucket.connect();
+    line.answer_after(&world.clock, Duration::from_millis(100));
+    let waiter = world.builder_on(&line).check_preconditions(true);
     let lock = waiter.open().await.expect("opens").lock("x");
 
     // A caller with little patience does not pay for the check of a lock that it does not get.
-    let impatient = clock.passing(lock.acquire_timeout(Duration::from_secs(1))).await;
+    let impatient = lock.acquire_timeout(Duration::from_secs(1)).await;
     assert!(impatient.is_busy());
     assert_eq!(line.counts().writes(), 0);
 
-    let began = clock.now().boot;
-    let _guard = clock.passing(lock.acquire()).await.expect("takes over");
-    let took = clock.now().boot.since(began);
+    let began = world.clock.now().boot;
+    let _guard = lock.acquire().await.expect("takes over");
+    let took = world.clock.now().boot.since(began);
     assert!(line.counts().writes() > 100, "the store was not checked");
     assert!(took <= Duration::from_secs(36), "{took:?}");
 }
@@ -180,18 +159,18 @@ async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
 /// A recipe such as `examples/pool.rs` never waits for one lock, so only its tries can watch a lease.
 #[tokio::test]
 async fn repeated_tries_take_over_without_the_clock_of_the_store() {
-    let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-    let holder = clock.process(objects.as_store()).open().await.expect("opens");
+    let world = World::manual();
+    let holder = world.process().await;
     let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
-    clock.pass(seconds(60.0)).await;
+    world.clock.pass(seconds(60.0)).await;
     // By this process's own time of day the lease has not expired, so it ignores what the store says.
-    let behind = Arc::new(WrongClock(clock.clone(), -3600));
-    let contender = clock.process(objects.as_store()).clock(behind).open().await.expect("opens");
+    let behind = Arc::new(HookedClock::skewed(&world.clock, -3600));
+    let contender = world.builder().clock(behind).open().await.expect("opens");
 
     assert!(contender.lock("x").try_acquire().await.is_busy());
-    clock.pass(seconds(29.0)).await;
+    world.clock.pass(seconds(29.0)).await;
     assert!(contender.lock("x").try_acquire().await.is_busy());
-    clock.pass(seconds(2.0)).await;
+    world.clock.pass(seconds(2.0)).await;
 
     let _guard = contender.lock("x").try_acquire().await.expect("takes over");
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use leaselock::inspect::{EndReason, LockState};
 use leaselock::once::{Forget, Once, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, LockOptions, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock::{Break, ErrorKind, LockOptions};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 
 use crate::primitives::once::start_run;
 
@@ -16,71 +17,58 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR_IN_MICROS: i64 = 365 * 24 * 3600 * 1_000_000;
 
-/// A store in memory, and the clock of that store and of its processes.
-struct World {
-    objects: Bucket,
-    clock: ManualClock,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock")
 }
 
-impl World {
-    fn new() -> Self {
-        let (objects, clock) = (Bucket::in_memory().ignoring(".leaselock"), ManualClock::new());
-        objects.stamp_by(&clock);
-        Self { objects, clock }
-    }
+/// The key, in a new process.
+async fn new_once(world: &World<ManualClock>) -> Once {
+    world.process().await.once("x").ttl(TTL)
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
+async fn start(world: &World<ManualClock>, once: &Once) -> Run {
+    world.clock.passing(start_run(once)).await
+}
 
-    /// The key, in a new process.
-    async fn once(&self) -> Once {
-        self.process().await.once("x").ttl(TTL)
-    }
+async fn fail(world: &World<ManualClock>, reason: &str) {
+    start(world, &new_once(world).await).await.fail(reason).await.expect("ends");
+}
 
-    async fn start(&self, once: &Once) -> Run {
-        self.clock.passing(start_run(once)).await
-    }
+/// Leaves a run in the record that nobody renews or releases.
+async fn crash(world: &World<ManualClock>) {
+    let run =
+        start(world, &new_once(world).await.options(LockOptions::new().ttl(TTL).max_hold(TTL)))
+            .await;
+    world.clock.passing(run.guard().lost()).await;
+}
 
-    async fn fail(&self, reason: &str) {
-        self.start(&self.once().await).await.fail(reason).await.expect("ends");
-    }
-
-    /// Leaves a run in the record that nobody renews or releases.
-    async fn crash(&self) {
-        let run =
-            self.start(&self.once().await.options(LockOptions::new().ttl(TTL).max_hold(TTL))).await;
-        self.clock.passing(run.guard().lost()).await;
-    }
-
-    /// Why the caller `once` may not begin now.
-    async fn refusal(&self, once: &Once) -> leaselock::Error {
-        self.clock.passing(once.try_start()).await.expect_err("is refused")
-    }
+/// Why the caller `once` may not begin now.
+async fn refusal(world: &World<ManualClock>, once: &Once) -> leaselock::Error {
+    world.clock.passing(once.try_start()).await.expect_err("is refused")
 }
 
 #[tokio::test]
 async fn failures_crashes_and_breaks_count_and_each_run_learns_of_the_last() {
-    let world = World::new();
-    let once = world.once().await.max_attempts(4);
+    let world = new_world();
+    let once = new_once(&world).await.max_attempts(4);
     let previous = |run: &Run| run.guard().previous().map(|hold| hold.ended);
 
-    let run = world.start(&once).await;
+    let run = start(&world, &once).await;
     assert_eq!((run.attempt(), previous(&run)), (1, None));
     run.fail("exit 3").await.expect("ends");
 
-    let run = world.start(&once).await;
+    let run = start(&world, &once).await;
     assert_eq!((run.attempt(), previous(&run)), (2, Some(EndReason::Failed)));
     once.break_lease(Break::force().now()).await.expect("breaks");
     drop(run);
-    world.crash().await;
+    crash(&world).await;
 
-    let run = world.start(&once).await;
+    let run = start(&world, &once).await;
     assert_eq!((run.attempt(), previous(&run)), (4, Some(EndReason::Expired)));
     drop(run);
     once.flush().await;
 
-    let error = world.refusal(&once).await;
+    let error = refusal(&world, &once).await;
     assert_eq!(error.kind(), ErrorKind::GaveUp);
     assert!(error.to_string().contains("4 attempts went wrong (the last: interrupted"), "{error}");
     let info = error.lock_info().expect("has the record");
@@ -95,19 +83,19 @@ async fn failures_crashes_and_breaks_count_and_each_run_learns_of_the_last() {
 
 #[tokio::test]
 async fn limits_cost_no_request_and_a_refusal_costs_one_read() {
-    let world = World::new();
-    let limited = async || world.once().await.max_attempts(1).retry_after(MINUTE);
+    let world = new_world();
+    let limited = async || new_once(&world).await.max_attempts(1).retry_after(MINUTE);
     let requests = || {
-        let counts = world.objects.counts();
-        world.objects.reset();
+        let counts = world.bucket.counts();
+        world.bucket.reset();
         (counts.reads(), counts.writes())
     };
 
     start_run(&limited().await).await.fail("exit 3").await.expect("ends");
     assert_eq!(requests(), (1, 2), "a new key");
-    assert_eq!(world.refusal(&limited().await).await.kind(), ErrorKind::GaveUp);
+    assert_eq!(refusal(&world, &limited().await).await.kind(), ErrorKind::GaveUp);
     assert_eq!(requests(), (1, 0), "a key that is given up");
-    assert_eq!(world.refusal(&limited().await.max_attempts(2)).await.kind(), ErrorKind::Busy);
+    assert_eq!(refusal(&world, &limited().await.max_attempts(2)).await.kind(), ErrorKind::Busy);
     assert_eq!(requests(), (1, 0), "a key for which it is too early");
 
     world.clock.advance(MINUTE);
@@ -119,11 +107,11 @@ async fn limits_cost_no_request_and_a_refusal_costs_one_read() {
 
 #[tokio::test]
 async fn waiters_behind_the_last_attempt_neither_count_nor_hide_it() {
-    let world = World::new();
-    let last = world.start(&world.once().await).await;
+    let world = new_world();
+    let last = start(&world, &new_once(&world).await).await;
     let mut waiters = Vec::new();
     for _ in 0..20 {
-        let once = world.once().await.max_attempts(1);
+        let once = new_once(&world).await.max_attempts(1);
         waiters.push(tokio::spawn(async move { once.start().await }));
     }
     world.clock.pass(SECOND).await;
@@ -132,19 +120,19 @@ async fn waiters_behind_the_last_attempt_neither_count_nor_hide_it() {
     for waiter in world.clock.passing(join_all(waiters)).await {
         assert_eq!(waiter.expect("no panic").expect_err("is given up").kind(), ErrorKind::GaveUp);
     }
-    let once = world.once().await;
+    let once = new_once(&world).await;
     let info = once.inspect().await.expect("reads");
     assert_eq!(info.history.last().expect("has some").ended, EndReason::Abandoned);
-    let run = world.start(&once).await;
+    let run = start(&world, &once).await;
     assert_eq!(run.attempt(), 2);
     assert_eq!(run.guard().previous().expect("has one").reason.as_deref(), Some("exit 3"));
 }
 
 #[tokio::test]
 async fn crash_of_the_last_attempt_gives_the_key_up() {
-    let world = World::new();
-    world.crash().await;
-    let once = world.once().await.max_attempts(1);
+    let world = new_world();
+    crash(&world).await;
+    let once = new_once(&world).await.max_attempts(1);
 
     let error = world.clock.passing(once.start()).await.expect_err("is given up");
 
@@ -156,13 +144,13 @@ async fn crash_of_the_last_attempt_gives_the_key_up() {
 
 #[tokio::test]
 async fn unrecorded_success_is_recorded_although_its_key_was_given_up() {
-    let world = World::new();
-    let once = world.once().await.max_attempts(1).retry_after(60 * MINUTE);
-    let run = world.start(&once).await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+    let world = new_world();
+    let once = new_once(&world).await.max_attempts(1).retry_after(60 * MINUTE);
+    let run = start(&world, &once).await;
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.passing(run.finish(&1)).await.expect_err("is refused");
-    world.objects.fail_next_puts(0, FailKind::BeforeDenied);
-    let other = world.once().await.max_attempts(1);
+    world.bucket.fail_next_puts(0, FailKind::BeforeDenied);
+    let other = new_once(&world).await.max_attempts(1);
     let refused = world.clock.passing(other.start()).await.expect_err("is given up");
     assert_eq!(refused.kind(), ErrorKind::GaveUp);
 
@@ -174,16 +162,16 @@ async fn unrecorded_success_is_recorded_although_its_key_was_given_up() {
 #[tokio::test]
 async fn forget_resets_the_count_but_does_not_hide_the_failure() {
     for fault in [None, Some(FailKind::AfterGeneric), Some(FailKind::AfterPrecondition)] {
-        let world = World::new();
-        world.fail("exit 3").await;
-        world.fail("exit 4").await;
-        let once = world.once().await.max_attempts(2).retry_after(MINUTE);
+        let world = new_world();
+        fail(&world, "exit 3").await;
+        fail(&world, "exit 4").await;
+        let once = new_once(&world).await.max_attempts(2).retry_after(MINUTE);
         let info = once.inspect().await.expect("reads");
         let stale = once.forget(Forget::expecting(info.history[0].token)).await;
         assert!(matches!(stale.expect_err("is refused").kind(), ErrorKind::TokenMismatch { .. }));
 
         if let Some(kind) = fault {
-            world.objects.fail_next_puts(1, kind);
+            world.bucket.fail_next_puts(1, kind);
         }
         let order = Forget::expecting(info.last_failure().expect("has one").token).reason("mended");
         let forgotten = world.clock.passing(once.forget(order)).await.expect("forgets");
@@ -200,15 +188,15 @@ async fn forget_resets_the_count_but_does_not_hide_the_failure() {
 
 #[tokio::test]
 async fn waiter_begins_only_after_the_pause_that_follows_a_failure() {
-    let world = World::new();
-    let first = world.start(&world.once().await).await;
-    let once = world.once().await.retry_after(MINUTE);
+    let world = new_world();
+    let first = start(&world, &new_once(&world).await).await;
+    let once = new_once(&world).await.retry_after(MINUTE);
     let waiter = tokio::spawn(async move { start_run(&once).await });
     world.clock.pass(SECOND).await;
     first.fail("exit 3").await.expect("ends");
 
     world.clock.pass(50 * SECOND).await;
-    let error = world.refusal(&world.once().await.retry_after(MINUTE)).await;
+    let error = refusal(&world, &new_once(&world).await.retry_after(MINUTE)).await;
     assert_eq!(error.kind(), ErrorKind::Busy);
     assert!(error.to_string().contains("may be tried again in 10 s"), "{error}");
     assert!(error.lock_info().expect("has the record").retry_in.is_some());
@@ -222,8 +210,8 @@ async fn waiter_begins_only_after_the_pause_that_follows_a_failure() {
 
 #[tokio::test]
 async fn wait_for_the_next_attempt_ends_at_a_timeout_or_a_shutdown() {
-    let world = World::new();
-    world.fail("exit 3").await;
+    let world = new_world();
+    fail(&world, "exit 3").await;
     let store = world.process().await;
     let once = store.once("x").retry_after(60 * MINUTE);
 
@@ -240,45 +228,45 @@ async fn wait_for_the_next_attempt_ends_at_a_timeout_or_a_shutdown() {
 #[tokio::test]
 async fn wrong_clock_of_the_failed_run_changes_the_pause_by_seconds() {
     for offset in [YEAR_IN_MICROS, -YEAR_IN_MICROS] {
-        let (world, wrong) = (World::new(), ManualClock::new());
+        let (world, wrong) = (new_world(), ManualClock::new());
         wrong.move_wall(offset);
-        let store = wrong.process(world.objects.as_store()).open().await.expect("opens");
+        let store = wrong.process(world.bucket.as_store()).open().await.expect("opens");
         start_run(&store.once("x")).await.fail("exit 3").await.expect("ends");
 
         // Each call is a new process, as under cron, and so has not watched the key.
         world.clock.advance(50 * SECOND);
-        let error = world.refusal(&world.once().await.retry_after(MINUTE)).await;
+        let error = refusal(&world, &new_once(&world).await.retry_after(MINUTE)).await;
         assert_eq!(error.kind(), ErrorKind::Busy, "{offset}");
         world.clock.advance(15 * SECOND);
-        let started = world.once().await.retry_after(MINUTE).try_start().await;
+        let started = new_once(&world).await.retry_after(MINUTE).try_start().await;
         assert!(matches!(started, Ok(Start::Run(_))), "{offset}: {started:?}");
     }
 }
 
 #[tokio::test]
 async fn caller_with_limits_outlasts_an_outage() {
-    let world = World::new();
-    let once = world.once().await.max_attempts(3);
-    world.objects.fail_gets(true);
-    assert_eq!(world.refusal(&once).await.kind(), ErrorKind::Unavailable);
+    let world = new_world();
+    let once = new_once(&world).await.max_attempts(3);
+    world.bucket.fail_gets(true);
+    assert_eq!(refusal(&world, &once).await.kind(), ErrorKind::Unavailable);
 
     let waiter = tokio::spawn(async move { start_run(&once).await });
     world.clock.pass(10 * SECOND).await;
-    world.objects.fail_gets(false);
+    world.bucket.fail_gets(false);
 
     assert_eq!(world.clock.passing(waiter).await.expect("no panic").attempt(), 1);
 }
 
 #[tokio::test]
 async fn limit_of_zero_is_refused() {
-    let world = World::new();
-    let error = world.refusal(&world.once().await.max_attempts(0)).await;
+    let world = new_world();
+    let error = refusal(&world, &new_once(&world).await.max_attempts(0)).await;
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
 }
 
 #[tokio::test]
 async fn last_failure_and_last_success_outlive_many_other_holds() {
-    let world = World::new();
+    let world = new_world();
     let lock = world.process().await.lock("x");
     let hold = async |failure: Option<&str>| {
         let guard = lock.acquire().await.expect("acquires");
@@ -308,10 +296,10 @@ async fn last_failure_and_last_success_outlive_many_other_holds() {
 
 #[tokio::test]
 async fn grant_that_nobody_has_received_is_no_attempt() {
-    let world = World::new();
-    let (once, observer) = (world.once().await.max_attempts(1), world.once().await);
+    let world = new_world();
+    let (once, observer) = (new_once(&world).await.max_attempts(1), new_once(&world).await);
     let state = async || world.clock.passing(observer.inspect()).await.expect("reads").state;
-    let running = world.start(&observer).await;
+    let running = start(&world, &observer).await;
 
     // The call waits for the key. The library then acquires it, but nobody polls the call again.
     let mut call = Box::pin(once.run(async |_| Err::<(), _>("must not begin")));
@@ -320,8 +308,10 @@ async fn grant_that_nobody_has_received_is_no_attempt() {
         run_ready_tasks().await;
     }
     running.release_unused().await.expect("releases");
-    world.clock.passing(async { while state().await != LockState::Held {} }).await;
+    while state().await != LockState::Held {
+        world.clock.pass(SECOND / 10).await;
+    }
     drop(call);
 
-    assert_eq!(world.start(&once).await.attempt(), 1);
+    assert_eq!(start(&world, &once).await.attempt(), 1);
 }

@@ -11,6 +11,7 @@ use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
 
 use crate::crowd::{PASSER_BY, under_one_ticket, under_ticket};
@@ -71,50 +72,39 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
     }
 }
 
-struct World {
-    clock: ManualClock,
-    objects: Bucket,
+fn new_world() -> World<ManualClock> {
+    World::manual().with_stopped_store_clock()
 }
 
-impl World {
-    fn new() -> Self {
-        Self { clock: ManualClock::new(), objects: Bucket::in_memory() }
-    }
+async fn inspect(world: &World<ManualClock>) -> LockInfo {
+    world.process().await.lock("x").inspect().await.expect("reads")
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
+async fn break_first(world: &World<ManualClock>) -> BreakOutcome {
+    let order = Break::expecting(inspect(world).await.holders[0].token).by("ops");
+    world.process().await.lock("x").break_lease(order).await.expect("breaks")
+}
 
-    async fn info(&self) -> LockInfo {
-        self.process().await.lock("x").inspect().await.expect("reads")
-    }
+/// Starts a break whose writes of the lock's record wait until the test lets them go. Those of tickets do not.
+async fn start_slow_break<F>(
+    world: &World<ManualClock>,
+    order: impl FnOnce(Store) -> F,
+) -> (Bucket, JoinHandle<leaselock::Result<BreakOutcome>>)
+where
+    F: Future<Output = leaselock::Result<BreakOutcome>> + Send + 'static,
+{
+    let line = Bucket::new(world.bucket.as_store()).ignoring(".leaselock");
+    let operator = world.process_on(&line).await;
+    line.hold_puts();
+    let breaking = tokio::spawn(order(operator));
+    line.wait_for_held(1).await;
+    (line, breaking)
+}
 
-    async fn break_first(&self) -> BreakOutcome {
-        let order = Break::expecting(self.info().await.holders[0].token).by("ops");
-        self.process().await.lock("x").break_lease(order).await.expect("breaks")
-    }
-
-    /// Starts a break whose writes of the lock's record wait until the test lets them go. Those of tickets do not.
-    async fn start_slow_break<F>(
-        &self,
-        order: impl FnOnce(Store) -> F,
-    ) -> (Bucket, JoinHandle<leaselock::Result<BreakOutcome>>)
-    where
-        F: Future<Output = leaselock::Result<BreakOutcome>> + Send + 'static,
-    {
-        let line = Bucket::new(self.objects.as_store()).ignoring(".leaselock");
-        let operator = self.clock.process(line.as_store()).open().await.expect("opens");
-        line.hold_puts();
-        let breaking = tokio::spawn(order(operator));
-        line.wait_for_held(1).await;
-        (line, breaking)
-    }
-
-    async fn assert_ended_as_broken(&self) {
-        let history = self.info().await.history;
-        let past = history.iter().find(|past| past.owner.label != PASSER_BY).expect("has ended");
-        assert_eq!((past.ended.as_str(), past.by.as_deref()), ("broken", Some("ops")));
-    }
+async fn assert_ended_as_broken(world: &World<ManualClock>) {
+    let history = inspect(world).await.history;
+    let past = history.iter().find(|past| past.owner.label != PASSER_BY).expect("has ended");
+    assert_eq!((past.ended.as_str(), past.by.as_deref()), ("broken", Some("ops")));
 }
 
 fn broken() -> LossReason {
@@ -124,22 +114,22 @@ fn broken() -> LossReason {
 #[tokio::test]
 async fn h47_waiter_acquires_only_when_the_broken_holder_has_stopped() {
     for (kind, same_process) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
-        let world = World::new();
+        let world = new_world();
         let store = world.process().await;
         let (watch, guard) = hold(store.clone(), kind).await;
         let other = if same_process { store } else { world.process().await };
         let next = tokio::spawn(hold(other, kind.rival()));
         run_ready_tasks().await;
         let deadline = watch.status().boot_deadline;
-        assert_eq!(world.break_first().await.pending, Some(TTL), "{kind:?}");
+        assert_eq!(break_first(&world).await.pending, Some(TTL), "{kind:?}");
         world.clock.pass(RENEWAL + POLL).await;
         assert_eq!(watch.status().phase, LeasePhase::Lost(broken()), "{kind:?}");
         assert_eq!(watch.status().boot_deadline, deadline, "{kind:?}");
         assert!(!next.is_finished(), "{kind:?}");
-        assert!(world.info().await.holders[0].broken, "{kind:?}");
+        assert!(inspect(&world).await.holders[0].broken, "{kind:?}");
         drop(guard);
         run_ready_tasks().await;
-        world.assert_ended_as_broken().await;
+        assert_ended_as_broken(&world).await;
         drop(world.clock.passing(next).await.expect("acquires"));
     }
 }
@@ -147,37 +137,37 @@ async fn h47_waiter_acquires_only_when_the_broken_holder_has_stopped() {
 #[tokio::test]
 async fn h47_holder_that_never_stops_keeps_the_lock_until_its_time_is_over() {
     for kind in KINDS {
-        let world = World::new();
+        let world = new_world();
         let (_, _hangs) = hold(world.process().await, kind).await;
         let next = tokio::spawn(hold(world.process().await, kind.rival()));
         // The waiter has seen an entry under a ticket unchanged for longer than its TTL.
         world.clock.pass(TTL + POLL).await;
-        world.break_first().await;
+        break_first(&world).await;
         world.clock.pass(TTL - RENEWAL).await;
         assert!(!next.is_finished(), "{kind:?}");
         world.clock.pass(TTL).await;
         assert!(next.is_finished(), "{kind:?}");
-        world.assert_ended_as_broken().await;
+        assert_ended_as_broken(&world).await;
     }
 }
 
 #[tokio::test]
 async fn shutdown_releases_a_broken_lock() {
     for kind in KINDS {
-        let world = World::new();
+        let world = new_world();
         let store = world.process().await;
         let _held = hold(store.clone(), kind).await;
-        world.break_first().await;
+        break_first(&world).await;
         world.clock.pass(RENEWAL).await;
         store.shutdown().await;
-        world.assert_ended_as_broken().await;
+        assert_ended_as_broken(&world).await;
     }
 }
 
 #[tokio::test]
 async fn h48_other_holders_under_the_ticket_stay_held() {
     for (is_now, stay) in [(false, 2), (true, 1)] {
-        let world = World::new();
+        let world = new_world();
         let reader = world.process().await.rwlock("x").reader();
         let [other, guard] = under_one_ticket([reader.clone(), reader.clone()]).await;
         let order = Break::expecting(guard.token()).by("ops");
@@ -185,7 +175,7 @@ async fn h48_other_holders_under_the_ticket_stay_held() {
         world.process().await.lock("x").break_lease(order).await.expect("breaks");
         world.clock.pass(RENEWAL).await;
         assert!(!guard.is_held());
-        assert_eq!(world.info().await.holders.len(), stay);
+        assert_eq!(inspect(&world).await.holders.len(), stay);
         assert_eq!(loss_of(guard.release().await), broken());
         let again = under_ticket(reader).await;
         world.clock.pass(TTL).await;
@@ -196,17 +186,17 @@ async fn h48_other_holders_under_the_ticket_stay_held() {
 
 #[tokio::test]
 async fn release_before_the_next_renewal_reports_the_break() {
-    let world = World::new();
+    let world = new_world();
     let guard = world.process().await.lock("x").acquire().await.expect("is free");
-    world.break_first().await;
+    break_first(&world).await;
     assert_eq!(loss_of(guard.release().await), broken());
-    world.assert_ended_as_broken().await;
+    assert_ended_as_broken(&world).await;
 }
 
 #[tokio::test]
 async fn h47_broken_run_keeps_its_key_until_it_ends() {
     for noticed_after in [Duration::ZERO, RENEWAL] {
-        let world = World::new();
+        let world = new_world();
         let once = world.process().await.once("x");
         let leaselock::once::Start::Run(run) = once.start().await.expect("starts") else {
             panic!("is new")
@@ -224,57 +214,55 @@ async fn h47_broken_run_keeps_its_key_until_it_ends() {
 
 #[tokio::test]
 async fn h47_quorum_keeps_its_broken_members_until_the_holder_has_stopped() {
-    let clock = ManualClock::new();
-    let worlds = [(); 3].map(|()| World { clock: clock.clone(), ..World::new() });
+    let first = World::manual();
+    let worlds = [(); 3].map(|()| first.with_another_bucket());
     let stores = futures::future::join_all(worlds.iter().map(World::process)).await;
     let guard = Quorum::new(stores).expect("are three").lock("x").acquire().await.expect("is free");
     run_ready_tasks().await;
     for world in &worlds {
-        world.break_first().await;
+        break_first(world).await;
     }
-    clock.pass(RENEWAL + POLL).await;
+    first.clock.pass(RENEWAL + POLL).await;
     assert!(!guard.is_held());
     for world in &worlds {
-        assert!(world.info().await.holders[0].broken);
+        assert!(inspect(world).await.holders[0].broken);
     }
     assert_eq!(loss_of(guard.release().await), broken());
     for world in &worlds {
-        world.assert_ended_as_broken().await;
+        assert_ended_as_broken(world).await;
     }
 }
 
 #[tokio::test]
 async fn detached_lease_is_free_at_once_unless_something_renews_it() {
     for pending in [None, Some(TTL)] {
-        let world = World::new();
+        let world = new_world();
         let lock = world.process().await.lock("x").auto_renew(false);
         let guard = lock.acquire().await.expect("is free");
         if pending.is_some() {
             guard.renew().await.expect("renews");
         }
         let holder = guard.detach().await.expect("detaches").holder;
-        assert_eq!(world.break_first().await.pending, pending);
+        assert_eq!(break_first(&world).await.pending, pending);
         assert_eq!(lock.resume(holder).await.expect_err("is broken").kind(), ErrorKind::Lost);
-        assert_eq!(world.info().await.holders.is_empty(), pending.is_none());
+        assert_eq!(inspect(&world).await.holders.is_empty(), pending.is_none());
         assert_eq!(
             lock.release_detached(holder).await.expect_err("is broken").kind(),
             ErrorKind::Lost
         );
-        world.assert_ended_as_broken().await;
+        assert_ended_as_broken(&world).await;
     }
 }
 
 #[tokio::test]
 async fn break_does_not_prolong_an_expired_lease() {
     for kind in [Kind::Plain, Kind::Fair] {
-        let world = World::new();
-        world.objects.stamp_by(&world.clock);
-        let cut = Bucket::new(world.objects.as_store());
-        let _dead =
-            hold(world.clock.process(cut.as_store()).open().await.expect("opens"), kind).await;
+        let world = World::manual();
+        let cut = Bucket::new(world.bucket.as_store());
+        let _dead = hold(world.process_on(&cut).await, kind).await;
         cut.hold_puts();
         world.clock.pass(TTL + POLL).await;
-        assert_eq!(world.break_first().await.pending, None, "{kind:?}");
+        assert_eq!(break_first(&world).await.pending, None, "{kind:?}");
     }
 }
 
@@ -284,13 +272,13 @@ async fn force_lock(operator: Store) -> leaselock::Result<BreakOutcome> {
 
 #[tokio::test]
 async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
-    let world = World::new();
+    let world = new_world();
     let lock = world.process().await.lock("x");
     let meant = lock.acquire().await.expect("is free");
-    let (line, slow) = world.start_slow_break(force_lock).await;
+    let (line, slow) = start_slow_break(&world, force_lock).await;
 
     // Another operator is faster, and the holder obeys.
-    world.break_first().await;
+    break_first(&world).await;
     let token = meant.token();
     assert!(matches!(loss_of(meant.release().await), LossReason::Broken { .. }));
     let successor = lock.acquire().await.expect("is free");
@@ -303,7 +291,7 @@ async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
 
 #[tokio::test]
 async fn retried_break_keeps_the_result_of_the_next_run() {
-    let world = World::new();
+    let world = new_world();
     let once = world.process().await.once("x");
     let start = async || match once.start().await.expect("starts") {
         leaselock::once::Start::Run(run) => run,
@@ -312,7 +300,7 @@ async fn retried_break_keeps_the_result_of_the_next_run() {
     let force =
         |operator: Store| async move { operator.once("x").break_lease(Break::force()).await };
     let meant = start().await;
-    let (line, slow) = world.start_slow_break(force).await;
+    let (line, slow) = start_slow_break(&world, force).await;
 
     // Another operator is faster, the run stops, and the next one does the work.
     force(world.process().await).await.expect("breaks");
@@ -326,11 +314,11 @@ async fn retried_break_keeps_the_result_of_the_next_run() {
 
 #[tokio::test]
 async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
-    let world = World::new();
+    let world = new_world();
     let (_, _hangs) = hold(world.process().await, Kind::Fair).await;
     let next = tokio::spawn(hold(world.process().await, Kind::Fair));
     for _ in 0..3 {
-        assert_eq!(world.break_first().await.pending, Some(TTL));
+        assert_eq!(break_first(&world).await.pending, Some(TTL));
         world.clock.pass(TTL / 3).await;
     }
     assert!(!next.is_finished());
@@ -341,44 +329,44 @@ async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
 
 #[tokio::test]
 async fn h48_history_shows_a_break_that_has_reached_only_the_ticket() {
-    let world = World::new();
-    let line = Bucket::new(world.objects.as_store()).ignoring(".leaselock");
-    let store = world.clock.process(line.as_store()).open().await.expect("opens");
+    let world = new_world();
+    let line = Bucket::new(world.bucket.as_store()).ignoring(".leaselock");
+    let store = world.process_on(&line).await;
     let guard = under_ticket(store.rwlock("x").reader()).await;
-    let _never_applied = world.start_slow_break(force_lock).await;
+    let _never_applied = start_slow_break(&world, force_lock).await;
     // The holder would otherwise copy the break into the lock's record itself.
     line.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(RENEWAL).await;
     assert!(!guard.is_held());
-    assert!(!world.info().await.holders[0].broken);
+    assert!(!inspect(&world).await.holders[0].broken);
 
     line.fail_next_puts(0, FailKind::BeforeDenied);
     assert_eq!(loss_of(guard.release().await), broken());
-    world.assert_ended_as_broken().await;
+    assert_ended_as_broken(&world).await;
 }
 
 /// A waiter that has just come would otherwise have to watch the entry for a whole TTL.
 #[tokio::test]
 async fn broken_holder_that_stops_after_its_deadline_still_releases() {
     for kind in [Kind::Plain, Kind::Unshared] {
-        let world = World::new();
+        let world = new_world();
         let (watch, guard) = hold(world.process().await, kind).await;
-        world.break_first().await;
+        break_first(&world).await;
         world.clock.pass(TTL).await;
         assert!(watch.status().boot_deadline < world.clock.now().boot.since_origin());
 
         drop(guard);
         run_ready_tasks().await;
-        assert!(world.info().await.holders.is_empty(), "{kind:?}");
+        assert!(inspect(&world).await.holders.is_empty(), "{kind:?}");
     }
 }
 
 /// The end of its ticket would let a writer in at once, before its wait for the lease is over.
 #[tokio::test]
 async fn h47_broken_reader_leaves_its_ticket_open_while_its_work_goes_on() {
-    let world = World::new();
+    let world = new_world();
     let guard = under_ticket(world.process().await.rwlock("x").reader()).await;
-    world.break_first().await;
+    break_first(&world).await;
     world.clock.pass(RENEWAL).await;
     assert_eq!(guard.watch().status().phase, LeasePhase::Lost(broken()));
 

@@ -7,28 +7,10 @@ use leaselock::clock::Clock;
 use leaselock::inspect::{Kind, ListedName, LockState};
 use leaselock::once::{Outcome, Run, Start};
 use leaselock::{Error, ErrorKind, Payload, Store};
-use leaselock_test_support::bucket::Bucket;
-use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::clock::run_ready_tasks;
+use leaselock_test_support::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-/// A bucket, and the clock that it shares with its processes.
-struct World {
-    clock: ManualClock,
-    bucket: Bucket,
-}
-
-impl World {
-    fn new() -> Self {
-        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
-        bucket.stamp_by(&clock);
-        Self { clock, bucket }
-    }
-
-    async fn process(&self) -> Store {
-        self.clock.process(self.bucket.as_store()).open().await.expect("opens")
-    }
-}
 
 async fn start(store: &Store, key: &str) -> Run {
     match store.once(key).start().await.expect("starts") {
@@ -44,7 +26,7 @@ fn payload(json: &str) -> Payload {
 #[tokio::test]
 async fn waiter_that_may_not_queue_only_reads() {
     for may_queue in [true, false] {
-        let world = World::new();
+        let world = World::manual();
         let held = world.process().await.lock("x").acquire().await.expect("is free");
         let store = world.process().await;
         let lock = store.lock("x").queue(may_queue);
@@ -60,7 +42,7 @@ async fn waiter_that_may_not_queue_only_reads() {
 
 #[tokio::test]
 async fn waiters_that_need_the_queue_cannot_stay_out_of_it() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     let table = store.rwlock("x");
     let permit = store.semaphore("x", 1).permits(1);
@@ -74,7 +56,7 @@ async fn waiters_that_need_the_queue_cannot_stay_out_of_it() {
 
 #[tokio::test]
 async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
-    let world = World::new();
+    let world = World::manual();
     let reader = world.process().await.rwlock("x").reader();
     let mut changes = world.process().await.rwlock("x").reader().observe();
     let mut holders_after_a_minute = async || {
@@ -98,7 +80,7 @@ async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
 
 #[tokio::test]
 async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
-    let world = World::new();
+    let world = World::manual();
     let earlier = world.process().await.lock("x").payload(payload("7"));
     earlier.with(async |_| ()).await.expect("is free");
     let store = world.process().await;
@@ -113,7 +95,7 @@ async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
 
 #[tokio::test]
 async fn only_the_work_of_a_holder_is_held_by_the_caller() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
     let guard = store.lock("x").acquire().await.expect("is free");
     let _other = store.lock("y").acquire().await.expect("is free");
     let held = store.lock("x").inspect().await.expect("reads");
@@ -126,7 +108,7 @@ async fn only_the_work_of_a_holder_is_held_by_the_caller() {
 
 #[tokio::test]
 async fn run_records_how_its_work_has_ended() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
 
     let failed = start(&store, "x").await.with(async |_| Err::<u32, _>("no")).await;
     assert!(matches!(failed, Ok(Outcome::Failed("no"))));
@@ -138,7 +120,7 @@ async fn run_records_how_its_work_has_ended() {
 
 #[tokio::test]
 async fn plain_hold_of_a_key_is_no_run_and_does_not_count_for_it() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
     let run = start(&store, "x").await;
     let info = store.once("x").inspect().await.expect("reads");
     assert_eq!(info.run().expect("is running").token, run.guard().token());
@@ -153,7 +135,7 @@ async fn plain_hold_of_a_key_is_no_run_and_does_not_count_for_it() {
 
 #[tokio::test]
 async fn listed_etag_shows_a_write_within_the_same_moment() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
     let listed_after_a_hold = async || -> ListedName {
         store.lock("x").with(async |_| ()).await.expect("is free");
         store.listing("").names().try_next().await.expect("lists").expect("has a record")
@@ -167,7 +149,7 @@ async fn listed_etag_shows_a_write_within_the_same_moment() {
 
 #[tokio::test]
 async fn sleep_goes_by_the_clock_of_the_store_and_ends_at_a_shutdown() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     let before = store.clock().now().boot;
 
@@ -185,7 +167,7 @@ async fn sleep_goes_by_the_clock_of_the_store_and_ends_at_a_shutdown() {
 
 #[tokio::test]
 async fn time_of_a_read_is_that_of_the_host_if_the_store_tells_none() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     let info = store.lock("x").inspect().await.expect("reads");
     world.bucket.reset();

@@ -8,70 +8,69 @@ use std::time::Duration;
 
 use leaselock::inspect::{HolderInfo, LockInfo};
 use leaselock::once::Start;
-use leaselock::{LockOptions, LossReason, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock::{Lock, LockOptions, LossReason};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 
 use crate::crowd::under_one_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-struct World {
-    clock: ManualClock,
-    objects: Bucket,
-    questions: Arc<AtomicUsize>,
+/// A callback that believes labels which begin with `dead`.
+fn by_label(holder: HolderInfo) -> Ready<bool> {
+    ready(holder.owner.label.starts_with("dead"))
 }
 
-impl World {
-    fn new() -> Self {
-        let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
-        Self { clock, objects, questions: Arc::default() }
-    }
+/// The lock in a new process that asks [`by_label`], and the number of its questions.
+async fn asking_lock(world: &World<ManualClock>) -> (Lock, Arc<AtomicUsize>) {
+    let questions = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&questions);
+    let lock = world.process().await.lock("x").dead_if(move |holder| {
+        counter.fetch_add(1, SeqCst);
+        by_label(holder)
+    });
+    (lock, questions)
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
+async fn inspect(world: &World<ManualClock>) -> LockInfo {
+    world.process().await.lock("x").inspect().await.expect("reads")
+}
 
-    async fn info(&self) -> LockInfo {
-        self.process().await.lock("x").inspect().await.expect("reads")
-    }
+async fn gets_the_lock(world: &World<ManualClock>) -> bool {
+    let lock = world.process().await.lock("x").dead_if(by_label);
+    lock.try_acquire().await.acquired().is_some()
+}
 
-    /// A callback that believes labels which begin with `dead`.
-    fn by_label(&self) -> impl Fn(HolderInfo) -> Ready<bool> + use<> {
-        let questions = Arc::clone(&self.questions);
-        move |holder| {
-            questions.fetch_add(1, SeqCst);
-            ready(holder.owner.label.starts_with("dead"))
+/// Says that the holder is dead, but only after `meanwhile`. The lock must stay busy.
+async fn answers_after(
+    world: &World<ManualClock>,
+    meanwhile: impl Future<Output = ()> + Send + 'static,
+) {
+    let meanwhile = Mutex::new(Some(meanwhile));
+    let lock = world.process().await.lock("x").dead_if(move |_| {
+        let meanwhile = meanwhile.lock().expect("locks").take().expect("is asked once");
+        async {
+            meanwhile.await;
+            true
         }
-    }
-
-    async fn gets_the_lock(&self) -> bool {
-        let lock = self.process().await.lock("x").dead_if(self.by_label());
-        lock.try_acquire().await.acquired().is_some()
-    }
-
-    /// Says that the holder is dead, but only after `meanwhile`. The lock must stay busy.
-    async fn answers_after(&self, meanwhile: impl Future<Output = ()> + Send + 'static) {
-        let meanwhile = Mutex::new(Some(meanwhile));
-        let lock = self.process().await.lock("x").dead_if(move |_| {
-            let meanwhile = meanwhile.lock().expect("locks").take().expect("is asked once");
-            async {
-                meanwhile.await;
-                true
-            }
-        });
-        assert!(lock.try_acquire().await.is_busy());
-        assert!(!self.info().await.holders[0].broken);
-    }
+    });
+    assert!(lock.try_acquire().await.is_busy());
+    assert!(!inspect(world).await.holders[0].broken);
 }
 
-async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option<Box<dyn Any>> {
+async fn hold(
+    world: &World<ManualClock>,
+    kind: &str,
+    owner: &str,
+    limit: Duration,
+) -> Option<Box<dyn Any>> {
     let store = world.process().await;
     macro_rules! call {
         ($lock:expr, $method:ident) => {{
-            let options = LockOptions::new().ttl(DAY).owner(owner).dead_if(world.by_label());
+            let options = LockOptions::new().ttl(DAY).owner(owner).dead_if(by_label);
             let lock = $lock.options(if kind == "fair" { options.fair() } else { options });
             world.clock.passing(lock.$method(limit)).await
         }};
@@ -95,13 +94,13 @@ async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option
 async fn only_a_dead_holder_loses_its_lock_and_the_history_names_the_waiter() {
     for kind in ["plain", "fair", "writer", "permit", "several", "leader", "once"] {
         for limit in [Duration::ZERO, SECOND / 5, SECOND * 3] {
-            let world = World::new();
+            let world = World::manual();
             let _dead = hold(&world, kind, "dead", limit).await.expect(kind);
             let _next = hold(&world, kind, "next", limit).await.expect(kind);
             assert!(hold(&world, kind, "third", limit).await.is_none(), "{kind}");
             let info = match kind {
                 "once" => world.process().await.once("x").inspect().await.unwrap(),
-                _ => world.info().await,
+                _ => inspect(&world).await,
             };
             let past = &info.history[0];
             assert_eq!(
@@ -116,28 +115,30 @@ async fn only_a_dead_holder_loses_its_lock_and_the_history_names_the_waiter() {
 
 #[tokio::test]
 async fn free_lock_costs_no_question_and_no_further_request() {
-    let (plain, asking) = (World::new(), World::new());
+    let (plain, asking) = (World::manual(), World::manual());
     let _plain = plain.process().await.lock("x").acquire().await.unwrap();
-    let lock = asking.process().await.lock("x").dead_if(asking.by_label());
+    let (lock, questions) = asking_lock(&asking).await;
     let _asking = lock.acquire().await.unwrap();
-    assert_eq!(asking.objects.counts().total(), plain.objects.counts().total());
+    assert_eq!(asking.bucket.counts().total(), plain.bucket.counts().total());
     asking.clock.pass(SECOND).await;
-    assert_eq!(asking.questions.load(SeqCst), 0);
+    assert_eq!(questions.load(SeqCst), 0);
 }
 
 #[tokio::test]
 async fn questions_slow_down_to_two_a_minute() {
-    let world = World::new();
+    let world = World::manual();
     let _holder = hold(&world, "plain", "alive", Duration::ZERO).await;
-    assert!(!world.gets_the_lock().await);
-    assert_eq!(world.questions.swap(0, SeqCst), 1);
-    assert!(hold(&world, "plain", "next", SECOND * 170).await.is_none());
-    assert_eq!(world.questions.load(SeqCst), 7 + 4);
+    let (lock, questions) = asking_lock(&world).await;
+    assert!(lock.try_acquire().await.is_busy());
+    assert_eq!(questions.load(SeqCst), 1);
+    let (lock, questions) = asking_lock(&world).await;
+    assert!(world.clock.passing(lock.ttl(DAY).acquire_timeout(SECOND * 170)).await.is_busy());
+    assert_eq!(questions.load(SeqCst), 7 + 4);
 }
 
 #[tokio::test]
 async fn callback_that_hangs_frees_nothing_and_delays_no_waiter() {
-    let world = World::new();
+    let world = World::manual();
     let holder = world.process().await.lock("x").acquire().await.unwrap();
     let lock = world.process().await.lock("x").dead_if(|_| pending());
     assert!(world.clock.passing(lock.try_acquire()).await.is_busy());
@@ -151,22 +152,22 @@ async fn callback_that_hangs_frees_nothing_and_delays_no_waiter() {
 
 #[tokio::test]
 async fn waiter_asks_again_if_the_store_refuses_the_release() {
-    let world = World::new();
+    let world = World::manual();
     let _dead = hold(&world, "plain", "dead", Duration::ZERO).await;
-    let lock = world.process().await.lock("x").store_clock(false).dead_if(world.by_label());
-    world.objects.fail_next_puts(1, FailKind::BeforeDenied);
-    drop(world.clock.passing(lock.acquire()).await.unwrap());
-    assert_eq!(world.questions.load(SeqCst), 2);
+    let (lock, questions) = asking_lock(&world).await;
+    world.bucket.fail_next_puts(1, FailKind::BeforeDenied);
+    drop(world.clock.passing(lock.store_clock(false).acquire()).await.unwrap());
+    assert_eq!(questions.load(SeqCst), 2);
 }
 
 #[tokio::test]
 async fn h48_wrong_answer_ends_one_guard_of_a_ticket() {
-    let world = World::new();
+    let world = World::manual();
     let reader = world.process().await.rwlock("x").reader();
     let [wronged, other] =
         under_one_ticket(["dead", "alive"].map(|it| reader.clone().owner(it))).await;
     assert!(hold(&world, "writer", "next", Duration::ZERO).await.is_none());
-    assert_eq!(world.info().await.holders.len(), 1);
+    assert_eq!(inspect(&world).await.holders.len(), 1);
     world.clock.pass(SECOND * 12).await;
     assert!(!wronged.is_held() && other.is_held());
     assert!(matches!(wronged.lost().await, LossReason::Broken { .. }));
@@ -174,33 +175,33 @@ async fn h48_wrong_answer_ends_one_guard_of_a_ticket() {
 
 #[tokio::test]
 async fn h54_late_answer_spares_the_successor() {
-    let world = World::new();
+    let world = World::manual();
     let lock = world.process().await.lock("x").auto_renew(false);
     let first = lock.acquire().await.unwrap();
     let meanwhile = async move {
         first.release().await.unwrap();
         lock.acquire().await.unwrap().detach().await.unwrap();
     };
-    world.answers_after(meanwhile).await;
-    assert_eq!(world.info().await.history.len(), 1);
+    answers_after(&world, meanwhile).await;
+    assert_eq!(inspect(&world).await.history.len(), 1);
 }
 
 #[tokio::test]
 async fn h54_late_answer_spares_a_resumed_lease() {
-    let world = World::new();
+    let world = World::manual();
     let lock = world.process().await.lock("x").auto_renew(false);
     let holder = lock.acquire().await.unwrap().detach().await.unwrap().holder;
     let meanwhile = async move {
         lock.resume(holder).await.unwrap().detach().await.unwrap();
     };
-    world.answers_after(meanwhile).await;
-    assert_eq!(world.info().await.holders[0].renewals, 1);
+    answers_after(&world, meanwhile).await;
+    assert_eq!(inspect(&world).await.holders[0].renewals, 1);
 }
 
 #[tokio::test]
 async fn h54_resumed_lease_outlives_the_job_that_detached_it() {
     for label in [Some("alive"), None] {
-        let world = World::new();
+        let world = World::manual();
         let first = world.process().await.lock("x").owner("dead").note("step 1").auto_renew(false);
         let lease = first.acquire().await.unwrap().detach().await.unwrap();
 
@@ -210,9 +211,9 @@ async fn h54_resumed_lease_outlives_the_job_that_detached_it() {
         }
         let guard = second.resume(lease.holder).await.unwrap();
 
-        assert!(!world.gets_the_lock().await, "{label:?}");
+        assert!(!gets_the_lock(&world).await, "{label:?}");
         guard.confirm().await.unwrap();
-        let owner = world.info().await.holders.remove(0).owner;
+        let owner = inspect(&world).await.holders.remove(0).owner;
         assert_eq!((&*owner.label, owner.note), (label.unwrap_or_default(), None));
     }
 }
@@ -220,7 +221,7 @@ async fn h54_resumed_lease_outlives_the_job_that_detached_it() {
 #[tokio::test]
 async fn lease_that_tasks_handed_off_ends_with_their_process() {
     for has_option in [false, true] {
-        let world = World::new();
+        let world = World::manual();
         let lock = world.process().await.lock("x").owner("dead");
         let lock = if has_option { lock.dead_if(|_| ready(false)) } else { lock };
         let first = lock.acquire().await.unwrap();
@@ -228,8 +229,8 @@ async fn lease_that_tasks_handed_off_ends_with_their_process() {
         run_ready_tasks().await;
         first.release().await.unwrap();
         let second = world.clock.passing(second).await.unwrap().unwrap();
-        assert!(world.info().await.holders[0].token < second.token(), "it was handed off");
-        assert!(world.gets_the_lock().await);
+        assert!(inspect(&world).await.holders[0].token < second.token(), "it was handed off");
+        assert!(gets_the_lock(&world).await);
     }
 }
 
@@ -237,7 +238,7 @@ async fn lease_that_tasks_handed_off_ends_with_their_process() {
 #[tokio::test]
 async fn h54_cut_label_names_no_holder() {
     for (label, is_cut) in [("dead".to_owned(), false), ("dead / ".repeat(18), true)] {
-        let world = World::new();
+        let world = World::manual();
         let holder = world.process().await.lock("x").acquire().await.expect("is free");
         let waiter = world.process().await.lock("x").fair().owner(label);
         let _waiting = tokio::spawn(async move { waiter.acquire().await });
@@ -245,7 +246,7 @@ async fn h54_cut_label_names_no_holder() {
         // The clock stands still, so the waiter does not learn that this admits it.
         holder.release().await.expect("releases");
 
-        assert_eq!(world.info().await.holders[0].owner.label.ends_with('…'), is_cut);
-        assert_eq!(world.gets_the_lock().await, !is_cut);
+        assert_eq!(inspect(&world).await.holders[0].owner.label.ends_with('…'), is_cut);
+        assert_eq!(gets_the_lock(&world).await, !is_cut);
     }
 }

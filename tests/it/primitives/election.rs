@@ -13,7 +13,7 @@ use leaselock::inspect::LockState;
 use leaselock::{
     Break, ErrorKind, FencingToken, LockOptions, LossReason, Payload, ReleaseOutcome, Result,
 };
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::emulators::Backend;
@@ -21,6 +21,7 @@ use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
+use leaselock_test_support::world::World;
 use tokio::sync::{mpsc, oneshot};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -337,67 +338,54 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
 
 // ------------------------------------------------------------------------ with a clock that tests move
 
-struct World {
-    objects: Bucket,
-    clock: ManualClock,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-impl World {
-    fn new() -> Self {
-        let objects = Bucket::in_memory().ignoring(".leaselock");
-        Self { objects, clock: ManualClock::new() }
-    }
+/// The election in a new process.
+async fn new_candidate(world: &World<ManualClock>) -> Election {
+    let store = world.builder();
+    store.open().await.expect("opens").election("x").ttl(SECOND * 30)
+}
 
-    /// The election in a new process.
-    async fn election(&self) -> Election {
-        let store = self.clock.process(self.objects.as_store());
-        store.open().await.expect("opens").election("x").ttl(SECOND * 30)
-    }
-
-    async fn pass(&self, time: Duration) {
-        self.clock.pass(time).await;
-    }
-
-    /// Lets time pass until the work is done.
-    async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
-        self.clock.passing(work).await
-    }
-
-    fn set_store_available(&self, on: bool) {
-        let failing = if on { 0 } else { u64::MAX };
-        self.objects.fail_next_puts(failing, FailKind::BeforeGeneric);
-        self.objects.fail_gets(!on);
-    }
+fn set_store_available(world: &World<ManualClock>, on: bool) {
+    let failing = if on { 0 } else { u64::MAX };
+    world.bucket.fail_next_puts(failing, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(!on);
 }
 
 #[tokio::test]
 async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
-    let world = World::new();
-    let election = world.election().await;
+    let world = new_world();
+    let election = new_candidate(&world).await;
     let probe = election.clone();
     assert_eq!(probe.health(), CandidateHealth::Following);
     let leading = election.campaign().await.expect("is elected");
     let term = leading.term();
-    world.pass(SECOND * 60).await;
+    world.clock.pass(SECOND * 60).await;
     assert_eq!(probe.health(), CandidateHealth::Leading { term });
     assert!(probe.health().is_healthy());
-    assert_eq!(world.election().await.health(), CandidateHealth::Following, "another candidate");
+    assert_eq!(
+        new_candidate(&world).await.health(),
+        CandidateHealth::Following,
+        "another candidate"
+    );
 
-    world.set_store_available(false);
+    set_store_available(&world, false);
     // The health changes after half a TTL and one renewal interval at the latest.
     for _ in 0..60 {
         if probe.health().is_healthy() {
-            world.pass(SECOND / 2).await;
+            world.clock.pass(SECOND / 2).await;
         }
     }
     assert_eq!(probe.health(), CandidateHealth::AtRisk { term });
     assert!(!probe.health().is_healthy() && leading.is_leader());
-    world.set_store_available(true);
-    world.pass(SECOND * 3).await;
+    set_store_available(&world, true);
+    world.clock.pass(SECOND * 3).await;
     assert_eq!(probe.health(), CandidateHealth::Leading { term }, "the next renewal succeeded");
 
-    world.set_store_available(false);
-    world.pass(SECOND * 30).await;
+    set_store_available(&world, false);
+    world.clock.pass(SECOND * 30).await;
     let lost = probe.health();
     assert!(
         matches!(lost, CandidateHealth::Lost { reason: LossReason::Unreachable { .. }, .. }),
@@ -407,8 +395,8 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
     assert!(probe.health().to_string().contains("a failure before the write"));
 
     // The candidate is elected again while the guard of its old leadership still exists.
-    world.set_store_available(true);
-    let next = world.passing(election.campaign()).await.expect("is elected");
+    set_store_available(&world, true);
+    let next = world.clock.passing(election.campaign()).await.expect("is elected");
     assert_eq!(probe.health(), lost);
     drop(leading);
     assert_eq!(probe.health(), CandidateHealth::Leading { term: next.term() });
@@ -418,8 +406,8 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
 
 #[tokio::test]
 async fn output_of_work_that_outlived_its_leadership_is_discarded() {
-    let world = World::new();
-    let election = world.election().await;
+    let world = new_world();
+    let election = new_candidate(&world).await;
     let mut terms = Vec::new();
     let work = async |leadership: &Leadership| {
         terms.push(leadership.term());
@@ -429,20 +417,20 @@ async fn output_of_work_that_outlived_its_leadership_is_discarded() {
         }
         terms.len()
     };
-    assert_eq!(world.passing(election.lead(work)).await.expect("leads"), 2);
+    assert_eq!(world.clock.passing(election.lead(work)).await.expect("leads"), 2);
     assert!(terms[0] < terms[1]);
 }
 
 #[tokio::test]
 async fn output_is_returned_even_if_the_resignation_fails() {
     for kind in [FailKind::BeforeGeneric, FailKind::BeforeDenied] {
-        let world = World::new();
-        let election = world.election().await;
+        let world = new_world();
+        let election = new_candidate(&world).await;
         let work = async |_: &Leadership| {
-            world.objects.fail_next_puts(u64::MAX, kind);
+            world.bucket.fail_next_puts(u64::MAX, kind);
             7
         };
-        let output = world.passing(election.lead(work)).await;
+        let output = world.clock.passing(election.lead(work)).await;
         assert_eq!(output.expect("leads"), 7);
         assert_eq!(election.health(), CandidateHealth::Following);
         assert_eq!(state(&election).await, LockState::Held, "{kind:?}");
@@ -458,8 +446,8 @@ struct Service {
 }
 
 impl Service {
-    async fn start(world: &World) -> Self {
-        let election = world.election().await;
+    async fn start(world: &World<ManualClock>) -> Self {
+        let election = new_candidate(world).await;
         let (stop, stopped) = oneshot::channel();
         let begun = Arc::new(AtomicU32::new(0));
         let (clock, counter) = (world.clock.clone(), Arc::clone(&begun));
@@ -473,7 +461,7 @@ impl Service {
             finished
         };
         let task = tokio::spawn(async move { election.lead_until(stopped, work).await });
-        world.pass(SECOND).await;
+        world.clock.pass(SECOND).await;
         Self { stop: Some(stop), task, begun }
     }
 
@@ -495,11 +483,11 @@ impl Service {
 #[tokio::test]
 async fn stopped_standby_returns_at_once_even_in_an_outage() {
     for is_available in [true, false] {
-        let world = World::new();
+        let world = new_world();
         let _leader = Service::start(&world).await;
         let mut standby = Service::start(&world).await;
-        world.set_store_available(is_available);
-        world.pass(SECOND * 10).await;
+        set_store_available(&world, is_available);
+        world.clock.pass(SECOND * 10).await;
 
         standby.stop().await;
 
@@ -510,28 +498,28 @@ async fn stopped_standby_returns_at_once_even_in_an_outage() {
 
 #[tokio::test]
 async fn stopped_leader_finishes_its_batch_and_the_next_needs_no_ttl() {
-    let world = World::new();
+    let world = new_world();
     let mut leader = Service::start(&world).await;
     let standby = Service::start(&world).await;
 
     leader.stop().await;
-    world.pass(SECOND * 15).await;
+    world.clock.pass(SECOND * 15).await;
     assert!(!leader.task.is_finished() && standby.batches_begun() == 0, "the batch goes on");
 
     // The batch ends within 4 s, and a standby polls at least every 5 s.
-    world.pass(SECOND * 10).await;
+    world.clock.pass(SECOND * 10).await;
     assert_eq!(leader.output().expect("stops"), Some(1));
     assert_eq!(standby.batches_begun(), 1);
-    let history = world.election().await.inspect().await.expect("reads").history;
+    let history = new_candidate(&world).await.inspect().await.expect("reads").history;
     assert_eq!(history[0].ended.as_str(), "released");
 }
 
 /// The process may exit as soon as the call returns, so nothing must be left to the background.
 #[tokio::test]
 async fn stopped_leader_returns_only_when_it_has_resigned() {
-    let world = World::new();
-    let election = world.election().await;
-    world.objects.answer_after(&world.clock, SECOND / 2);
+    let world = new_world();
+    let election = new_candidate(&world).await;
+    world.bucket.answer_after(&world.clock, SECOND / 2);
     let (stop, stopped) = oneshot::channel();
     let mut stop = Some(stop);
     let mut stopped_at = None;
@@ -541,53 +529,53 @@ async fn stopped_leader_returns_only_when_it_has_resigned() {
         stopped_at = Some(world.clock.now().boot);
     };
 
-    let output = world.passing(election.lead_until(stopped, work)).await;
+    let output = world.clock.passing(election.lead_until(stopped, work)).await;
 
     assert_eq!(output.expect("leads"), Some(()));
     assert!(world.clock.now().boot.since(stopped_at.expect("was asked")) >= SECOND / 2);
-    assert_eq!(world.passing(state(&election)).await, LockState::Free);
+    assert_eq!(world.clock.passing(state(&election)).await, LockState::Free);
 }
 
 #[tokio::test]
 async fn candidate_that_is_stopped_while_it_is_elected_undoes_that_before_it_returns() {
-    let world = World::new();
-    world.election().await.lead(async |_| ()).await.expect("creates the record");
-    let election = world.election().await;
-    world.passing(state(&election)).await;
+    let world = new_world();
+    new_candidate(&world).await.lead(async |_| ()).await.expect("creates the record");
+    let election = new_candidate(&world).await;
+    world.clock.passing(state(&election)).await;
     let (written, mut is_written) = mpsc::unbounded_channel();
-    world.objects.on_put(move |_, _, _| {
+    world.bucket.on_put(move |_, _, _| {
         let _ = written.send(());
     });
-    world.objects.answer_after(&world.clock, SECOND / 4);
-    world.objects.reset();
+    world.bucket.answer_after(&world.clock, SECOND / 4);
+    world.bucket.reset();
 
-    let output = world.passing(election.lead_until(is_written.recv(), async |_| ())).await;
+    let output = world.clock.passing(election.lead_until(is_written.recv(), async |_| ())).await;
 
     assert_eq!(output.expect("stops"), None);
-    assert_eq!(world.objects.counts().writes(), 2, "it has entered the record, and left it");
-    assert_eq!(world.passing(state(&election)).await, LockState::Free);
+    assert_eq!(world.bucket.counts().writes(), 2, "it has entered the record, and left it");
+    assert_eq!(world.clock.passing(state(&election)).await, LockState::Free);
 }
 
 #[tokio::test]
 async fn candidate_that_is_stopped_beforehand_sends_nothing() {
-    let world = World::new();
-    let election = world.election().await;
+    let world = new_world();
+    let election = new_candidate(&world).await;
 
     let output = election.lead_until(async {}, async |_| ()).await;
 
     assert_eq!(output.expect("stops"), None);
-    assert_eq!(world.objects.counts().total(), 0);
+    assert_eq!(world.bucket.counts().total(), 0);
 }
 
 #[tokio::test]
 async fn loss_after_the_stop_is_an_error_and_starts_no_new_term() {
-    let world = World::new();
+    let world = new_world();
     let mut leader = Service::start(&world).await;
     leader.stop().await;
 
     // The host sleeps through the lease.
     world.clock.advance(SECOND * 60);
-    world.pass(SECOND * 3).await;
+    world.clock.pass(SECOND * 3).await;
 
     assert_eq!(leader.batches_begun(), 1);
     assert_eq!(leader.output().expect_err("was cut off").kind(), ErrorKind::Lost);
@@ -596,78 +584,82 @@ async fn loss_after_the_stop_is_an_error_and_starts_no_new_term() {
 #[tokio::test]
 async fn campaign_outlasts_an_outage_of_any_length() {
     for outage in [25, 40, 600] {
-        let world = World::new();
-        let leading = world.election().await.campaign().await.expect("is elected");
-        let candidate = world.election().await;
+        let world = new_world();
+        let leading = new_candidate(&world).await.campaign().await.expect("is elected");
+        let candidate = new_candidate(&world).await;
         let lead = candidate.lead(async |leadership| leadership.term());
         let mut lead = std::pin::pin!(lead);
         assert!((&mut lead).now_or_never().is_none());
-        world.pass(SECOND * 5).await;
+        world.clock.pass(SECOND * 5).await;
         let before = leading.term();
 
-        world.set_store_available(false);
+        set_store_available(&world, false);
         tokio::select! {
             led = &mut lead => panic!("ended within an outage of {outage} s: {led:?}"),
-            () = world.pass(SECOND * outage) => {}
+            () = world.clock.pass(SECOND * outage) => {}
         }
-        world.set_store_available(true);
+        set_store_available(&world, true);
         drop(leading);
 
-        assert!(world.passing(lead).await.expect("leads") > before);
+        assert!(world.clock.passing(lead).await.expect("leads") > before);
     }
 }
 
 #[tokio::test]
 async fn campaign_gives_up_on_a_store_that_has_never_answered() {
-    let world = World::new();
-    world.set_store_available(false);
-    let candidate = world.election().await;
+    let world = new_world();
+    set_store_available(&world, false);
+    let candidate = new_candidate(&world).await;
 
-    let error = world.passing(candidate.campaign()).await.expect_err("gives up");
+    let error = world.clock.passing(candidate.campaign()).await.expect_err("gives up");
 
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test]
 async fn observer_ignores_renewals_and_costs_nothing_once_dropped() {
-    let world = World::new();
-    let leading = world.election().await.campaign().await.expect("is elected");
-    let mut observer = world.election().await.observe();
-    assert!(world.passing(next_leader(&mut observer)).await.is_some());
-    world.objects.reset();
-    world.pass(SECOND * 60).await;
+    let world = new_world();
+    let leading = new_candidate(&world).await.campaign().await.expect("is elected");
+    let mut observer = new_candidate(&world).await.observe();
+    assert!(world.clock.passing(next_leader(&mut observer)).await.is_some());
+    world.bucket.reset();
+    world.clock.pass(SECOND * 60).await;
     assert!(leading.guard().watch().status().renewals >= 4);
     assert!(observer.next().now_or_never().is_none());
-    let counts = world.objects.counts();
+    let counts = world.bucket.counts();
     // After the first polls, the average interval is 1.5 s.
     assert!((20..120).contains(&counts.conditional_gets), "{counts:?}");
     assert_eq!(counts.gets, 0, "{counts:?}");
     assert!(counts.not_modified > counts.conditional_gets / 2, "{counts:?}");
     drop(observer);
     run_ready_tasks().await;
-    world.objects.reset();
-    world.pass(SECOND * 60).await;
-    assert_eq!(world.objects.counts().reads(), 0);
+    world.bucket.reset();
+    world.clock.pass(SECOND * 60).await;
+    assert_eq!(world.bucket.counts().reads(), 0);
 }
 
 #[tokio::test]
 async fn observer_reports_a_long_outage_once_and_its_end() {
-    let world = World::new();
-    let mut observer = world.election().await.observe();
-    assert_eq!(world.passing(next_leader(&mut observer)).await, None);
+    let world = new_world();
+    let mut observer = new_candidate(&world).await.observe();
+    assert_eq!(world.clock.passing(next_leader(&mut observer)).await, None);
     // An outage of 25 s is too short to be reported.
-    world.objects.fail_gets(true);
-    world.pass(SECOND * 25).await;
-    world.objects.fail_gets(false);
-    world.pass(SECOND * 10).await;
+    world.bucket.fail_gets(true);
+    world.clock.pass(SECOND * 25).await;
+    world.bucket.fail_gets(false);
+    world.clock.pass(SECOND * 10).await;
     assert!(observer.next().now_or_never().is_none());
-    world.objects.fail_gets(true);
-    world.pass(SECOND * 120).await;
+    world.bucket.fail_gets(true);
+    world.clock.pass(SECOND * 120).await;
     let error = observer.next().now_or_never().expect("is reported").expect("continues");
     assert_eq!(error.expect_err("an outage").kind(), ErrorKind::Unavailable);
     assert!(observer.next().now_or_never().is_none(), "once");
-    world.objects.fail_gets(false);
-    assert_eq!(world.passing(next_leader(&mut observer)).await, None, "the observer continues");
+    world.bucket.fail_gets(false);
+    assert_eq!(
+        world.clock.passing(next_leader(&mut observer)).await,
+        None,
+        "the observer continues"
+    );
 }
 
 #[tokio::test]
@@ -696,15 +688,15 @@ async fn invalid_names_and_options_are_refused_by_every_call() {
 
 #[tokio::test]
 async fn observers_do_not_delay_a_candidate_of_their_process() {
-    let world = World::new();
-    let election = world.election().await;
-    world.objects.answer_after(&world.clock, SECOND / 2);
+    let world = new_world();
+    let election = new_candidate(&world).await;
+    world.bucket.answer_after(&world.clock, SECOND / 2);
     for _ in 0..100 {
         tokio::spawn(election.observe().count());
     }
-    world.pass(SECOND * 10).await;
+    world.clock.pass(SECOND * 10).await;
     let campaign = tokio::spawn(async move { election.campaign().await });
-    world.pass(SECOND * 5).await;
+    world.clock.pass(SECOND * 5).await;
     let _leadership =
         campaign.now_or_never().expect("has ended").expect("no panic").expect("leads");
 }

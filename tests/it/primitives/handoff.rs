@@ -8,33 +8,21 @@ use leaselock::{
     Break, ErrorKind, FencingToken, LeasePhase, Lock, LockGuard, LossReason, Payload,
     ReleaseOutcome, Store, StoreBuilder, TaskRuntime,
 };
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-struct World {
-    clock: ManualClock,
-    objects: Bucket,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-impl World {
-    fn new() -> Self {
-        let objects = Bucket::in_memory().ignoring(".leaselock");
-        Self { clock: ManualClock::new(), objects }
-    }
-
-    /// Another process, on this thread and on the manual clock.
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
-
-    fn writes(&self) -> u64 {
-        self.objects.counts().writes()
-    }
+fn writes(world: &World<ManualClock>) -> u64 {
+    world.bucket.counts().writes()
 }
 
 fn lock(store: &Store) -> Lock {
@@ -59,7 +47,7 @@ async fn release(guard: LockGuard) {
 
 #[tokio::test]
 async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let mut guard = acquire(&store).await;
     let mut waiting = Vec::new();
@@ -67,7 +55,7 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
         waiting.push(waiter(&store).await);
     }
     // The first hand-off reserves tokens, which is the only write.
-    world.objects.reset();
+    world.bucket.reset();
     for next in waiting {
         let (token, id) = (guard.token(), guard.id());
         release(guard).await;
@@ -75,12 +63,12 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
         assert!(guard.is_held());
         assert!(guard.token() > token);
         assert_ne!(guard.id(), id);
-        assert_eq!(world.writes(), 1);
+        assert_eq!(writes(&world), 1);
     }
-    assert_eq!(world.objects.counts().reads(), 0);
+    assert_eq!(world.bucket.counts().reads(), 0);
     let last = guard.token();
     release(guard).await;
-    assert_eq!(world.writes(), 2, "released when no waiter is left");
+    assert_eq!(writes(&world), 2, "released when no waiter is left");
     assert!(acquire(&world.process().await).await.token() > last);
 }
 
@@ -99,7 +87,7 @@ async fn handed_off(store: &Store) -> (LockGuard, FencingToken) {
 
 #[tokio::test]
 async fn record_names_the_process_after_a_handoff_between_its_tasks() {
-    let store = World::new().process().await;
+    let store = new_world().process().await;
     let _held = handed_off(&store).await;
     let info = lock(&store).inspect().await.expect("reads");
     assert_eq!(info.holders[0].owner.pid, Some(std::process::id()));
@@ -107,7 +95,7 @@ async fn record_names_the_process_after_a_handoff_between_its_tasks() {
 
 #[tokio::test]
 async fn task_with_another_owner_gets_an_entry_of_its_own() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = lock(&store).owner("job-1").acquire().await.expect("is free");
     let other = lock(&store).owner("job-2");
@@ -122,7 +110,7 @@ async fn task_with_another_owner_gets_an_entry_of_its_own() {
 
 #[tokio::test]
 async fn break_accepts_the_token_of_a_guard_that_got_its_lease_by_a_handoff() {
-    let world = World::new();
+    let world = new_world();
     let (guard, first) = handed_off(&world.process().await).await;
     let operator = lock(&world.process().await);
 
@@ -141,7 +129,7 @@ async fn break_accepts_the_token_of_a_guard_that_got_its_lease_by_a_handoff() {
 /// The operator knows that the holder of a token has ended. Another one may have the lease by now.
 #[tokio::test]
 async fn break_now_does_not_trust_a_token_after_a_handoff() {
-    let world = World::new();
+    let world = new_world();
     let (guard, first) = handed_off(&world.process().await).await;
     let operator = lock(&world.process().await);
 
@@ -159,7 +147,7 @@ async fn break_now_does_not_trust_a_token_after_a_handoff() {
 
 #[tokio::test]
 async fn handoff_keeps_the_deadline() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let (second, third) = (waiter(&store).await, waiter(&store).await);
@@ -174,10 +162,10 @@ async fn handoff_keeps_the_deadline() {
 
 #[tokio::test]
 async fn used_up_tokens_are_reserved_again() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let mut guard = acquire(&store).await;
-    world.objects.reset();
+    world.bucket.reset();
     let mut tokens = vec![guard.token()];
     for _ in 0..200 {
         let next = waiter(&store).await;
@@ -187,14 +175,14 @@ async fn used_up_tokens_are_reserved_again() {
     }
     assert!(tokens.is_sorted_by(|before, after| before < after));
     // The process reserves 64 tokens, and then four times as many as it has handed on.
-    assert_eq!(world.writes(), 2);
+    assert_eq!(writes(&world), 2);
     let record = lock(&store).inspect().await.expect("reads");
     assert!(record.token > tokens.last().copied(), "the record covers all issued tokens");
 }
 
 #[tokio::test]
 async fn dropped_guard_hands_off_inside_and_outside_a_runtime() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let (first, second) = (waiter(&store).await, waiter(&store).await);
@@ -206,7 +194,7 @@ async fn dropped_guard_hands_off_inside_and_outside_a_runtime() {
 
 #[tokio::test]
 async fn cancelled_waiter_is_skipped() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let waiting = [waiter(&store).await, waiter(&store).await, waiter(&store).await];
@@ -228,14 +216,14 @@ async fn cancelled_waiter_is_skipped() {
 }
 
 /// Acquires the lock after its current holder.
-async fn acquire_next(world: &World, store: &Store) -> LockGuard {
+async fn acquire_next(world: &World<ManualClock>, store: &Store) -> LockGuard {
     let lock = lock(store);
     world.clock.passing(async { lock.acquire().await.expect("acquires") }).await
 }
 
 #[tokio::test]
 async fn timeout_in_the_queue_reports_the_holder() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let limited = lock(&store);
@@ -247,29 +235,29 @@ async fn timeout_in_the_queue_reports_the_holder() {
     let info = waiting.await.expect("no panic").expect_busy();
     assert_eq!(info.holders[0].id, guard.id());
     // The timed-out waiter left nothing in the queue.
-    world.objects.reset();
+    world.bucket.reset();
     release(guard).await;
-    assert_eq!(world.writes(), 1);
-    assert_eq!(world.objects.counts().reads(), 0);
+    assert_eq!(writes(&world), 1);
+    assert_eq!(world.bucket.counts().reads(), 0);
 }
 
 #[tokio::test]
 async fn try_acquire_does_not_wait_in_the_queue() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let next = waiter(&store).await;
-    world.objects.reset();
+    world.bucket.reset();
     let tried = lock(&store).try_acquire().await;
     assert!(tried.is_busy());
-    assert_eq!(world.objects.counts().total(), 1);
+    assert_eq!(world.bucket.counts().total(), 1);
     release(guard).await;
     assert!(next.await.expect("no panic").is_held());
 }
 
 #[tokio::test]
 async fn next_waiter_acquires_again_after_a_lost_lease() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let (second, third) = (waiter(&store).await, waiter(&store).await);
@@ -294,13 +282,13 @@ async fn next_waiter_acquires_again_after_a_lost_lease() {
 
 #[tokio::test]
 async fn lease_that_cannot_be_renewed_is_lost_after_a_handoff() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let second = waiter(&store).await;
     release(first).await;
     let second = second.await.expect("no panic");
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     world.clock.pass(TTL / 10 * 9 - SECOND).await;
     assert!(second.is_held());
     world.clock.pass(SECOND).await;
@@ -311,13 +299,13 @@ async fn lease_that_cannot_be_renewed_is_lost_after_a_handoff() {
 
 #[tokio::test]
 async fn failed_token_reservation_prevents_the_handoff() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let token = first.token();
     let second = waiter(&store).await;
     // Only the reservation fails.
-    world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
+    world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
     release(first).await;
     let second = world.clock.passing(second).await.expect("no panic");
     assert!(second.is_held() && second.token() > token);
@@ -327,7 +315,7 @@ async fn failed_token_reservation_prevents_the_handoff() {
 
 #[tokio::test]
 async fn other_process_acquires_between_handoffs() {
-    let world = World::new();
+    let world = new_world();
     let (store, other) = (world.process().await, world.process().await);
     let guard = acquire(&store).await;
     let outside = waiter(&other).await;
@@ -362,27 +350,27 @@ async fn other_process_acquires_between_handoffs() {
 
 #[tokio::test]
 async fn process_pauses_when_its_turn_is_over() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let next = waiter(&store).await;
     world.clock.pass(SECOND / 2).await;
-    world.objects.reset();
+    world.bucket.reset();
     release(guard).await;
     run_ready_tasks().await;
-    assert_eq!(world.writes(), 1, "released");
+    assert_eq!(writes(&world), 1, "released");
     world.clock.pass(SECOND / 50).await;
-    assert_eq!(world.writes(), 1, "left to other processes");
+    assert_eq!(writes(&world), 1, "left to other processes");
     world.clock.pass(SECOND / 10).await;
     assert!(next.await.expect("no panic").is_held());
-    assert_eq!(world.objects.counts().reads(), 0, "no other process acquired it");
+    assert_eq!(world.bucket.counts().reads(), 0, "no other process acquired it");
 }
 
 #[tokio::test]
 async fn failing_store_ends_all_waits_at_once() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
-    world.objects.fail_gets(true);
+    world.bucket.fail_gets(true);
     let mut waiting = Vec::new();
     for _ in 0..4 {
         let lock = lock(&store);
@@ -400,7 +388,7 @@ async fn failing_store_ends_all_waits_at_once() {
 
 #[tokio::test]
 async fn shutdown_ends_waits_and_releases_held_locks() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let next = waiter(&store).await;
@@ -420,13 +408,13 @@ async fn shutdown_ends_waits_and_releases_held_locks() {
 
 #[tokio::test]
 async fn shutdown_releases_a_lock_whose_caller_has_no_guard_yet() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let lock = lock(&store);
-    world.objects.hold_puts();
+    world.bucket.hold_puts();
     let mut acquiring = Box::pin(lock.acquire());
     assert!((&mut acquiring).now_or_never().is_none());
-    world.objects.release_puts();
+    world.bucket.release_puts();
     run_ready_tasks().await;
     let others = world.process().await.lock("x");
     assert_eq!(others.inspect().await.expect("reads").holders.len(), 1);
@@ -440,7 +428,7 @@ async fn shutdown_releases_a_lock_whose_caller_has_no_guard_yet() {
 
 #[tokio::test]
 async fn holder_after_a_handoff_writes_to_the_shared_lease() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let next = waiter(&store).await;
@@ -457,7 +445,7 @@ async fn holder_after_a_handoff_writes_to_the_shared_lease() {
 
 #[tokio::test]
 async fn handoff_waits_for_the_holders_last_write() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let first = acquire(&store).await;
     let next = waiter(&store).await;
@@ -465,15 +453,15 @@ async fn handoff_waits_for_the_holders_last_write() {
     // The first hand-off has reserved tokens for the next ones.
     let first = next.await.expect("no panic");
     let next = waiter(&store).await;
-    world.objects.hold_puts();
+    world.bucket.hold_puts();
     let payload = Payload::from_json_str("7").expect("is small");
     // The caller stops waiting for the answer.
     assert!(first.set_payload(payload.clone()).now_or_never().is_none());
-    world.objects.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     release(first).await;
     run_ready_tasks().await;
     assert!(!next.is_finished());
-    world.objects.release_puts();
+    world.bucket.release_puts();
     let next = world.clock.passing(next).await.expect("no panic");
     assert!(next.is_held());
     let info = lock(&store).inspect().await.expect("reads");
@@ -482,7 +470,7 @@ async fn handoff_waits_for_the_holders_last_write() {
 
 #[tokio::test]
 async fn waiter_behind_a_hanging_release_gets_an_error() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let lock = store.lock("x").ttl(Duration::from_secs(3600));
     let first = lock.acquire().await.expect("acquires");
@@ -490,8 +478,8 @@ async fn waiter_behind_a_hanging_release_gets_an_error() {
     run_ready_tasks().await;
     // After a second, other processes have their turn.
     world.clock.pass(SECOND).await;
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-    world.objects.fail_gets(true);
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.bucket.fail_gets(true);
     drop(first);
     let began = world.clock.now().boot;
     let answer = world.clock.passing(next).await.expect("no panic");
@@ -501,7 +489,7 @@ async fn waiter_behind_a_hanging_release_gets_an_error() {
 
 #[tokio::test]
 async fn waiter_with_other_options_acquires_through_the_store() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let payload = Payload::from_json_str("1").expect("is small");
     let others = [
@@ -517,10 +505,10 @@ async fn waiter_with_other_options_acquires_through_the_store() {
         let acquiring = other.clone();
         let waiting = tokio::spawn(async move { acquiring.acquire().await.expect("acquires") });
         run_ready_tasks().await;
-        world.objects.reset();
+        world.bucket.reset();
         release(guard).await;
         let guard = world.clock.passing(waiting).await.expect("no panic");
-        assert_eq!(world.writes(), 2, "released and acquired");
+        assert_eq!(writes(&world), 2, "released and acquired");
         assert!(guard.is_held());
         world.clock.passing(guard.release()).await.expect("releases");
     }
@@ -528,7 +516,7 @@ async fn waiter_with_other_options_acquires_through_the_store() {
 
 #[tokio::test]
 async fn loss_is_reported_to_a_later_listener() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let (lost, mut watch) = (guard.lost(), guard.watch());
@@ -566,8 +554,8 @@ fn on_a_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 
 #[tokio::test]
 async fn waiter_gets_an_error_when_its_runtime_ends() {
-    let world = World::new();
-    let builder = world.clock.process(world.objects.as_store());
+    let world = new_world();
+    let builder = world.builder();
     let (store, runtime) = open_in_its_own_runtime(builder);
     let guard = acquire(&store).await;
     let wanted = lock(&store);
@@ -585,10 +573,10 @@ async fn waiter_gets_an_error_when_its_runtime_ends() {
 
 #[tokio::test]
 async fn acquisition_in_a_stopped_runtime_is_an_error() {
-    let world = World::new();
+    let world = new_world();
     let other = acquire(&world.process().await).await;
     // This store uses the system clock, whose timers belong to the runtime.
-    let builder = Store::from_object_store(world.objects.as_store()).check_preconditions(false);
+    let builder = Store::from_object_store(world.bucket.as_store()).check_preconditions(false);
     let (store, runtime) = open_in_its_own_runtime(builder);
     drop(runtime);
     let error = lock(&store).acquire().await.expect_err("no task can contend");
@@ -598,7 +586,7 @@ async fn acquisition_in_a_stopped_runtime_is_an_error() {
 
 #[tokio::test]
 async fn timeout_ends_the_pause_for_other_processes() {
-    let world = World::new();
+    let world = new_world();
     let store = world.process().await;
     let guard = acquire(&store).await;
     let limited = lock(&store);
@@ -616,7 +604,9 @@ async fn timeout_ends_the_pause_for_other_processes() {
 
 /// Returns a store with five local waiters, of which the first has a ticket in the lock's record, and the
 /// guard of another process. The first waiter gets the lock when that guard is released.
-async fn leader_with_a_ticket(world: &World) -> (Store, Vec<JoinHandle<LockGuard>>, LockGuard) {
+async fn leader_with_a_ticket(
+    world: &World<ManualClock>,
+) -> (Store, Vec<JoinHandle<LockGuard>>, LockGuard) {
     let (store, others) = (world.process().await, world.process().await);
     let rival = lock(&others).local_handoff(false);
     let mut guard = rival.acquire().await.expect("acquires");
@@ -636,18 +626,18 @@ async fn leader_with_a_ticket(world: &World) -> (Store, Vec<JoinHandle<LockGuard
 
 #[tokio::test]
 async fn leader_with_a_ticket_hands_off_as_well() {
-    let world = World::new();
+    let world = new_world();
     let (store, mut waiting, rival) = leader_with_a_ticket(&world).await;
     release(rival).await;
     let mut guard = world.clock.passing(waiting.remove(0)).await.expect("no panic");
     assert!(lock(&store).inspect().await.expect("reads").holders[0].ticket.is_some());
-    world.objects.reset();
+    world.bucket.reset();
     for next in waiting {
         let token = guard.token();
         release(guard).await;
         guard = world.clock.passing(next).await.expect("no panic");
         assert!(guard.is_held() && guard.token() > token);
-        assert_eq!(world.writes(), 1, "tokens were reserved, once");
+        assert_eq!(writes(&world), 1, "tokens were reserved, once");
     }
     let record = lock(&store).inspect().await.expect("reads");
     assert!(record.token > Some(guard.token()));
@@ -659,8 +649,7 @@ async fn leader_with_a_ticket_hands_off_as_well() {
 #[tokio::test]
 async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     // The writes of tickets fail as well.
-    let objects = Bucket::in_memory().ignoring(".leaselock/time");
-    let world = World { clock: ManualClock::new(), objects };
+    let world = World::manual().ignoring(".leaselock/time");
     let (_store, mut waiting, rival) = leader_with_a_ticket(&world).await;
     // No other local waiter is left that would notice the loss.
     waiting.drain(1..).for_each(|waiting| waiting.abort());
@@ -668,7 +657,7 @@ async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     release(rival).await;
     let guard = world.clock.passing(waiting.remove(0)).await.expect("no panic");
     let lost = tokio::spawn(guard.lost());
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(TTL * 9 / 10).await;
     assert!(lost.is_finished(), "without a call on the guard");
     assert!(!guard.is_held());
@@ -679,14 +668,14 @@ async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
 /// Tokens of a new record start from the store's time (hazard H9).
 #[tokio::test]
 async fn tokens_stay_behind_the_time_of_a_store_that_was_slow_at_first() {
-    let world = World::new();
-    world.objects.answer_after(&world.clock, SECOND);
+    let world = new_world();
+    world.bucket.answer_after(&world.clock, SECOND);
     let store = world.process().await;
     let first = world.clock.passing(acquire(&store)).await;
     let begin = first.token().get();
     world.clock.passing(release(first)).await;
     let round_trip = Duration::from_millis(10);
-    world.objects.answer_after(&world.clock, round_trip);
+    world.bucket.answer_after(&world.clock, round_trip);
     let (mut last, began) = (begin, world.clock.now().boot);
     for _ in 0..100 {
         let turns = [(), ()].map(|()| {

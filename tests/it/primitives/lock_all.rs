@@ -20,6 +20,7 @@ use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::world::World;
 use proto::record::Record;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -167,40 +168,20 @@ async fn shutdown_releases_all_locks(test_store: TestStore) {
 
 // ------------------------------------------- with a manual clock, on a store that fails on command
 
-struct World {
-    objects: Bucket,
-    clock: ManualClock,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-impl World {
-    fn new() -> Self {
-        Self { objects: Bucket::in_memory().ignoring(".leaselock"), clock: ManualClock::new() }
-    }
-
-    async fn open(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
-
-    async fn pass(&self, time: Duration) {
-        self.clock.pass(time).await;
-    }
-
-    /// Advances the clock until `work` is done.
-    async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
-        self.clock.passing(work).await
-    }
-
-    /// Records each later write: `+` and the key if the lock is held after it, `-` and the key if it is free.
-    fn writes(&self) -> Arc<Mutex<Vec<String>>> {
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let log = Arc::clone(&seen);
-        self.objects.on_put(move |path, _, body: &[u8]| {
-            let record = Record::decode(&Bytes::copy_from_slice(body)).expect("is a record");
-            let sign = if record.holders.is_empty() { '-' } else { '+' };
-            log.lock().expect("no panic").push(format!("{sign}{path}"));
-        });
-        seen
-    }
+/// Records each later write: `+` and the key if the lock is held after it, `-` and the key if it is free.
+fn log_writes(world: &World<ManualClock>) -> Arc<Mutex<Vec<String>>> {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&seen);
+    world.bucket.on_put(move |path, _, body: &[u8]| {
+        let record = Record::decode(&Bytes::copy_from_slice(body)).expect("is a record");
+        let sign = if record.holders.is_empty() { '-' } else { '+' };
+        log.lock().expect("no panic").push(format!("{sign}{path}"));
+    });
+    seen
 }
 
 /// Releases have no order, so they are sorted.
@@ -212,9 +193,9 @@ fn written(seen: &Mutex<Vec<String>>) -> Vec<String> {
 
 #[tokio::test]
 async fn locks_are_acquired_by_name_and_released_together() {
-    let world = World::new();
-    let store = world.open().await;
-    let writes = world.writes();
+    let world = new_world();
+    let store = world.process().await;
+    let writes = log_writes(&world);
     let all = store.lock_all(["c", "a", "b", "a"]);
     assert_eq!(all.names().collect::<Vec<_>>(), ["a", "b", "c"]);
     let guard = all.acquire().await.expect("acquires");
@@ -223,16 +204,16 @@ async fn locks_are_acquired_by_name_and_released_together() {
     assert_eq!(written(&writes), ["-a.lock", "-b.lock", "-c.lock"]);
 
     drop(all.acquire().await.expect("acquires"));
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(written(&writes)[3..], ["-a.lock", "-b.lock", "-c.lock"]);
 }
 
 #[tokio::test]
 async fn acquired_locks_are_released_if_a_later_one_is_held() {
-    let world = World::new();
-    let other = world.open().await.lock("c").acquire().await.expect("acquires");
-    let writes = world.writes();
-    let all = world.open().await.lock_all(["a", "b", "c", "d"]);
+    let world = new_world();
+    let other = world.process().await.lock("c").acquire().await.expect("acquires");
+    let writes = log_writes(&world);
+    let all = world.process().await.lock_all(["a", "b", "c", "d"]);
     let info = all.try_acquire().await.expect_busy();
     assert_eq!(info.name, "c");
     assert_eq!(
@@ -244,12 +225,12 @@ async fn acquired_locks_are_released_if_a_later_one_is_held() {
 
 #[tokio::test]
 async fn waiter_holds_no_lock_after_the_one_that_it_waits_for() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let c = store.lock("c").acquire().await.expect("acquires");
     let g = store.lock("g").acquire().await.expect("acquires");
-    let all = world.open().await.lock_all(names);
+    let all = world.process().await.lock_all(names);
     let waiting = tokio::spawn(async move { all.acquire().await });
     let held = async || {
         let states = join_all(names.map(|name| state(&store, name))).await;
@@ -257,23 +238,23 @@ async fn waiter_holds_no_lock_after_the_one_that_it_waits_for() {
         held.map(|(name, _)| name).collect::<String>()
     };
 
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(held().await, "abcg");
     assert_eq!(state(&store, "d").await, LockState::Free, "it was tried, and given back");
     c.release().await.expect("releases");
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(held().await, "abcdefg");
     g.release().await.expect("releases");
 
-    let guard = world.passing(waiting).await.expect("no panic").expect("acquires");
+    let guard = world.clock.passing(waiting).await.expect("no panic").expect("acquires");
     assert_eq!(guard.guards().iter().map(|guard| guard.name()).collect::<Vec<_>>(), names);
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn locks_that_are_given_back_do_not_hide_how_the_hold_before_has_ended() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     for name in ["a", "c"] {
         let guard = store.lock(name).acquire().await.expect("acquires");
         guard.mark_failed("the disk is full");
@@ -282,11 +263,11 @@ async fn locks_that_are_given_back_do_not_hide_how_the_hold_before_has_ended() {
     let _held = store.lock("b").acquire().await.expect("acquires");
 
     // The call gives back "c" before it waits, and "a" when it is cancelled.
-    let all = world.open().await.lock_all(["a", "b", "c"]);
+    let all = world.process().await.lock_all(["a", "b", "c"]);
     let waiting = tokio::spawn(async move { all.acquire().await.map(drop) });
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     waiting.abort();
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
 
     for name in ["a", "c"] {
         let guard = store.lock(name).try_acquire().await.expect("is free");
@@ -296,16 +277,16 @@ async fn locks_that_are_given_back_do_not_hide_how_the_hold_before_has_ended() {
 
 #[tokio::test]
 async fn denied_lock_fails_the_call_although_an_earlier_one_is_busy() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let _held = store.lock("b").acquire().await.expect("acquires");
-    let all = world.open().await.lock_all(["a", "b", "c", "d"]);
-    world.objects.on_request(|request| match (request.verb, request.key.as_ref()) {
+    let all = world.process().await.lock_all(["a", "b", "c", "d"]);
+    world.bucket.on_request(|request| match (request.verb, request.key.as_ref()) {
         (Verb::Put, "c.lock") => Fate::DENIED,
         _ => Fate::Plain,
     });
 
-    let error = world.passing(all.acquire_timeout(LONG)).await.expect_err("is denied");
+    let error = world.clock.passing(all.acquire_timeout(LONG)).await.expect_err("is denied");
     assert_eq!(error.kind(), ErrorKind::PermissionDenied);
     for name in ["a", "d"] {
         assert_eq!(state(&store, name).await, LockState::Free, "{name}");
@@ -315,15 +296,15 @@ async fn denied_lock_fails_the_call_although_an_earlier_one_is_busy() {
 #[tokio::test]
 async fn outage_of_one_lock_is_borne_until_the_timeout_and_no_longer() {
     for (outage, limit) in [(20 * SECOND, LONG), (LONG, 2 * SECOND)] {
-        let world = World::new();
-        let all = world.open().await.lock_all(["a", "b", "c", "d"]);
+        let world = new_world();
+        let all = world.process().await.lock_all(["a", "b", "c", "d"]);
         let (clock, began) = (world.clock.clone(), world.clock.now());
-        world.objects.on_request(move |request| {
+        world.bucket.on_request(move |request| {
             let is_lost = request.key.as_ref() == "c.lock" && clock.now().since(began) < outage;
             if is_lost { Fate::Lost } else { Fate::Plain }
         });
 
-        let outcome = world.passing(all.acquire_timeout(limit)).await;
+        let outcome = world.clock.passing(all.acquire_timeout(limit)).await;
         let expected = if outage < limit { Ok(()) } else { Err(ErrorKind::Unavailable) };
         assert_eq!(outcome.map(drop).map_err(|error| error.kind()), expected);
         let took = world.clock.now().since(began);
@@ -333,47 +314,47 @@ async fn outage_of_one_lock_is_borne_until_the_timeout_and_no_longer() {
 
 #[tokio::test]
 async fn fair_call_does_not_overtake_the_waiter_of_a_lock_that_it_only_tries() {
-    let world = World::new();
-    let own = Bucket::new(world.objects.as_store());
-    let holder = world.clock.process(own.as_store()).open().await.expect("opens");
+    let world = new_world();
+    let own = Bucket::new(world.bucket.as_store());
+    let holder = world.process_on(&own).await;
     let held = holder.lock("b").acquire().await.expect("acquires");
-    let lock = world.open().await.lock("b").fair();
+    let lock = world.process().await.lock("b").fair();
     let earlier = tokio::spawn(async move { lock.acquire().await });
-    world.pass(5 * SECOND).await;
+    world.clock.pass(5 * SECOND).await;
     // Without a listing the release admits nobody, so the lock is free although somebody waits.
     own.deny_lists();
     held.release().await.expect("releases");
-    assert_eq!(state(&world.open().await, "b").await, LockState::Free);
+    assert_eq!(state(&world.process().await, "b").await, LockState::Free);
 
-    let all = world.open().await.lock_all(["a", "b", "c"]).options(LockOptions::new().fair());
+    let all = world.process().await.lock_all(["a", "b", "c"]).options(LockOptions::new().fair());
     let later = tokio::spawn(async move { all.acquire().await });
-    world.pass(2 * SECOND).await;
+    world.clock.pass(2 * SECOND).await;
     assert!(earlier.is_finished() && !later.is_finished());
     earlier.await.expect("no panic").expect("acquires").release().await.expect("releases");
-    assert!(world.passing(later).await.expect("no panic").expect("acquires").is_held());
+    assert!(world.clock.passing(later).await.expect("no panic").expect("acquires").is_held());
 }
 
 #[tokio::test]
 async fn invalid_names_are_refused_without_a_request() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let none = store.lock_all([""; 0]).acquire().await.expect_err("nothing to lock");
     assert_eq!(none.kind(), ErrorKind::InvalidOptions);
     let bad = store.lock_all(["a", "b//c"]).acquire().await.expect_err("no name");
     assert_eq!(bad.kind(), ErrorKind::InvalidName);
     let short = store.lock_all(["a"]).ttl(SECOND / 2).acquire().await.expect_err("too short");
     assert_eq!(short.kind(), ErrorKind::InvalidOptions);
-    assert_eq!(world.objects.counts().total(), 0);
+    assert_eq!(world.bucket.counts().total(), 0);
 }
 
 #[tokio::test]
 async fn timeout_covers_all_locks_together() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let a = store.lock("a").acquire().await.expect("acquires");
     let _b = store.lock("b").acquire().await.expect("acquires");
     let begun = world.clock.now();
-    let all = world.open().await.lock_all(["a", "b"]);
+    let all = world.process().await.lock_all(["a", "b"]);
     let waiting = all.acquire_timeout(10 * SECOND);
     let waiting = async {
         let (waited, ()) = tokio::join!(waiting, async {
@@ -382,7 +363,7 @@ async fn timeout_covers_all_locks_together() {
         });
         waited
     };
-    let info = world.passing(waiting).await.expect_busy();
+    let info = world.clock.passing(waiting).await.expect_busy();
     assert_eq!(info.name, "b");
     let took = world.clock.now().since(begun);
     assert!((10 * SECOND..12 * SECOND).contains(&took), "{took:?}");
@@ -390,79 +371,82 @@ async fn timeout_covers_all_locks_together() {
 
 #[tokio::test]
 async fn lock_lost_while_waiting_for_another_is_acquired_again() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let held = store.lock("b").acquire().await.expect("acquires");
-    let all = world.open().await.lock_all(["a", "b"]);
+    let all = world.process().await.lock_all(["a", "b"]);
     let waiting = tokio::spawn(async move { all.acquire().await });
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     let taken = store.lock("a").inspect().await.expect("reads").holders[0].token;
     store.lock("a").break_lease(Break::expecting(taken)).await.expect("breaks");
     // The next renewal finds the break. Then the library acquires the lock again.
-    world.pass(15 * SECOND).await;
+    world.clock.pass(15 * SECOND).await;
     let again = store.lock("a").inspect().await.expect("reads").holders[0].token;
     assert!(again > taken);
     assert!(!waiting.is_finished());
     held.release().await.expect("releases");
-    let guard = world.passing(waiting).await.expect("no panic").expect("acquires");
+    let guard = world.clock.passing(waiting).await.expect("no panic").expect("acquires");
     assert_eq!(guard.token("a"), Some(again));
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn cancelled_waiter_releases_its_locks() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let _held = store.lock("c").acquire().await.expect("acquires");
-    let writes = world.writes();
-    let all = world.open().await.lock_all(["a", "b", "c"]);
+    let writes = log_writes(&world);
+    let all = world.process().await.lock_all(["a", "b", "c"]);
     let waiting = tokio::spawn(async move { all.acquire().await.map(drop) });
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(written(&writes), ["+a.lock", "+b.lock"]);
     waiting.abort();
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(written(&writes), ["-a.lock", "-b.lock"]);
 }
 
 #[tokio::test]
 async fn maximum_hold_starts_when_all_locks_are_held() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let held = store.lock("b").acquire().await.expect("acquires");
-    let all =
-        world.open().await.lock_all(["a", "b"]).options(LockOptions::new().max_hold(20 * SECOND));
+    let all = world
+        .process()
+        .await
+        .lock_all(["a", "b"])
+        .options(LockOptions::new().max_hold(20 * SECOND));
     let waiting = tokio::spawn(async move { all.acquire().await });
-    world.pass(25 * SECOND).await;
+    world.clock.pass(25 * SECOND).await;
     held.release().await.expect("releases");
-    let guard = world.passing(waiting).await.expect("no panic").expect("acquires");
-    world.pass(19 * SECOND).await;
+    let guard = world.clock.passing(waiting).await.expect("no panic").expect("acquires");
+    world.clock.pass(19 * SECOND).await;
     assert!(guard.is_held());
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
     assert_eq!(guard.lost().await, LossReason::MaxHold);
     let next = store.lock_all(["a", "b"]);
-    assert!(world.passing(next.acquire()).await.expect("takes over").is_held());
+    assert!(world.clock.passing(next.acquire()).await.expect("takes over").is_held());
 }
 
 #[tokio::test]
 async fn locks_are_renewed_and_expire_together() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let guard = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     let mut watch = guard.watch();
-    world.pass(60 * SECOND).await;
+    world.clock.pass(60 * SECOND).await;
     assert!(guard.is_held());
     assert!(watch.changed().await.renewals >= 4);
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     // From now on no renewal moves the earlier of the two deadlines.
     let left = guard.remaining();
     assert!(left > 15 * SECOND, "{left:?}");
-    world.pass(left - 11 * SECOND).await;
+    world.clock.pass(left - 11 * SECOND).await;
     assert!(guard.is_held());
     assert!(guard.at_risk().now_or_never().is_some());
-    world.pass(10 * SECOND).await;
+    world.clock.pass(10 * SECOND).await;
     assert!(guard.is_held());
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
     let phase = watch.status().phase;
     assert!(matches!(phase, LeasePhase::Lost(LossReason::Unreachable { .. })), "{phase:?}");
@@ -470,36 +454,36 @@ async fn locks_are_renewed_and_expire_together() {
 
 #[tokio::test]
 async fn other_locks_of_a_lost_guard_stay_until_it_is_dropped() {
-    let world = World::new();
-    let store = world.open().await;
+    let world = new_world();
+    let store = world.process().await;
     let guard = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     let mut watch = guard.watch();
     store.lock("a").break_lease(Break::force()).await.expect("breaks");
-    world.pass(12 * SECOND).await;
+    world.clock.pass(12 * SECOND).await;
     assert!(!guard.is_held());
     assert!(matches!(watch.changed().await.phase, LeasePhase::Lost(_)));
-    world.pass(30 * SECOND).await;
+    world.clock.pass(30 * SECOND).await;
     assert!(watch.changed().now_or_never().is_none(), "the end is the last change");
     assert_eq!(state(&store, "b").await, LockState::Held);
     drop(guard);
-    world.pass(SECOND).await;
+    world.clock.pass(SECOND).await;
     assert_eq!(state(&store, "b").await, LockState::Free);
 }
 
 #[tokio::test]
 async fn guard_dropped_outside_any_runtime_is_released() {
-    let world = World::new();
-    let store = Store::from_object_store(world.objects.as_store())
+    let world = new_world();
+    let store = Store::from_object_store(world.bucket.as_store())
         .check_preconditions(false)
         .open()
         .await
         .expect("opens");
     let guard = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     std::thread::spawn(move || drop(guard)).join().expect("no panic");
-    let objects = world.objects.clone();
+    let objects = world.bucket.clone();
     eventually("both are released", || objects.counts().writes() >= 4).await;
     for name in ["a", "b"] {
-        let attempt = world.open().await.lock(name).try_acquire().await;
+        let attempt = world.process().await.lock(name).try_acquire().await;
         assert!(!attempt.is_busy(), "{name}");
     }
 }

@@ -18,6 +18,7 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
+use leaselock_test_support::world::World;
 use serde::{Deserialize, Serialize};
 
 /// For tests with manual clocks.
@@ -532,26 +533,17 @@ async fn work_may_call_its_key_on_a_store_with_other_credentials() {
 
 // ------------------------------------------------------------------------------ with manual clocks
 
-/// A store in memory that fails on command. Each process has its own clock.
-struct World(Bucket);
-
-impl World {
-    fn new() -> Self {
-        Self(Bucket::in_memory().ignoring(".leaselock"))
-    }
-
-    async fn process(&self, clock: &ManualClock) -> Store {
-        clock.process(self.0.as_store()).open().await.expect("opens")
-    }
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
 #[tokio::test]
 async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
-    let world = World::new();
+    let world = new_world();
     let (here, elsewhere) = (ManualClock::new(), ManualClock::new());
     // The first process has a stopped clock: it trusts its lease, and does not renew it.
-    let run = start_run(&world.process(&here).await.once("x").ttl(TTL)).await;
-    let other = world.process(&elsewhere).await.once("x").ttl(TTL);
+    let run = start_run(&world.process_with_clock(&here).await.once("x").ttl(TTL)).await;
+    let other = world.process_with_clock(&elsewhere).await.once("x").ttl(TTL);
     let overtaking = elsewhere.passing(other.start()).await.expect("takes over");
     let Start::Run(second) = overtaking else { panic!("{overtaking:?}") };
     assert!(run.guard().is_held(), "it cannot know");
@@ -572,9 +564,9 @@ async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
 async fn h55_run_that_was_told_to_stop_still_records_its_success() {
     for (has_noticed, loses_answer) in [(false, false), (false, true), (true, false), (true, true)]
     {
-        let (world, clock) = (World::new(), ManualClock::new());
-        let once = world.process(&clock).await.once("x");
-        let operator = world.process(&clock).await.once("x");
+        let world = new_world();
+        let once = world.process().await.once("x");
+        let operator = world.process().await.once("x");
         let work = async |guard: &leaselock::LockGuard| {
             let order = Break::expecting(guard.token()).reason("hangs");
             operator.break_lease(order).await.expect("breaks");
@@ -584,14 +576,14 @@ async fn h55_run_that_was_told_to_stop_still_records_its_success() {
         let run = start_run(&once).await;
         let result = work(run.guard()).await.expect("cannot fail");
         if has_noticed {
-            clock.passing(run.guard().lost()).await;
+            world.clock.passing(run.guard().lost()).await;
         }
         if loses_answer {
-            world.0.fail_next_puts(1, FailKind::AfterGeneric);
+            world.bucket.fail_next_puts(1, FailKind::AfterGeneric);
         }
-        clock.passing(run.finish(&result)).await.expect("records");
+        world.clock.passing(run.finish(&result)).await.expect("records");
 
-        let again = clock.passing(operator.run(work)).await;
+        let again = world.clock.passing(operator.run(work)).await;
         assert!(matches!(again, Ok(Outcome::AlreadyDone(7))), "{again:?}");
         let line = operator.inspect().await.expect("reads").history.remove(0);
         assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("finished", Some("hangs")));
@@ -601,21 +593,21 @@ async fn h55_run_that_was_told_to_stop_still_records_its_success() {
 #[tokio::test]
 async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
     for is_broken in [false, true] {
-        let (world, clock) = (World::new(), ManualClock::new());
-        let once = world.process(&clock).await.once("x").fingerprint("5 cents");
-        let other = world.process(&clock).await.once("x");
+        let world = new_world();
+        let once = world.process().await.once("x").fingerprint("5 cents");
+        let other = world.process().await.once("x");
         let work = async |guard: &leaselock::LockGuard| {
             if is_broken {
                 other.break_lease(Break::force().now()).await.expect("breaks");
             } else {
                 // Work that blocks its thread cannot be dropped at its deadline.
-                clock.advance(LONG);
+                world.clock.advance(LONG);
                 assert!(!guard.is_held());
             }
             Ok::<_, Infallible>(7)
         };
 
-        let outcome = clock.passing(once.run(work)).await;
+        let outcome = world.clock.passing(once.run(work)).await;
         assert!(matches!(outcome, Ok(Outcome::Ran(7))), "{outcome:?}");
         let done = other.inspect().await.expect("reads").done.expect("is done");
         assert!(stored(&done) == "7" && done.fingerprint.is_some(), "{done:?}");
@@ -625,11 +617,11 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
 #[tokio::test]
 async fn forget_whose_answer_is_lost_leaves_one_line() {
     for kind in [FailKind::AfterGeneric, FailKind::AfterPrecondition, FailKind::BeforeGeneric] {
-        let (world, clock) = (World::new(), ManualClock::new());
-        let once = world.process(&clock).await.once("x");
+        let world = new_world();
+        let once = world.process().await.once("x");
         start_run(&once).await.finish(&1).await.expect("records");
-        world.0.fail_next_puts(1, kind);
-        let forgotten = clock.passing(once.forget(Forget::force())).await.expect("forgets");
+        world.bucket.fail_next_puts(1, kind);
+        let forgotten = world.clock.passing(once.forget(Forget::force())).await.expect("forgets");
         assert_eq!(stored(&forgotten.done.expect("was done")), "1");
         assert_eq!(once.inspect().await.expect("reads").history.len(), 2, "{kind:?}");
     }
@@ -637,11 +629,11 @@ async fn forget_whose_answer_is_lost_leaves_one_line() {
 
 #[tokio::test]
 async fn forced_forget_spares_the_result_of_a_later_run() {
-    let (world, clock) = (World::new(), ManualClock::new());
-    let once = world.process(&clock).await.once("x");
+    let world = new_world();
+    let once = world.process().await.once("x");
     start_run(&once).await.finish(&1).await.expect("records");
-    let slow = Bucket::new(world.0.as_store()).ignoring(".leaselock");
-    let operator = clock.process(slow.as_store()).open().await.expect("opens").once("x");
+    let slow = Bucket::new(world.bucket.as_store()).ignoring(".leaselock");
+    let operator = world.process_on(&slow).await.once("x");
 
     slow.hold_puts();
     let forgetting = tokio::spawn(async move { operator.forget(Forget::force()).await });
@@ -650,20 +642,21 @@ async fn forced_forget_spares_the_result_of_a_later_run() {
     start_run(&once).await.finish(&2).await.expect("records");
     slow.release_puts();
 
-    let error = clock.passing(forgetting).await.expect("no panic").expect_err("meant the first");
+    let error =
+        world.clock.passing(forgetting).await.expect("no panic").expect_err("meant the first");
     assert!(matches!(error.kind(), ErrorKind::TokenMismatch { .. }), "{error:?}");
     assert_eq!(state(&once).await, LockState::Done);
 }
 
 #[tokio::test]
 async fn history_says_why_a_run_failed() {
-    let (world, clock) = (World::new(), ManualClock::new());
-    let once = world.process(&clock).await.once("x");
-    let other = world.process(&clock).await.once("x");
+    let world = new_world();
+    let once = world.process().await.once("x");
+    let other = world.process().await.once("x");
 
     start_run(&once).await.fail("exit 3").await.expect("ends");
     start_run(&once).await.fail("é".repeat(600)).await.expect("ends");
-    let failed = clock.passing(other.run(async |_| Err::<(), _>(()))).await;
+    let failed = world.clock.passing(other.run(async |_| Err::<(), _>(()))).await;
     assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
 
     let history = other.inspect().await.expect("reads").history;
@@ -674,13 +667,12 @@ async fn history_says_why_a_run_failed() {
 
 #[tokio::test]
 async fn clock_of_a_process_does_not_expire_a_result() {
-    let world = World::new();
-    let clock = ManualClock::new();
-    let store = world.process(&clock).await;
+    let world = new_world();
+    let store = world.process().await;
     start_run(&store.once("x").retention(SECOND)).await.finish(&1).await.expect("records");
-    // The store's clock, which dates the record, has hardly moved.
-    clock.advance(LONG * 60 * 24);
-    for process in [store, world.process(&clock).await] {
+    // The store's clock, which dates the record, does not move.
+    world.clock.advance(LONG * 60 * 24);
+    for process in [store, world.process().await] {
         let start = process.once("x").try_start().await.expect("reads");
         assert!(matches!(start, Start::Done(_)), "{start:?}");
     }
@@ -711,53 +703,50 @@ async fn result_with_a_lost_answer_is_recorded_once() {
         FailKind::BeforeGeneric,
         FailKind::BeforeConflict409,
     ] {
-        let world = World::new();
-        let clock = ManualClock::new();
-        let once = world.process(&clock).await.once("x").ttl(TTL);
+        let world = new_world();
+        let once = world.process().await.once("x").ttl(TTL);
         let run = start_run(&once).await;
-        world.0.fail_next_puts(1, kind);
-        clock.passing(run.finish(&1)).await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
+        world.bucket.fail_next_puts(1, kind);
+        world.clock.passing(run.finish(&1)).await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         assert_eq!(state(&once).await, LockState::Done, "{kind:?}");
     }
 }
 
 #[tokio::test]
 async fn ambiguous_write_of_a_result_is_reported_as_unconfirmed() {
-    let world = World::new();
-    let clock = ManualClock::new();
-    let once = world.process(&clock).await.once("x").ttl(TTL);
+    let world = new_world();
+    let once = world.process().await.once("x").ttl(TTL);
     let run = start_run(&once).await;
-    world.0.fail_next_puts(1, FailKind::AfterGeneric);
-    world.0.fail_gets(true);
-    let error = clock.passing(run.finish(&1)).await.expect_err("is ambiguous");
+    world.bucket.fail_next_puts(1, FailKind::AfterGeneric);
+    world.bucket.fail_gets(true);
+    let error = world.clock.passing(run.finish(&1)).await.expect_err("is ambiguous");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
-    world.0.fail_gets(false);
+    world.bucket.fail_gets(false);
     let start = once.try_start().await.expect("reads");
     assert!(matches!(&start, Start::Done(done) if stored(done) == "1"), "{start:?}");
 }
 
 #[tokio::test]
 async fn result_that_arrives_after_another_run_is_refused() {
-    let world = World::new();
-    let clock = ManualClock::new();
-    let store = world.process(&clock).await;
+    let world = new_world();
+    let store = world.process().await;
     let once = store.once("x").ttl(TTL).record_timeout(SECOND);
     let run = start_run(&once).await;
-    world.0.hold_puts();
+    world.bucket.hold_puts();
     let finishing = tokio::spawn(async move { run.finish(&1).await });
-    world.0.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     while !finishing.is_finished() {
-        clock.advance(Duration::from_millis(100));
+        world.clock.advance(Duration::from_millis(100));
         run_ready_tasks().await;
     }
     let error = finishing.await.expect("no panic").expect_err("no answer");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
-    world.0.release_puts();
-    let other = world.process(&clock).await.once("x");
-    let outcome = clock.passing(other.run(async |_| Ok::<_, Infallible>(2))).await;
+    world.bucket.release_puts();
+    let other = world.process().await.once("x");
+    let outcome = world.clock.passing(other.run(async |_| Ok::<_, Infallible>(2))).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
     // The first write arrives only now.
-    let results = world.0.apply_abandoned().await;
+    let results = world.bucket.apply_abandoned().await;
     assert!(!results.is_empty() && results.iter().all(Result::is_err), "{results:?}");
     let done = once.inspect().await.expect("reads").done.expect("is done");
     assert_eq!(stored(&done), "2");
@@ -765,21 +754,20 @@ async fn result_that_arrives_after_another_run_is_refused() {
 
 #[tokio::test]
 async fn shutdown_waits_for_a_result_in_flight() {
-    let world = World::new();
-    let clock = ManualClock::new();
-    let store = world.process(&clock).await;
+    let world = new_world();
+    let store = world.process().await;
     let run = start_run(&store.once("done").ttl(TTL)).await;
-    world.0.hold_puts();
+    world.bucket.hold_puts();
     let mut finishing = Box::pin(run.finish(&1));
     assert!((&mut finishing).now_or_never().is_none());
-    world.0.wait_for_held(1).await;
+    world.bucket.wait_for_held(1).await;
     let shutdown = tokio::spawn(async move { store.shutdown().await });
     run_ready_tasks().await;
     assert!(!shutdown.is_finished(), "a write is in flight");
-    world.0.release_puts();
+    world.bucket.release_puts();
     finishing.await.expect("records");
-    clock.passing(async { shutdown.await.expect("no panic") }).await;
-    let other = world.process(&clock).await;
+    world.clock.passing(async { shutdown.await.expect("no panic") }).await;
+    let other = world.process().await;
     assert_eq!(state(&other.once("done")).await, LockState::Done);
 }
 

@@ -11,8 +11,8 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard, Payload,
     PollPolicy, ReleaseOutcome, Result, Store,
 };
-use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
@@ -96,53 +96,39 @@ impl Primitive {
     }
 }
 
-/// A bucket, and the clock that it shares with its processes.
-struct World {
-    clock: ManualClock,
-    bucket: Bucket,
+/// A process whose clock stands still, so that its leases stay valid whatever ours does.
+async fn process_with_own_clock(world: &World<ManualClock>) -> Store {
+    world.process_with_clock(&ManualClock::new()).await
 }
 
-impl World {
-    fn new() -> Self {
-        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
-        bucket.stamp_by(&clock);
-        Self { clock, bucket }
-    }
+async fn try_acquire(
+    world: &World<ManualClock>,
+    primitive: Primitive,
+    options: LockOptions,
+) -> Result<Held> {
+    let store = world.process().await;
+    world.clock.passing(primitive.acquire(store, options, Duration::ZERO)).await
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.bucket.as_store()).open().await.expect("opens")
-    }
+async fn acquire(world: &World<ManualClock>, primitive: Primitive, options: LockOptions) -> Held {
+    let acquired = try_acquire(world, primitive, options).await;
+    acquired.unwrap_or_else(|error| panic!("{primitive:?} was not acquired: {error}"))
+}
 
-    /// A process whose clock stands still, so that its leases stay valid whatever ours does.
-    async fn process_with_own_clock(&self) -> Store {
-        ManualClock::new().process(self.bucket.as_store()).open().await.expect("opens")
-    }
+/// The key of the record of `x`.
+async fn record_key(world: &World<ManualClock>) -> Path {
+    let listed: Vec<_> = world.bucket.as_store().list(None).try_collect().await.expect("lists");
+    let mut keys = listed.into_iter().map(|object| object.location);
+    keys.find(|key| key.as_ref().starts_with('x')).expect("has a record")
+}
 
-    async fn try_acquire(&self, primitive: Primitive, options: LockOptions) -> Result<Held> {
-        let store = self.process().await;
-        self.clock.passing(primitive.acquire(store, options, Duration::ZERO)).await
+async fn inspect(world: &World<ManualClock>, primitive: Primitive) -> LockInfo {
+    let store = world.process().await;
+    match primitive {
+        Once => store.once("x").inspect().await,
+        _ => store.lock("x").inspect().await,
     }
-
-    async fn acquire(&self, primitive: Primitive, options: LockOptions) -> Held {
-        let acquired = self.try_acquire(primitive, options).await;
-        acquired.unwrap_or_else(|error| panic!("{primitive:?} was not acquired: {error}"))
-    }
-
-    /// The key of the record of `x`.
-    async fn record_key(&self) -> Path {
-        let listed: Vec<_> = self.bucket.as_store().list(None).try_collect().await.expect("lists");
-        let mut keys = listed.into_iter().map(|object| object.location);
-        keys.find(|key| key.as_ref().starts_with('x')).expect("has a record")
-    }
-
-    async fn inspect(&self, primitive: Primitive) -> LockInfo {
-        let store = self.process().await;
-        match primitive {
-            Once => store.once("x").inspect().await,
-            _ => store.lock("x").inspect().await,
-        }
-        .expect("reads")
-    }
+    .expect("reads")
 }
 
 /// The table in the documentation of `LockOptions`.
@@ -164,7 +150,7 @@ async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
 
     for (options, refusing) in table {
         for primitive in LOCKS {
-            let world = World::new();
+            let world = World::manual();
             let store = world.process().await;
             world.bucket.reset();
             let acquiring = primitive.acquire(store, options.clone(), Duration::ZERO);
@@ -182,38 +168,38 @@ async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
 #[tokio::test]
 async fn without_the_stores_clock_two_wrong_clocks_end_no_lease() {
     for primitive in LOCKS {
-        let world = World::new();
-        let holder = world.process_with_own_clock().await;
+        let world = World::manual();
+        let holder = process_with_own_clock(&world).await;
         let held = primitive.rival().acquire(holder, LockOptions::new(), Duration::ZERO).await;
         let _held = held.expect("is free");
         world.clock.move_wall(HOUR_IN_MICROS);
 
-        let careful = world.try_acquire(primitive, LockOptions::new().store_clock(false)).await;
+        let careful = try_acquire(&world, primitive, LockOptions::new().store_clock(false)).await;
         assert_eq!(careful.err().map(|error| error.kind()), Some(ErrorKind::Busy), "{primitive:?}");
         // By default, these clocks do mislead a waiter.
-        world.acquire(primitive, LockOptions::new()).await;
+        acquire(&world, primitive, LockOptions::new()).await;
     }
 }
 
 #[tokio::test]
 async fn without_the_stores_clock_two_wrong_clocks_end_no_holder_under_a_ticket() {
-    let world = World::new();
-    let _held = under_ticket(world.process_with_own_clock().await.rwlock("x").reader()).await;
+    let world = World::manual();
+    let _held = under_ticket(process_with_own_clock(&world).await.rwlock("x").reader()).await;
     world.clock.move_wall(HOUR_IN_MICROS);
 
-    let careful = world.try_acquire(Writer, LockOptions::new().store_clock(false)).await;
+    let careful = try_acquire(&world, Writer, LockOptions::new().store_clock(false)).await;
     assert_eq!(careful.err().map(|error| error.kind()), Some(ErrorKind::Busy));
-    world.acquire(Writer, LockOptions::new()).await;
+    acquire(&world, Writer, LockOptions::new()).await;
 }
 
 /// The waiter may be admitted at any moment, and then holds the lock under its ticket.
 #[tokio::test]
 async fn without_the_stores_clock_two_wrong_clocks_end_no_ticket() {
     for (store_clock, stays) in [(false, true), (true, false)] {
-        let world = World::new();
-        let holder = world.process_with_own_clock().await.lock("x");
+        let world = World::manual();
+        let holder = process_with_own_clock(&world).await.lock("x");
         let held = holder.acquire().await.expect("is free");
-        let waiter = world.process_with_own_clock().await.lock("x").fair().owner("patient");
+        let waiter = process_with_own_clock(&world).await.lock("x").fair().owner("patient");
         let _waiting = tokio::spawn(async move { waiter.acquire().await });
         run_ready_tasks().await;
         holder.expire(&held.watch().holders()).await.expect("frees the lock");
@@ -232,15 +218,15 @@ async fn without_the_stores_clock_two_wrong_clocks_end_no_ticket() {
 
 #[tokio::test]
 async fn retention_is_refused_without_the_stores_clock() {
-    let once = World::new().process().await.once("x").retention(SECOND).store_clock(false);
+    let once = World::manual().process().await.once("x").retention(SECOND).store_clock(false);
     assert_eq!(once.start().await.unwrap_err().kind(), ErrorKind::InvalidOptions);
 }
 
 #[tokio::test]
 async fn maximum_hold_ends_every_lock() {
     for primitive in LOCKS.into_iter().chain([UnderTicket]) {
-        let world = World::new();
-        let held = world.acquire(primitive, LockOptions::new().max_hold(40 * SECOND)).await;
+        let world = World::manual();
+        let held = acquire(&world, primitive, LockOptions::new().max_hold(40 * SECOND)).await;
 
         world.clock.pass(39 * SECOND).await;
         assert!(held.guard().is_held(), "{primitive:?}");
@@ -252,11 +238,11 @@ async fn maximum_hold_ends_every_lock() {
 #[tokio::test]
 async fn lock_with_its_own_lease_renews_at_the_given_interval() {
     for primitive in [Plain, Writer, LockAll, QuorumOfOne, Election, Once] {
-        let world = World::new();
-        let _held = world.acquire(primitive, LockOptions::new().renew_every(SECOND)).await;
+        let world = World::manual();
+        let _held = acquire(&world, primitive, LockOptions::new().renew_every(SECOND)).await;
         world.clock.pass(8 * SECOND).await;
 
-        let renewals = world.inspect(primitive).await.holders[0].renewals;
+        let renewals = inspect(&world, primitive).await.holders[0].renewals;
         assert!((6..=9).contains(&renewals), "{primitive:?} renewed {renewals} times");
     }
 }
@@ -267,8 +253,8 @@ async fn waiter_polls_as_it_is_told() {
     for primitive in [LockAll, Election, Once] {
         let mut reads = Vec::new();
         for polling in [rarely, PollPolicy::fast()] {
-            let world = World::new();
-            let _held = world.acquire(primitive, LockOptions::new()).await;
+            let world = World::manual();
+            let _held = acquire(&world, primitive, LockOptions::new()).await;
             let (waiter, options) = (world.process().await, LockOptions::new().polling(polling));
             world.bucket.reset();
 
@@ -283,28 +269,28 @@ async fn waiter_polls_as_it_is_told() {
 #[tokio::test]
 async fn fair_waiter_for_several_locks_queues_at_once() {
     for (options, waiters) in [(LockOptions::new(), 0), (LockOptions::new().fair(), 1)] {
-        let world = World::new();
-        let _held = world.acquire(Plain, LockOptions::new()).await;
+        let world = World::manual();
+        let _held = acquire(&world, Plain, LockOptions::new()).await;
         let waiter = world.process().await.lock_all(["x", "y"]).options(options);
         let _waiting = tokio::spawn(async move { waiter.acquire().await });
         world.clock.pass(SECOND).await;
 
-        assert_eq!(world.inspect(Plain).await.waiters.len(), waiters);
+        assert_eq!(inspect(&world, Plain).await.waiters.len(), waiters);
     }
 }
 
 #[tokio::test]
 async fn writer_sets_a_payload() {
-    let world = World::new();
+    let world = World::manual();
     let payload = Payload::from_json_str("7").expect("is JSON");
-    let _writer = world.acquire(Writer, LockOptions::new().payload(payload.clone())).await;
-    assert_eq!(world.inspect(Writer).await.payload, Some(payload));
+    let _writer = acquire(&world, Writer, LockOptions::new().payload(payload.clone())).await;
+    assert_eq!(inspect(&world, Writer).await.payload, Some(payload));
 }
 
 /// Whole options replace those of the handle, which must not make a candidate an ordinary waiter.
 #[tokio::test]
 async fn candidate_with_any_options_hides_the_payload_of_the_former_leader() {
-    let world = World::new();
+    let world = World::manual();
     let election = world.process().await.election("x");
     let address = Payload::from_json_str("8080").expect("is JSON");
     let first = election.clone().payload(address).campaign().await.expect("leads");
@@ -318,8 +304,8 @@ async fn candidate_with_any_options_hides_the_payload_of_the_former_leader() {
 #[tokio::test]
 async fn only_a_writer_can_be_downgraded() {
     for primitive in LOCKS {
-        let world = World::new();
-        let held = world.acquire(primitive, LockOptions::new()).await;
+        let world = World::manual();
+        let held = acquire(&world, primitive, LockOptions::new()).await;
 
         for _ in 0..2 {
             let refusal = held.guard().downgrade().await.err().map(|error| error.kind());
@@ -333,7 +319,7 @@ async fn only_a_writer_can_be_downgraded() {
 /// The id of a reader or a permit is public, and its guard would go on working.
 #[tokio::test]
 async fn only_a_plain_lock_can_be_detached_or_resumed() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
     let table = store.rwlock("table");
     for lock in [table.reader(), table.writer(), store.semaphore("licences", 2).permits(1)] {
         let lock = lock.local_handoff(false);
@@ -350,7 +336,7 @@ async fn only_a_plain_lock_can_be_detached_or_resumed() {
 
 #[tokio::test]
 async fn reader_and_permits_run_work_and_can_be_broken() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     for lock in [store.rwlock("table").reader(), store.semaphore("licences", 3).permits(2)] {
         let broken = lock.with(async |guard| {
@@ -365,8 +351,8 @@ async fn reader_and_permits_run_work_and_can_be_broken() {
 #[tokio::test]
 async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
     for primitive in LOCKS.into_iter().filter(|primitive| *primitive != Once).chain([UnderTicket]) {
-        let world = World::new();
-        let held = world.acquire(primitive, LockOptions::new()).await;
+        let world = World::manual();
+        let held = acquire(&world, primitive, LockOptions::new()).await;
         let watch = held.guard().watch();
 
         for _ in 0..2 {
@@ -376,7 +362,7 @@ async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
         assert_eq!(watch.ended().await, LeasePhase::Released);
 
         // The old guard cannot touch the next holder, neither by an operation nor by its drop.
-        let next = world.acquire(primitive.rival(), LockOptions::new()).await;
+        let next = acquire(&world, primitive.rival(), LockOptions::new()).await;
         assert!(held.guard().renew().await.is_err(), "{primitive:?}");
         drop(held);
         run_ready_tasks().await;
@@ -387,7 +373,7 @@ async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
 /// A free key would let the next caller repeat work whose success is not recorded yet.
 #[tokio::test]
 async fn work_that_runs_once_cannot_release_its_own_key() {
-    let once = World::new().process().await.once("x");
+    let once = World::manual().process().await.once("x");
     let work = async |guard: &LockGuard| {
         let refusals = [guard.release_shared().await, guard.release_unused().await];
         assert_eq!(refusals.map(|it| it.unwrap_err().kind()), [ErrorKind::InvalidOptions; 2]);
@@ -398,7 +384,7 @@ async fn work_that_runs_once_cannot_release_its_own_key() {
 
 #[tokio::test]
 async fn hold_that_may_have_had_work_is_never_released_as_unused() {
-    let lock = World::new().process().await.lock("x").auto_renew(false);
+    let lock = World::manual().process().await.lock("x").auto_renew(false);
     for work in ["none", "run", "marked", "resumed"] {
         let mut guard = lock.acquire().await.expect("is free");
         match work {
@@ -420,11 +406,11 @@ async fn hold_that_may_have_had_work_is_never_released_as_unused() {
 
 #[tokio::test]
 async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
-    let world = World::new();
+    let world = World::manual();
     let permit = world.process().await.semaphore("x", 4).permits(1);
     permit.with(async |_| ()).await.expect("is free");
     let objects = world.bucket.as_store();
-    objects.put(&world.record_key().await, "damaged".into()).await.expect("writes");
+    objects.put(&record_key(&world).await, "damaged".into()).await.expect("writes");
 
     world.clock.passing(permit.break_lease(Break::force())).await.expect("replaces the record");
 
@@ -434,25 +420,25 @@ async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
 /// A lost quorum keeps its members until the work has stopped, which the release has to say.
 #[tokio::test]
 async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
-    let world = World::new();
-    let held = world.acquire(QuorumOfOne, LockOptions::new().max_hold(SECOND)).await;
+    let world = World::manual();
+    let held = acquire(&world, QuorumOfOne, LockOptions::new().max_hold(SECOND)).await;
     world.clock.pass(2 * SECOND).await;
-    assert_eq!(world.inspect(Plain).await.holders.len(), 1);
+    assert_eq!(inspect(&world, Plain).await.holders.len(), 1);
 
     assert_eq!(held.guard().release_shared().await.unwrap_err().kind(), ErrorKind::Lost);
     run_ready_tasks().await;
 
-    assert_eq!(world.inspect(Plain).await.holders.len(), 0);
+    assert_eq!(inspect(&world, Plain).await.holders.len(), 0);
 }
 
 #[tokio::test]
 async fn confirmations_show_a_lock_under_a_ticket_that_its_record_is_gone() {
     for (confirms, is_held) in [(false, true), (true, false)] {
-        let world = World::new();
-        let held = world.acquire(UnderTicket, LockOptions::new()).await;
+        let world = World::manual();
+        let held = acquire(&world, UnderTicket, LockOptions::new()).await;
         let confirming = confirms.then(|| tokio::spawn(held.guard().confirm_at_each_renewal()));
 
-        world.bucket.as_store().delete(&world.record_key().await).await.expect("deletes");
+        world.bucket.as_store().delete(&record_key(&world).await).await.expect("deletes");
         world.clock.pass(12 * SECOND).await;
 
         assert_eq!(held.guard().is_held(), is_held);

@@ -1,7 +1,7 @@
 //! Work that runs once in each period: early and late calls, long runs, and wrong clocks.
 
+mod hosts;
 mod status;
-mod world;
 mod year;
 
 use std::pin::pin;
@@ -11,9 +11,13 @@ use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::{Break, ErrorKind, LockOptions, Result};
 use leaselock_test_support::bucket::{FailKind, Line};
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
 
-use self::world::{Process, World, pass, time};
+use self::hosts::{
+    Process, new_job, new_process, pass_until, process_ahead, seconds_since, time, time_of,
+    world_at,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -26,7 +30,7 @@ const NIGHTLY: &str = "30 1 * * *";
 
 /// A world at a firing time of all schedules in these tests but the hourly one.
 fn world() -> World {
-    World::starting_at(START)
+    world_at(START)
 }
 
 #[track_caller]
@@ -67,12 +71,12 @@ fn in_background(job: Once) -> JoinHandle<Result<Start>> {
 #[tokio::test(start_paused = true)]
 async fn each_period_succeeds_once_at_the_cost_of_one_more_write() {
     let world = world();
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
-    pass(DAY).await;
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-10T01:30");
+    world.clock.pass(DAY).await;
 
-    let first = world.process(0).await;
+    let first = new_process(&world).await;
     assert_eq!(outcome(&first.job(NIGHTLY)).await, "ran 06-11T01:30");
-    let second = world.process(0).await;
+    let second = new_process(&world).await;
     assert_eq!(outcome(&second.job(NIGHTLY)).await, "done 06-11T01:30");
 
     let cost = |counts: leaselock_test_support::bucket::Counts| (counts.reads(), counts.writes());
@@ -89,53 +93,53 @@ async fn deepest_result_leaves_the_record_readable_in_the_next_period() {
     for depth in 120..=128 {
         let world = world();
         let nested = format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-        let run = run_of(world.job(NIGHTLY).await.start().await);
+        let run = run_of(new_job(&world, NIGHTLY).await.start().await);
         let recording = run.record(Ok(&nested)).await;
         assert_eq!(recording.outcome.is_ok(), depth <= 123, "{depth}");
 
-        pass(DAY).await;
-        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
-        assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-11T01:30");
+        world.clock.pass(DAY).await;
+        assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-11T01:30");
+        assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "done 06-11T01:30");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn call_that_is_seconds_early_waits_for_the_coming_period() {
     let world = world();
-    outcome(&world.job(NIGHTLY).await).await;
+    outcome(&new_job(&world, NIGHTLY).await).await;
 
-    world.pass_until(time("2026-06-11T01:29:25Z")).await;
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+    pass_until(&world, time("2026-06-11T01:29:25Z")).await;
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "done 06-10T01:30");
 
-    pass(10 * SECOND).await;
-    let run = run_of(world.job(NIGHTLY).await.try_start().await);
+    world.clock.pass(10 * SECOND).await;
+    let run = run_of(new_job(&world, NIGHTLY).await.try_start().await);
     assert_eq!(period_of(&run), "06-11T01:30");
-    assert_eq!(world.now().as_second(), time("2026-06-11T01:30:00Z").as_second());
+    assert_eq!(time_of(&world).as_second(), time("2026-06-11T01:30:00Z").as_second());
 }
 
 #[tokio::test(start_paused = true)]
 async fn periods_of_a_paused_job_count_as_missed_and_its_last_result_is_not_reused() {
     let world = world();
-    outcome(&world.job(NIGHTLY).await).await;
-    let operator = world.process(0).await;
-    let pause = operator.store.lock("job").ttl(DAY).acquire().await.expect("is free");
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T01:30");
+    outcome(&new_job(&world, "10m").await).await;
+    let operator = new_process(&world).await;
+    let pause = operator.store.lock("job").ttl(10 * MINUTE).acquire().await.expect("is free");
+    assert_eq!(outcome(&new_job(&world, "10m").await).await, "done 06-10T01:30");
 
     for _ in 0..2 {
-        pass(DAY).await;
-        let error = world.job(NIGHTLY).await.try_start().await.expect_err("is paused");
+        world.clock.pass(10 * MINUTE).await;
+        let error = new_job(&world, "10m").await.try_start().await.expect_err("is paused");
         assert_eq!(error.holder().map(|holder| holder.id), Some(pause.id()));
     }
     pause.release().await.expect("is still held");
 
-    let run = run_of(world.job(NIGHTLY).await.try_start().await);
-    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-12T01:30", 1));
+    let run = run_of(new_job(&world, "10m").await.try_start().await);
+    assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-10T01:50", 1));
     assert_eq!(run.guard().missed_periods(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn schedule_is_refused_on_the_name_of_a_semaphore() {
-    let process = world().process(0).await;
+    let process = new_process(&world()).await;
     let permit = process.store.semaphore("job", 2).permits(1).acquire().await.expect("is free");
     permit.release().await.expect("releases");
 
@@ -148,29 +152,29 @@ async fn schedule_is_refused_on_the_name_of_a_semaphore() {
 #[tokio::test(start_paused = true)]
 async fn early_start_is_at_most_a_tenth_of_a_short_period() {
     let world = world();
-    pass(52 * SECOND).await;
-    assert_eq!(outcome(&world.job("1m").await).await, "ran 06-10T01:30");
-    pass(3 * SECOND).await;
-    assert_eq!(outcome(&world.job("1m").await).await, "ran 06-10T01:31");
+    world.clock.pass(52 * SECOND).await;
+    assert_eq!(outcome(&new_job(&world, "1m").await).await, "ran 06-10T01:30");
+    world.clock.pass(3 * SECOND).await;
+    assert_eq!(outcome(&new_job(&world, "1m").await).await, "ran 06-10T01:31");
 }
 
 #[tokio::test(start_paused = true)]
 async fn call_that_is_hours_late_is_for_the_current_period() {
     let world = world();
-    pass(23 * HOUR).await;
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
-    pass(HOUR).await;
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-11T01:30");
+    world.clock.pass(23 * HOUR).await;
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-10T01:30");
+    world.clock.pass(HOUR).await;
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-11T01:30");
 }
 
 #[tokio::test(start_paused = true)]
 async fn next_period_waits_for_a_long_run() {
     let world = world();
-    let long = run_of(world.job("10m").await.start().await);
-    pass(10 * MINUTE).await;
-    let next = in_background(world.job("10m").await);
-    let refused = world.job("10m").await.try_start().await.expect_err("is busy");
-    pass(MINUTE).await;
+    let long = run_of(new_job(&world, "10m").await.start().await);
+    world.clock.pass(10 * MINUTE).await;
+    let next = in_background(new_job(&world, "10m").await);
+    let refused = new_job(&world, "10m").await.try_start().await.expect_err("is busy");
+    world.clock.pass(MINUTE).await;
     assert_eq!(refused.holder().expect("names the run").token, long.guard().token());
     assert!(!next.is_finished());
 
@@ -183,16 +187,16 @@ async fn next_period_waits_for_a_long_run() {
 #[tokio::test(start_paused = true)]
 async fn waiter_gets_its_result_although_the_next_period_has_begun() {
     let world = world();
-    let run = run_of(world.job("10m").await.start().await);
-    let slow = world.process(0).await;
+    let run = run_of(new_job(&world, "10m").await.start().await);
+    let slow = new_process(&world).await;
     let job = slow.job("10m");
     let waiter = tokio::spawn(async move { call(&job).await });
-    pass(10 * MINUTE - 2 * SECOND).await;
+    world.clock.pass(10 * MINUTE - 2 * SECOND).await;
 
     slow.connection.set_line(Line::Hanging);
     let result = period_of(&run);
     run.finish(&result).await.expect("records");
-    let _next = run_of(world.job("10m").await.start().await);
+    let _next = run_of(new_job(&world, "10m").await.start().await);
     slow.connection.set_line(Line::Up);
 
     assert_eq!(waiter.await.expect("no panic").expect("is done"), "done 06-10T01:30");
@@ -204,13 +208,13 @@ async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
     for (schedule, length) in [("1m", MINUTE), ("2s", 2 * SECOND)] {
         for store_clock in [true, false] {
             let world = world();
-            let job = async || world.job(schedule).await.store_clock(store_clock);
+            let job = async || new_job(&world, schedule).await.store_clock(store_clock);
             let hung = run_of(job().await.start().await);
 
             for number in 1..=8 {
                 let error = job().await.start().await.expect_err("gives up");
 
-                assert_eq!(world.seconds_since(START), (length * number).as_secs());
+                assert_eq!(seconds_since(&world, START), (length * number).as_secs());
                 assert_eq!(error.holder().expect("names the run").token, hung.guard().token());
                 assert!(error.to_string().contains(":00 is over: \"job\" is being run"), "{error}");
             }
@@ -222,16 +226,17 @@ async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
 async fn call_behind_a_pause_that_is_never_renewed_ends_with_its_period() {
     for store_clock in [true, false] {
         let world = world();
-        outcome(&world.job("1m").await).await;
-        let operator = world.process(0).await;
+        outcome(&new_job(&world, "1m").await).await;
+        let operator = new_process(&world).await;
         let lock = operator.store.lock("job").ttl(8 * HOUR).note("maintenance");
-        let _pause = lock.auto_renew(false).acquire().await.expect("is free");
-        pass(7 * HOUR).await;
+        let pause = lock.auto_renew(false).acquire().await.expect("is free");
+        pause.detach().await.expect("is held");
+        world.clock.pass(7 * HOUR).await;
 
-        let job = world.job("1m").await.store_clock(store_clock);
+        let job = new_job(&world, "1m").await.store_clock(store_clock);
         let error = job.start().await.expect_err("is paused");
 
-        assert_eq!(world.seconds_since(START), (7 * HOUR + MINUTE).as_secs());
+        assert_eq!(seconds_since(&world, START), (7 * HOUR + MINUTE).as_secs());
         assert!(error.to_string().ends_with("with the note \"maintenance\""), "{error}");
     }
 }
@@ -239,13 +244,13 @@ async fn call_behind_a_pause_that_is_never_renewed_ends_with_its_period() {
 #[tokio::test(start_paused = true)]
 async fn live_holder_whose_clock_is_wrong_keeps_a_call_only_until_it_renews() {
     let world = world();
-    let wrong = world.process(-3600).await.job("2s").store_clock(false);
+    let wrong = process_ahead(&world, -3600).await.job("2s").store_clock(false);
     let _hung = run_of(wrong.start().await);
 
-    let error = world.job("2s").await.start().await.expect_err("gives up");
+    let error = new_job(&world, "2s").await.start().await.expect_err("gives up");
 
     assert!(error.holder().is_some(), "{error}");
-    let waited = world.seconds_since(START);
+    let waited = seconds_since(&world, START);
     assert!((3..30).contains(&waited), "{waited}");
 }
 
@@ -254,7 +259,7 @@ async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
     for store_clock in [true, false] {
         for holder_ahead in [0, -3600, 6] {
             let world = world();
-            let crashing = world.process(holder_ahead).await;
+            let crashing = process_ahead(&world, holder_ahead).await;
             let job = crashing.job("2s").store_clock(false).ttl(20 * SECOND);
             let run = run_of(job.start().await);
             crashing.connection.set_line(Line::Down);
@@ -262,13 +267,13 @@ async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
 
             let mut calls = Vec::new();
             for _ in 0..24 {
-                pass(2 * SECOND).await;
-                let job = world.job("2s").await.store_clock(store_clock);
+                world.clock.pass(2 * SECOND).await;
+                let job = new_job(&world, "2s").await.store_clock(store_clock);
                 let world = world.clone();
                 calls.push(tokio::spawn(async move {
                     let Start::Run(run) = job.start().await? else { panic!("is done") };
                     let end = run.guard().period().expect("has a period").end();
-                    let now = SystemTime::try_from(world.now()).expect("is a time");
+                    let now = SystemTime::try_from(time_of(&world)).expect("is a time");
                     assert!(now <= end, "starts late");
                     run.finish(&()).await
                 }));
@@ -286,27 +291,27 @@ async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
 async fn late_call_frees_the_key_of_a_crashed_run_without_running_the_job() {
     let world = world();
     let job = |process: &Process| process.job("2s").store_clock(false).retry_after(HOUR);
-    let crashing = world.process(0).await;
+    let crashing = new_process(&world).await;
     let run = run_of(job(&crashing).start().await);
     crashing.connection.set_line(Line::Down);
     drop(run);
-    pass(HOUR).await;
+    world.clock.pass(HOUR).await;
 
-    let error = job(&world.process(0).await).start().await.expect_err("is late");
+    let error = job(&new_process(&world).await).start().await.expect_err("is late");
 
     assert!(error.to_string().contains("02:30:00+00:00 is over"), "{error}");
-    assert_eq!(run_of(job(&world.process(0).await).try_start().await).attempt(), 1);
+    assert_eq!(run_of(job(&new_process(&world).await).try_start().await).attempt(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_the_next_attempt_ends_with_the_period() {
     let world = world();
-    let job = async || world.job("10m").await.retry_after(HOUR);
+    let job = async || new_job(&world, "10m").await.retry_after(HOUR);
     run_of(job().await.start().await).fail("exit 1").await.expect("releases");
 
     let error = job().await.start().await.expect_err("gives up");
 
-    assert_eq!((error.kind(), world.seconds_since(START)), (ErrorKind::Busy, 600));
+    assert_eq!((error.kind(), seconds_since(&world, START)), (ErrorKind::Busy, 600));
     assert!(error.to_string().contains("exit 1"), "{error}");
     assert_eq!(run_of(job().await.start().await).guard().missed_periods(), 1);
 }
@@ -315,11 +320,11 @@ async fn wait_for_the_next_attempt_ends_with_the_period() {
 async fn call_that_only_the_store_delays_runs_a_little_late_but_not_much() {
     for (outage, runs) in [(5 * SECOND, true), (5 * MINUTE, false)] {
         let world = world();
-        let process = world.process(0).await;
+        let process = new_process(&world).await;
         let job = process.job("2s");
         process.connection.set_line(Line::Down);
         let call = tokio::spawn(async move { job.start_timeout(HOUR).await });
-        pass(outage).await;
+        world.clock.pass(outage).await;
         process.connection.set_line(Line::Up);
 
         match call.await.expect("no panic") {
@@ -332,14 +337,14 @@ async fn call_that_only_the_store_delays_runs_a_little_late_but_not_much() {
 #[tokio::test(start_paused = true)]
 async fn waiter_does_not_run_after_a_host_that_is_ahead_has_begun_the_next_period() {
     let world = world();
-    let long = run_of(world.job("10m").await.start().await);
-    let slow = world.process(0).await;
+    let long = run_of(new_job(&world, "10m").await.start().await);
+    let slow = new_process(&world).await;
     let waiter = in_background(slow.job("10m"));
-    pass(8 * MINUTE).await;
+    world.clock.pass(8 * MINUTE).await;
 
     slow.connection.set_line(Line::Hanging);
     long.fail("exit 1").await.expect("releases");
-    let next = run_of(world.process(120).await.job("10m").start().await);
+    let next = run_of(process_ahead(&world, 120).await.job("10m").start().await);
     assert_eq!((next.attempt(), next.guard().missed_periods()), (1, 1));
     // The key is free again, so only its period keeps the waiter from running.
     next.fail("exit 1").await.expect("releases");
@@ -348,39 +353,39 @@ async fn waiter_does_not_run_after_a_host_that_is_ahead_has_begun_the_next_perio
     let error = waiter.await.expect("no panic").expect_err("is overtaken");
     assert_eq!(error.kind(), ErrorKind::Busy);
     assert!(error.to_string().contains("2026-06-10T01:30:00+00:00 is over"), "{error}");
-    assert_eq!(world.job("10m").await.inspect().await.expect("reads").attempts, 1);
+    assert_eq!(new_job(&world, "10m").await.inspect().await.expect("reads").attempts, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn run_is_told_how_many_periods_had_no_success() {
     let world = world();
-    outcome(&world.job(NIGHTLY).await).await;
-    pass(3 * DAY).await;
-    let run = run_of(world.job(NIGHTLY).await.start().await);
+    outcome(&new_job(&world, NIGHTLY).await).await;
+    world.clock.pass(3 * DAY).await;
+    let run = run_of(new_job(&world, NIGHTLY).await.start().await);
     assert_eq!(run.guard().missed_periods(), 2);
     run.fail("exit 1").await.expect("releases");
 
-    pass(DAY).await;
-    let run = run_of(world.job(NIGHTLY).await.start().await);
+    world.clock.pass(DAY).await;
+    let run = run_of(new_job(&world, NIGHTLY).await.start().await);
     assert_eq!(run.guard().missed_periods(), 3);
     run.finish(&()).await.expect("records");
 
-    pass(DAY).await;
-    assert_eq!(run_of(world.job(NIGHTLY).await.start().await).guard().missed_periods(), 0);
+    world.clock.pass(DAY).await;
+    assert_eq!(run_of(new_job(&world, NIGHTLY).await.start().await).guard().missed_periods(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn changed_schedule_runs_as_soon_as_its_period_starts_later_than_the_last() {
     let world = world();
-    pass(2 * HOUR).await;
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "ran 06-10T01:30");
-    assert_eq!(outcome(&world.job("@daily").await).await, "done 06-10T01:30");
-    assert_eq!(outcome(&world.job("@hourly").await).await, "ran 06-10T03:00");
+    world.clock.pass(2 * HOUR).await;
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-10T01:30");
+    assert_eq!(outcome(&new_job(&world, "@daily").await).await, "done 06-10T01:30");
+    assert_eq!(outcome(&new_job(&world, "@hourly").await).await, "ran 06-10T03:00");
     // A host that still has the old schedule does not run the job again.
-    assert_eq!(outcome(&world.job(NIGHTLY).await).await, "done 06-10T03:00");
+    assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "done 06-10T03:00");
 
-    pass(DAY).await;
-    let run = run_of(world.job("@daily").await.start().await);
+    world.clock.pass(DAY).await;
+    let run = run_of(new_job(&world, "@daily").await.start().await);
     assert_eq!((period_of(&run).as_str(), run.guard().missed_periods()), ("06-11T00:00", 0));
 }
 
@@ -396,7 +401,7 @@ async fn clocks_that_are_far_apart_and_name_different_periods_are_an_error() {
         // The store's clock would take the call of 01:30 for that of 01:31, which is then skipped.
         ("30,31 1 * * *", "2026-06-10T01:32:00Z", -120),
     ] {
-        let wrong = World::starting_at(now).process(ahead).await;
+        let wrong = process_ahead(&world_at(now), ahead).await;
 
         let error = call(&wrong.job(schedule)).await.expect_err("is refused");
 
@@ -410,29 +415,32 @@ async fn clocks_that_are_far_apart_and_name_different_periods_are_an_error() {
 async fn clocks_that_are_far_apart_within_one_period_do_no_harm() {
     for ahead in [3600, -3600] {
         let world = world();
-        pass(HOUR).await;
-        assert_eq!(outcome(&world.process(ahead).await.job(NIGHTLY)).await, "ran 06-10T01:30");
+        world.clock.pass(HOUR).await;
+        assert_eq!(
+            outcome(&process_ahead(&world, ahead).await.job(NIGHTLY)).await,
+            "ran 06-10T01:30"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn host_that_is_minutes_off_runs_the_period_for_which_it_was_started() {
     let world = world();
-    outcome(&world.job(NIGHTLY).await).await;
+    outcome(&new_job(&world, NIGHTLY).await).await;
 
     // Its own cron starts a host that is ahead.
-    pass(DAY - 2 * MINUTE).await;
-    assert_eq!(outcome(&world.process(120).await.job(NIGHTLY)).await, "ran 06-11T01:30");
+    world.clock.pass(DAY - 2 * MINUTE).await;
+    assert_eq!(outcome(&process_ahead(&world, 120).await.job(NIGHTLY)).await, "ran 06-11T01:30");
     // A scheduler with the right time starts a host that is behind.
-    pass(DAY + 2 * MINUTE).await;
-    assert_eq!(outcome(&world.process(-120).await.job(NIGHTLY)).await, "ran 06-12T01:30");
+    world.clock.pass(DAY + 2 * MINUTE).await;
+    assert_eq!(outcome(&process_ahead(&world, -120).await.job(NIGHTLY)).await, "ran 06-12T01:30");
 }
 
 #[tokio::test(start_paused = true)]
 async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
     for has_run in [true, false] {
         let world = world();
-        let wrong = world.process(YEAR_IN_SECONDS).await.job(NIGHTLY);
+        let wrong = process_ahead(&world, YEAR_IN_SECONDS).await.job(NIGHTLY);
         let run = run_of(wrong.options(LockOptions::new().store_clock(false)).start().await);
         if has_run {
             run.finish(&()).await.expect("records");
@@ -440,7 +448,7 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
             run.abandon().await.expect("releases");
         }
 
-        let job = world.job(NIGHTLY).await;
+        let job = new_job(&world, NIGHTLY).await;
         let error = call(&job).await.expect_err("is refused");
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
         assert!(error.to_string().contains("starts at 2027-06-10T01:30:00Z"), "{error}");
@@ -454,13 +462,13 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn crashed_run_in_the_future_is_forgotten_only_after_a_break() {
     let world = world();
-    let crashing = world.process(YEAR_IN_SECONDS).await;
+    let crashing = process_ahead(&world, YEAR_IN_SECONDS).await;
     let run = run_of(crashing.job(NIGHTLY).store_clock(false).start().await);
     crashing.connection.set_line(Line::Down);
     drop(run);
-    pass(HOUR).await;
+    world.clock.pass(HOUR).await;
 
-    let job = world.job(NIGHTLY).await;
+    let job = new_job(&world, NIGHTLY).await;
     assert_eq!(call(&job).await.expect_err("is refused").kind(), ErrorKind::UnreadableRecord);
     let error = job.forget(Forget::force()).await.expect_err("still has the run");
     assert_eq!(error.kind(), ErrorKind::NotHeld);
@@ -472,15 +480,15 @@ async fn crashed_run_in_the_future_is_forgotten_only_after_a_break() {
 
 #[tokio::test(start_paused = true)]
 async fn host_that_is_behind_is_told_to_try_again_before_it_forgets_a_real_success() {
-    let world = World::starting_at("2026-06-10T10:02:00Z");
-    outcome(&world.job("@hourly").await).await;
+    let world = world_at("2026-06-10T10:02:00Z");
+    outcome(&new_job(&world, "@hourly").await).await;
 
-    let behind = world.process(-20 * 60).await.job("@hourly");
+    let behind = process_ahead(&world, -20 * 60).await.job("@hourly");
     let error = call(&behind.store_clock(false)).await.expect_err("is refused");
 
     let hint = error.hint().expect("has a hint");
     assert!(hint.ends_with("try again; `forget` the key only if this error remains"), "{hint}");
-    assert_eq!(outcome(&world.job("@hourly").await).await, "done 06-10T10:00");
+    assert_eq!(outcome(&new_job(&world, "@hourly").await).await, "done 06-10T10:00");
 }
 
 /// After a pause of seven hours, the limit is 10 minutes and an hour of drift.
@@ -488,16 +496,16 @@ async fn host_that_is_behind_is_told_to_try_again_before_it_forgets_a_real_succe
 async fn paused_call_allows_for_drift_before_it_refuses_a_record() {
     for (minutes_ahead, expected) in [(65, ErrorKind::Busy), (75, ErrorKind::UnreadableRecord)] {
         // The call is early, so it sleeps until its period begins, and reads the record after that.
-        let world = World::starting_at("2026-06-10T01:29:50Z");
-        let job = world.job("5m").await;
+        let world = world_at("2026-06-10T01:29:50Z");
+        let job = new_job(&world, "5m").await;
         let mut paused = pin!(call(&job));
         tokio::select! {
             ended = &mut paused => panic!("has not slept: {ended:?}"),
-            () = pass(SECOND) => {}
+            () = world.clock.pass(SECOND) => {}
         }
-        world.pass_until(time("2026-06-10T08:30:00Z")).await;
+        pass_until(&world, time("2026-06-10T08:30:00Z")).await;
 
-        let ahead = world.process(minutes_ahead * 60).await.job("5m");
+        let ahead = process_ahead(&world, minutes_ahead * 60).await.job("5m");
         outcome(&ahead.store_clock(false)).await;
 
         assert_eq!(paused.await.expect_err("is too late").kind(), expected, "{minutes_ahead}");
@@ -507,10 +515,10 @@ async fn paused_call_allows_for_drift_before_it_refuses_a_record() {
 #[tokio::test(start_paused = true)]
 async fn late_success_is_not_recorded_for_the_next_period() {
     let world = world();
-    let late = run_of(world.job("10m").await.start().await);
-    let other = world.job("10m").await;
+    let late = run_of(new_job(&world, "10m").await.start().await);
+    let other = new_job(&world, "10m").await;
     other.break_lease(Break::force().now()).await.expect("breaks");
-    pass(10 * MINUTE).await;
+    world.clock.pass(10 * MINUTE).await;
     run_of(other.start().await).fail("exit 1").await.expect("releases");
 
     let error = late.finish(&"late".to_owned()).await.expect_err("is too late");
@@ -523,7 +531,7 @@ async fn late_success_is_not_recorded_for_the_next_period() {
 async fn unrecorded_success_never_stands_in_for_the_next_period() {
     for has_other_host_come in [false, true] {
         let world = world();
-        let process = world.process(0).await;
+        let process = new_process(&world).await;
         let job = process.job("10m");
         let run = run_of(job.start().await);
         process.connection.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
@@ -531,9 +539,12 @@ async fn unrecorded_success_never_stands_in_for_the_next_period() {
         assert_eq!(error.kind(), ErrorKind::Unconfirmed);
         process.connection.fail_next_puts(0, FailKind::BeforeDenied);
 
-        world.pass_until(time("2026-06-10T01:40:00Z")).await;
+        pass_until(&world, time("2026-06-10T01:40:00Z")).await;
         if has_other_host_come {
-            run_of(world.job("10m").await.start().await).fail("exit 1").await.expect("releases");
+            run_of(new_job(&world, "10m").await.start().await)
+                .fail("exit 1")
+                .await
+                .expect("releases");
         }
         let next = run_of(job.start().await);
 
@@ -546,20 +557,20 @@ async fn unrecorded_success_never_stands_in_for_the_next_period() {
 #[tokio::test(start_paused = true)]
 async fn single_attempt_is_used_up_by_a_failure_or_a_crash_until_the_next_period() {
     let world = world();
-    let job = async || world.job(NIGHTLY).await.max_attempts(1);
+    let job = async || new_job(&world, NIGHTLY).await.max_attempts(1);
     run_of(job().await.start().await).fail("exit 1").await.expect("releases");
     assert_eq!(call(&job().await).await.expect_err("gives up").kind(), ErrorKind::GaveUp);
 
-    pass(DAY).await;
+    world.clock.pass(DAY).await;
     for is_called_again in [true, false] {
-        let crashing = world.process(0).await;
+        let crashing = new_process(&world).await;
         let run = run_of(crashing.job(NIGHTLY).max_attempts(1).start().await);
         crashing.connection.set_line(Line::Down);
         drop(run);
         if is_called_again {
             assert_eq!(call(&job().await).await.expect_err("gives up").kind(), ErrorKind::GaveUp);
         }
-        pass(DAY).await;
+        world.clock.pass(DAY).await;
     }
 
     // The last crash only gets on record now, but does not count for this period.
@@ -571,17 +582,17 @@ async fn single_attempt_is_used_up_by_a_failure_or_a_crash_until_the_next_period
 #[tokio::test(start_paused = true)]
 async fn attempts_are_spaced_within_a_period_but_not_across_its_end() {
     let world = world();
-    let job = async || world.job("10m").await.retry_after(7 * MINUTE);
+    let job = async || new_job(&world, "10m").await.retry_after(7 * MINUTE);
     run_of(job().await.start().await).fail("exit 1").await.expect("releases");
     assert_eq!(job().await.try_start().await.expect_err("is early").kind(), ErrorKind::Busy);
 
     let second = run_of(job().await.start().await);
-    assert!(world.now() >= time("2026-06-10T01:37:00Z"));
+    assert!(time_of(&world) >= time("2026-06-10T01:37:00Z"));
     assert_eq!((period_of(&second).as_str(), second.attempt()), ("06-10T01:30", 2));
     second.fail("exit 1").await.expect("releases");
     let third = in_background(job().await);
 
-    world.pass_until(time("2026-06-10T01:40:00Z")).await;
+    pass_until(&world, time("2026-06-10T01:40:00Z")).await;
     let next = run_of(job().await.try_start().await);
     assert_eq!((period_of(&next).as_str(), next.attempt()), ("06-10T01:40", 1));
     assert_eq!(third.await.expect("no panic").expect_err("gives up").kind(), ErrorKind::Busy);
@@ -593,22 +604,22 @@ async fn hosts_that_begin_a_period_together_run_it_once_although_answers_get_los
     for period in ["06-10T01:30", "06-11T01:30"] {
         let mut calls = Vec::new();
         for _ in 0..3 {
-            let process = world.process(0).await;
+            let process = new_process(&world).await;
             process.connection.fail_next_puts(1, FailKind::AfterGeneric);
             calls.push(tokio::spawn(async move { outcome(&process.job(NIGHTLY)).await }));
         }
         let mut outcomes = futures::future::try_join_all(calls).await.expect("no panic");
         outcomes.sort();
         assert_eq!(outcomes, ["done", "done", "ran"].map(|word| format!("{word} {period}")));
-        pass(DAY).await;
+        world.clock.pass(DAY).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn key_is_either_scheduled_or_not() {
     let world = world();
-    let plain = world.process(0).await.store.once("job");
-    let scheduled = world.job(NIGHTLY).await;
+    let plain = new_process(&world).await.store.once("job");
+    let scheduled = new_job(&world, NIGHTLY).await;
     run_of(plain.start().await).finish(&()).await.expect("records");
     assert_eq!(scheduled.start().await.expect_err("is refused").kind(), ErrorKind::WrongKind);
 
@@ -625,11 +636,11 @@ async fn key_is_either_scheduled_or_not() {
 #[tokio::test(start_paused = true)]
 async fn pruning_keeps_the_record_of_a_period() {
     let world = world();
-    let job = world.job("@yearly").await.listed(false);
+    let job = new_job(&world, "@yearly").await.listed(false);
     run_of(job.start().await).abandon().await.expect("releases");
-    pass(60 * DAY).await;
+    world.clock.pass(60 * DAY).await;
 
-    let store = world.process(0).await.store;
+    let store = new_process(&world).await.store;
     let report = store.prune("", &PruneOptions::new().older_than(DAY)).await.expect("prunes");
 
     assert_eq!(report.kept.get(&KeptReason::ResultForever), Some(&1), "{report:?}");

@@ -9,40 +9,22 @@ use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::{Forget, Once, Outcome, Start};
 use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::quorum::Quorum;
-use leaselock::{Break, ErrorKind, LockGuard, Store};
-use leaselock_test_support::bucket::Bucket;
+use leaselock::{Break, ErrorKind, LockGuard};
 use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::world::World;
 
 use super::once::start_run;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A store in memory, and the clock of the store and of all its processes.
-struct World {
-    bucket: Bucket,
-    clock: ManualClock,
+async fn new_key(world: &World<ManualClock>) -> Once {
+    world.process().await.once("job")
 }
 
-impl World {
-    fn new() -> Self {
-        let (bucket, clock) = (Bucket::in_memory(), ManualClock::new());
-        bucket.stamp_by(&clock);
-        Self { bucket, clock }
-    }
-
-    async fn process(&self) -> Store {
-        self.clock.process(self.bucket.as_store()).open().await.expect("opens")
-    }
-
-    async fn key(&self) -> Once {
-        self.process().await.once("job")
-    }
-
-    /// A plain hold by a process of its own.
-    async fn hold(&self) -> LockGuard {
-        self.process().await.lock("job").try_acquire().await.expect("is free")
-    }
+/// A plain hold by a process of its own.
+async fn hold(world: &World<ManualClock>) -> LockGuard {
+    world.process().await.lock("job").try_acquire().await.expect("is free")
 }
 
 /// Calls the key without waiting, with work that would return `value`.
@@ -52,9 +34,9 @@ async fn call(key: &Once, value: u32) -> Outcome<u32, Infallible> {
 
 #[tokio::test]
 async fn work_waits_for_a_hold_from_before_its_first_run() {
-    let world = World::new();
-    let guard = world.hold().await;
-    let key = world.key().await;
+    let world = World::manual();
+    let guard = hold(&world).await;
+    let key = new_key(&world).await;
     let waiter = tokio::spawn(async move { key.start().await });
 
     world.clock.pass(MINUTE).await;
@@ -69,8 +51,8 @@ async fn work_waits_for_a_hold_from_before_its_first_run() {
 
 #[tokio::test]
 async fn locks_queue_behind_a_run_and_keep_its_result() {
-    let world = World::new();
-    let key = world.key().await;
+    let world = World::manual();
+    let key = new_key(&world).await;
     let run = start_run(&key).await;
     let mut waiters = Vec::new();
     for _ in 0..3 {
@@ -92,10 +74,10 @@ async fn locks_queue_behind_a_run_and_keep_its_result() {
 
 #[tokio::test]
 async fn result_does_not_wait_behind_a_holder_and_a_waiter_of_the_same_process() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     drop(call(&store.once("job"), 1).await);
-    let _guard = world.hold().await;
+    let _guard = hold(&world).await;
     let lock = store.lock("job").fair();
     let waiter = tokio::spawn(async move { lock.acquire().await });
     world.clock.pass(MINUTE).await;
@@ -109,18 +91,18 @@ async fn result_does_not_wait_behind_a_holder_and_a_waiter_of_the_same_process()
 
 #[tokio::test]
 async fn holds_that_go_wrong_are_no_attempts_and_hide_no_failed_run() {
-    let world = World::new();
-    let key = world.key().await.max_attempts(2);
+    let world = World::manual();
+    let key = new_key(&world).await.max_attempts(2);
     start_run(&key).await.fail("exit 3").await.expect("releases");
 
     // There are more of them than the history has room for.
     for _ in 0..10 {
-        let failing = world.hold().await;
+        let failing = hold(&world).await;
         assert_eq!(failing.attempt(), 1);
         failing.mark_failed("by hand");
         failing.release().await.expect("releases");
 
-        let _broken = world.hold().await;
+        let _broken = hold(&world).await;
         key.break_lease(Break::force().now()).await.expect("breaks");
     }
     let lock = world.process().await.lock("job").auto_renew(false);
@@ -136,21 +118,21 @@ async fn holds_that_go_wrong_are_no_attempts_and_hide_no_failed_run() {
 
 #[tokio::test]
 async fn hold_does_not_put_off_the_next_attempt() {
-    let world = World::new();
-    start_run(&world.key().await).await.fail("exit 3").await.expect("releases");
+    let world = World::manual();
+    start_run(&new_key(&world).await).await.fail("exit 3").await.expect("releases");
     world.clock.advance(HOUR);
-    let guard = world.clock.passing(world.hold()).await;
+    let guard = world.clock.passing(hold(&world)).await;
     world.clock.passing(guard.release()).await.expect("releases");
 
-    let too_early = world.key().await.retry_after(2 * HOUR).try_start().await;
+    let too_early = new_key(&world).await.retry_after(2 * HOUR).try_start().await;
     assert_eq!(too_early.expect_err("is too early").kind(), ErrorKind::Busy);
-    assert!(matches!(call(&world.key().await.retry_after(HOUR / 2), 1).await, Outcome::Ran(1)));
+    assert!(matches!(call(&new_key(&world).await.retry_after(HOUR / 2), 1).await, Outcome::Ran(1)));
 }
 
 #[tokio::test]
 async fn hold_neither_lengthens_nor_shortens_a_retention() {
     for is_same_process in [true, false] {
-        let world = World::new();
+        let world = World::manual();
         let runner = world.process().await;
         drop(call(&runner.once("job").retention(HOUR), 1).await);
         let holder = if is_same_process { runner } else { world.process().await };
@@ -159,25 +141,25 @@ async fn hold_neither_lengthens_nor_shortens_a_retention() {
         for _ in 0..5 {
             world.clock.advance(11 * MINUTE);
             world.clock.passing(guard.renew()).await.expect("renews");
-            assert!(matches!(call(&world.key().await, 2).await, Outcome::AlreadyDone(1)));
+            assert!(matches!(call(&new_key(&world).await, 2).await, Outcome::AlreadyDone(1)));
         }
         world.clock.advance(11 * MINUTE);
-        let held_back = world.key().await.try_start().await.expect_err("has expired");
+        let held_back = new_key(&world).await.try_start().await.expect_err("has expired");
         assert_eq!(held_back.kind(), ErrorKind::Busy);
         world.clock.passing(guard.release()).await.expect("releases");
 
-        assert!(matches!(call(&world.key().await, 2).await, Outcome::Ran(2)));
+        assert!(matches!(call(&new_key(&world).await, 2).await, Outcome::Ran(2)));
     }
 }
 
 #[tokio::test]
 async fn prune_keeps_a_result_whose_last_holder_was_a_plain_one() {
-    let world = World::new();
-    drop(call(&world.key().await, 1).await);
-    world.hold().await.release().await.expect("releases");
+    let world = World::manual();
+    drop(call(&new_key(&world).await, 1).await);
+    hold(&world).await.release().await.expect("releases");
     world.clock.advance(48 * HOUR);
 
-    let store = world.clock.process(world.bucket.as_store());
+    let store = world.builder();
     let store = store.conditional_delete(Arc::new(world.bucket.clone()));
     let store = store.open().await.expect("opens");
     let options = PruneOptions::new().older_than(HOUR).crashes(true);
@@ -188,15 +170,15 @@ async fn prune_keeps_a_result_whose_last_holder_was_a_plain_one() {
 
 #[tokio::test]
 async fn forget_leaves_the_holder_and_a_break_leaves_the_result() {
-    let world = World::new();
-    let key = world.key().await;
+    let world = World::manual();
+    let key = new_key(&world).await;
     drop(call(&key, 1).await);
-    let broken = world.hold().await;
+    let broken = hold(&world).await;
 
     key.break_lease(Break::expecting(broken.token()).now()).await.expect("breaks");
     assert!(matches!(call(&key, 2).await, Outcome::AlreadyDone(1)));
 
-    let guard = world.hold().await;
+    let guard = hold(&world).await;
     assert!(key.forget(Forget::force()).await.expect("forgets").done.is_some());
     assert_eq!(key.try_start().await.expect_err("is held back").kind(), ErrorKind::Busy);
     guard.renew().await.expect("is still held");
@@ -204,22 +186,22 @@ async fn forget_leaves_the_holder_and_a_break_leaves_the_result() {
 
 #[tokio::test]
 async fn forget_does_not_hide_a_failed_hold_from_the_next_holder() {
-    let world = World::new();
-    let key = world.key().await;
+    let world = World::manual();
+    let key = new_key(&world).await;
     drop(call(&key, 1).await);
-    let failing = world.hold().await;
+    let failing = hold(&world).await;
     failing.mark_failed("by hand");
     failing.release().await.expect("releases");
 
     key.forget(Forget::force()).await.expect("forgets");
 
-    assert_eq!(world.hold().await.previous().expect("was held").ended, EndReason::Failed);
+    assert_eq!(hold(&world).await.previous().expect("was held").ended, EndReason::Failed);
 }
 
 #[tokio::test]
 async fn detached_lease_holds_a_key_and_a_run_cannot_be_taken_for_one() {
-    let world = World::new();
-    let key = world.key().await;
+    let world = World::manual();
+    let key = new_key(&world).await;
     drop(call(&key, 1).await);
     let lock = world.process().await.lock("job").local_handoff(false);
     let handle = lock.acquire().await.expect("is free").detach().await.expect("detaches");
@@ -237,7 +219,7 @@ async fn detached_lease_holds_a_key_and_a_run_cannot_be_taken_for_one() {
 
 #[tokio::test]
 async fn each_waits_for_an_item_that_is_held_back() {
-    let world = World::new();
+    let world = World::manual();
     let store = world.process().await;
     let guard = world.process().await.lock("import/b").acquire().await.expect("is free");
     let mut batch = store.each("import").start(["a", "b"]).expect("has valid items");
@@ -256,7 +238,7 @@ async fn each_waits_for_an_item_that_is_held_back() {
 
 #[tokio::test]
 async fn key_is_refused_on_a_semaphore_and_a_read_write_lock_and_the_reverse() {
-    let store = World::new().process().await;
+    let store = World::manual().process().await;
     drop(store.semaphore("permits", 2).permits(1).acquire().await.expect("is free"));
     drop(store.rwlock("table").reader().acquire().await.expect("is free"));
     drop(call(&store.once("job"), 1).await);

@@ -1,7 +1,7 @@
 //! `Store::prune`: what it deletes, what it keeps, and that it takes no lock from a holder.
 
+mod in_memory;
 mod servers;
-mod world;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,12 +13,15 @@ use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, Pru
 use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Store};
 use leaselock_test_support::bucket::{Fate, Verb};
-use leaselock_test_support::clock::run_ready_tasks;
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutMode};
 
 use crate::crowd::under_ticket;
-use crate::primitives::prune::world::World;
+use crate::primitives::prune::in_memory::{
+    crash_and_wait, create, keys, new_process, new_world, objects,
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -46,8 +49,8 @@ async fn run_once(store: &Store, key: &str, retention: Option<Duration>) {
     let _ = once.run(async |_| Ok::<_, Infallible>(1)).await.expect("runs");
 }
 
-async fn prune(world: &World, options: PruneOptions) -> PruneReport {
-    world.process().await.prune("", &options).await.expect("prunes")
+async fn prune(world: &World<ManualClock>, options: PruneOptions) -> PruneReport {
+    new_process(world).await.prune("", &options).await.expect("prunes")
 }
 
 /// Lets other tasks run until `condition` holds. The clock stands still meanwhile.
@@ -62,9 +65,9 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 /// A bucket with one of everything, two hours after all its processes have crashed.
-async fn world_with_everything() -> World {
-    let world = World::new();
-    let store = world.process().await;
+async fn world_with_everything() -> World<ManualClock> {
+    let world = new_world();
+    let store = new_process(&world).await;
 
     use_lock(&store, "free").await;
     let _crashed = store.lock("crashed").acquire().await.expect("acquires");
@@ -77,29 +80,29 @@ async fn world_with_everything() -> World {
     run_once(&store, "forever", None).await;
 
     for key in ["Cargo.lock", "table.csv", ".leaselock/checked-1", ".leaselock/check-1"] {
-        world.create(key, "no record").await;
+        create(&world, key, "no record").await;
     }
     run_ready_tasks().await;
-    world.after(HOUR * 2)
+    crash_and_wait(&world, HOUR * 2)
 }
 
 #[tokio::test]
 async fn resized_semaphore_keeps_its_limit() {
-    let world = World::new();
-    let store = world.process().await;
+    let world = new_world();
+    let store = new_process(&world).await;
     for name in ["resized", "unchanged"] {
         let permit = store.semaphore(name, 8).permits(1).acquire().await.expect("acquires");
         permit.release().await.expect("releases");
     }
     store.semaphore("resized", 8).resize(2).await.expect("resizes");
     run_ready_tasks().await;
-    let world = world.after(HOUR * 2);
+    let world = crash_and_wait(&world, HOUR * 2);
 
     let report = prune(&world, everything()).await;
 
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
     assert_eq!(report.kept, counts([(KeptReason::Resized, 1)]));
-    let outdated = world.process().await.semaphore("resized", 8).permits(1);
+    let outdated = new_process(&world).await.semaphore("resized", 8).permits(1);
     let _permit = outdated.acquire().await.expect("acquires");
     assert_eq!(outdated.inspect().await.expect("reads").limit, Some(2));
 }
@@ -107,7 +110,7 @@ async fn resized_semaphore_keeps_its_limit() {
 #[tokio::test]
 async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
     let world = world_with_everything().await;
-    use_lock(&world.process().await, "recent").await;
+    use_lock(&new_process(&world).await, "recent").await;
 
     let report = prune(&world, options()).await;
 
@@ -139,18 +142,18 @@ async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
         "retained.lock",
         "table.csv",
     ];
-    assert_eq!(world.keys(), left);
+    assert_eq!(keys(&world), left);
 }
 
 #[tokio::test]
 async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
     let (with_tickets, _holds) = world_with_tickets().await;
-    for world in [world_with_everything().await, with_tickets.after(HOUR * 2)] {
-        let before = world.objects();
+    for world in [world_with_everything().await, crash_and_wait(&with_tickets, HOUR * 2)] {
+        let before = objects(&world);
 
         let dry = prune(&world, everything().dry_run(true)).await;
 
-        assert_eq!(world.objects(), before);
+        assert_eq!(objects(&world), before);
         let real = prune(&world, everything()).await;
         assert!(dry.is_dry_run && !real.is_dry_run && real.total_deleted() > 0);
         assert_eq!((dry.deleted, dry.kept), (real.deleted, real.kept));
@@ -159,36 +162,36 @@ async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
 
 #[tokio::test]
 async fn prefix_limits_the_run_to_its_names() {
-    let world = World::new();
-    let store = world.process().await;
+    let world = new_world();
+    let store = new_process(&world).await;
     for name in ["pay/19", "pay/1999", "pay/19/x", "pay/2", "payday"] {
         use_lock(&store, name).await;
     }
     run_once(&store, "pay/190", Some(HOUR)).await;
-    world.create(".leaselock/time-1", "").await;
-    let world = world.after(DAY);
+    create(&world, ".leaselock/time-1", "").await;
+    let world = crash_and_wait(&world, DAY);
 
-    world.process().await.prune("pay/19", &options()).await.expect("prunes");
+    new_process(&world).await.prune("pay/19", &options()).await.expect("prunes");
 
-    assert_eq!(world.keys(), [".leaselock/time-1", "pay/2.lock", "payday.lock"]);
+    assert_eq!(keys(&world), [".leaselock/time-1", "pay/2.lock", "payday.lock"]);
 }
 
 #[tokio::test]
 async fn age_below_an_hour_is_refused() {
-    let store = World::new().process().await;
+    let store = new_process(&new_world()).await;
     let too_short = options().older_than(HOUR - Duration::from_secs(1));
     let error = store.prune("", &too_short).await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
 }
 
 /// A bucket with `count` free locks, a day after their use.
-async fn world_with_old_locks(count: usize) -> World {
-    let world = World::new();
-    let store = world.process().await;
+async fn world_with_old_locks(count: usize) -> World<ManualClock> {
+    let world = new_world();
+    let store = new_process(&world).await;
     for number in 0..count {
         use_lock(&store, &format!("pay/{number}")).await;
     }
-    world.after(DAY)
+    crash_and_wait(&world, DAY)
 }
 
 #[tokio::test]
@@ -198,7 +201,7 @@ async fn h59_lock_that_is_acquired_between_the_read_and_the_delete_stays() {
 
     let acquire = async {
         until(|| world.bucket.counts().deletes == 1).await;
-        let guard = world.process().await.lock("pay/0").acquire().await.expect("acquires");
+        let guard = new_process(&world).await.lock("pay/0").acquire().await.expect("acquires");
         world.bucket.hold_deletes(false);
         guard
     };
@@ -210,8 +213,8 @@ async fn h59_lock_that_is_acquired_between_the_read_and_the_delete_stays() {
 
 #[tokio::test]
 async fn process_that_remembers_a_pruned_record_gets_a_larger_token() {
-    let world = World::new();
-    let store = world.process().await;
+    let world = new_world();
+    let store = new_process(&world).await;
     let before = use_lock(&store, "x").await;
     world.clock.advance(DAY);
 
@@ -223,7 +226,7 @@ async fn process_that_remembers_a_pruned_record_gets_a_larger_token() {
 #[tokio::test]
 async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
     let world = world_with_old_locks(40).await;
-    let store = world.process().await;
+    let store = new_process(&world).await;
     world.bucket.hold_deletes(true);
     let progress = PruneProgress::new();
     let options = options().progress(&progress);
@@ -237,10 +240,10 @@ async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
     run_ready_tasks().await;
 
     assert_eq!(world.bucket.counts().deletes, 16, "no more are in flight together");
-    assert_eq!(world.keys().len(), 40);
+    assert_eq!(keys(&world).len(), 40);
     store.prune("", &options).await.expect("prunes");
     assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 40)]));
-    assert_eq!(world.keys(), [""; 0]);
+    assert_eq!(keys(&world), [""; 0]);
 }
 
 #[tokio::test]
@@ -258,7 +261,7 @@ async fn h63_store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record
 
 #[tokio::test]
 async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
-    let mut world = World::new();
+    let mut world = new_world();
     // The copy then brings back the first version of its object.
     world.bucket.configure(|profile| profile.versions_are_digests = true);
     world.bucket = world.bucket.connect();
@@ -301,24 +304,24 @@ type Holds = ([LockGuard; 2], tokio::task::JoinHandle<()>);
 
 /// A bucket with two locks whose readers are under tickets, and a waiter for the second. The ticket
 /// of `short` has the usual TTL, and that of `long` lasts for a day.
-async fn world_with_tickets() -> (World, Holds) {
-    let world = World::new();
-    let store = world.process().await;
+async fn world_with_tickets() -> (World<ManualClock>, Holds) {
+    let world = new_world();
+    let store = new_process(&world).await;
     let guards = [
         under_ticket(store.rwlock("short").reader()).await,
         under_ticket(store.rwlock("long").reader().ttl(DAY)).await,
     ];
 
-    let lock = world.process().await.rwlock("long").writer();
+    let lock = new_process(&world).await.rwlock("long").writer();
     let waiter = tokio::spawn(async move { drop(lock.acquire().await) });
-    until(|| world.keys().iter().filter(|key| key.ends_with(".ticket")).count() == 3).await;
+    until(|| keys(&world).iter().filter(|key| key.ends_with(".ticket")).count() == 3).await;
     (world, (guards, waiter))
 }
 
 #[tokio::test]
 async fn h61_old_record_stays_while_its_ticket_lives() {
     let (world, _holds) = world_with_tickets().await;
-    let world = world.after(HOUR * 2);
+    let world = crash_and_wait(&world, HOUR * 2);
 
     let report = prune(&world, options()).await;
 
@@ -329,7 +332,7 @@ async fn h61_old_record_stays_while_its_ticket_lives() {
 
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
     let busy =
-        world.process().await.rwlock("long").writer().try_acquire().await.expect_err("is held");
+        new_process(&world).await.rwlock("long").writer().try_acquire().await.expect_err("is held");
     assert_eq!(busy.kind(), ErrorKind::Busy);
 }
 
@@ -344,7 +347,7 @@ async fn live_tickets_stay() {
 #[tokio::test]
 async fn h64_shared_tickets_stay_where_a_late_renewal_would_create_them_again() {
     let (world, _holds) = world_with_tickets().await;
-    let world = world.after(DAY * 2);
+    let world = crash_and_wait(&world, DAY * 2);
     world.bucket.configure(|profile| profile.updates_create = true);
 
     let report = prune(&world, everything()).await;
@@ -357,28 +360,28 @@ async fn h64_shared_tickets_stay_where_a_late_renewal_would_create_them_again() 
 /// Without its ticket, the entry of the reader would look released.
 #[tokio::test]
 async fn ticket_that_shows_a_crash_stays_with_its_record() {
-    let world = World::new();
-    let table = world.process().await.rwlock("table");
+    let world = new_world();
+    let table = new_process(&world).await.rwlock("table");
     let writer = table.writer().payload(Payload::from_json_str("7").expect("is JSON"));
     writer.with(async |_| ()).await.expect("acquires");
     let _reader = under_ticket(table.reader()).await;
-    let world = world.after(DAY);
+    let world = crash_and_wait(&world, DAY);
 
     for _ in 0..2 {
         let report = prune(&world, options().payloads(true)).await;
         assert_eq!(report.kept, counts([(KeptReason::Crashed, 2)]));
     }
     // Crashes may go now, but the record stays for its payload.
-    let before = world.keys();
+    let before = keys(&world);
     let report = prune(&world, options().crashes(true)).await;
     assert_eq!(report.kept, counts([(KeptReason::Payload, 1)]));
-    assert_eq!(world.keys(), before);
+    assert_eq!(keys(&world), before);
 
     for options in [everything().dry_run(true), everything()] {
         let report = prune(&world, options).await;
         assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
     }
-    assert_eq!(world.keys(), [""; 0]);
+    assert_eq!(keys(&world), [""; 0]);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock;
 use leaselock::inspect::LockState;
 use leaselock::quorum::{Quorum, QuorumLock};
@@ -25,8 +25,8 @@ use leaselock_test_support::loss::{is_held_after_pause, loss_of};
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
+use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
-use object_store::memory::InMemory;
 use proto::record::Record;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -34,113 +34,73 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Generous, because hosts are slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
-struct Member {
-    /// The same objects, without counts and failures.
-    raw: Arc<InMemory>,
-    line: Bucket,
-    objects: Bucket,
+/// One store of a quorum. All members share a clock.
+type Member = World<ManualClock>;
+
+fn new_members(count: usize) -> (ManualClock, Vec<Member>) {
+    let world = World::manual();
+    let members = (0..count).map(|_| world.with_another_bucket().ignoring(".leaselock")).collect();
+    (world.clock, members)
 }
 
-impl Member {
-    fn new() -> Self {
-        let raw = Arc::new(InMemory::new());
-        let line = Bucket::new(Arc::clone(&raw) as _);
-        let objects = Bucket::new(line.as_store()).ignoring(".leaselock");
-        Self { raw, line, objects }
-    }
-
-    fn record(&self) -> Option<Record> {
-        record_in(&self.raw, "x.lock")
-    }
-
-    /// The token of the member's holder.
-    fn holder(&self) -> Option<FencingToken> {
-        self.record()?.holders.first().map(|lease| lease.token)
-    }
-
-    fn delete_record(&self) {
-        self.raw.delete(&"x.lock".into()).now_or_never().expect("at once").expect("is deleted");
-    }
+fn record_of(member: &Member) -> Option<Record> {
+    record_in(&member.raw, "x.lock")
 }
 
-/// The options of every lock in a `World`.
+/// The token of the member's holder.
+fn holder_of(member: &Member) -> Option<FencingToken> {
+    record_of(member)?.holders.first().map(|lease| lease.token)
+}
+
+fn delete_record(member: &Member) {
+    member.raw.delete(&"x.lock".into()).now_or_never().expect("at once").expect("is deleted");
+}
+
+/// The options of every lock on such members.
 fn options() -> LockOptions {
     LockOptions::new().ttl(TTL).store_clock(false)
 }
 
-struct World {
-    members: Vec<Member>,
-    clock: ManualClock,
-    late_renewals: bool,
+async fn open_all(members: &[Member]) -> Vec<Store> {
+    join_all(members.iter().map(Member::process)).await
 }
 
-impl World {
-    fn of(count: usize) -> Self {
-        Self {
-            members: (0..count).map(|_| Member::new()).collect(),
-            clock: ManualClock::new(),
-            late_renewals: false,
-        }
-    }
+fn lock_on(stores: Vec<Store>) -> QuorumLock {
+    Quorum::new(stores).expect("an odd number").lock("x").options(options())
+}
 
-    async fn stores(&self) -> Vec<Store> {
-        let open = |member: &Member| {
-            self.clock.process(member.objects.as_store()).late_renewals(self.late_renewals).open()
-        };
-        let stores = join_all(self.members.iter().map(open)).await;
-        stores.into_iter().map(|store| store.expect("opens")).collect()
-    }
+/// The lock as another process opens it.
+async fn new_lock(members: &[Member]) -> QuorumLock {
+    lock_on(open_all(members).await)
+}
 
-    /// The lock as another process opens it.
-    async fn lock(&self) -> QuorumLock {
-        let quorum = Quorum::new(self.stores().await).expect("an odd number");
-        quorum.lock("x").options(options())
-    }
+async fn acquire(members: &[Member]) -> LockGuard {
+    members[0].clock.passing(new_lock(members).await.acquire()).await.expect("acquires")
+}
 
-    async fn acquire(&self) -> LockGuard {
-        let lock = self.lock().await;
-        self.passing(lock.acquire()).await.expect("acquires")
-    }
+async fn acquire_with_late_renewals(members: &[Member]) -> LockGuard {
+    let opening = members.iter().map(|member| member.builder().late_renewals(true).open());
+    let lock = lock_on(try_join_all(opening).await.expect("opens"));
+    members[0].clock.passing(lock.acquire()).await.expect("acquires")
+}
 
-    fn set(&self, lines: &[(usize, Line)]) {
-        for (member, line) in lines {
-            self.members[*member].line.set_line(*line);
-        }
-    }
+fn holders(members: &[Member]) -> Vec<Option<FencingToken>> {
+    members.iter().map(holder_of).collect()
+}
 
-    fn holders(&self) -> Vec<Option<FencingToken>> {
-        self.members.iter().map(Member::holder).collect()
-    }
-
-    async fn pass(&self, time: Duration) {
-        self.clock.pass(time).await;
-    }
-
-    /// Advances the clock until `work` is done.
-    async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
-        self.clock.passing(work).await
-    }
-
-    /// Advances the clock until `work` is done, and returns its duration as well.
-    async fn timed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
-        let begun = self.clock.now();
-        let output = self.passing(work).await;
-        (output, self.clock.now().since(begun))
-    }
-
-    /// Ends a holder without a release, as a crash does. Its entries stay until they expire.
-    async fn crash(&self, guard: LockGuard) {
-        std::mem::forget(guard);
-    }
+/// Advances the clock until `work` is done, and returns its duration as well.
+async fn timed<T>(clock: &ManualClock, work: impl Future<Output = T>) -> (T, Duration) {
+    let begun = clock.now();
+    let output = clock.passing(work).await;
+    (output, clock.now().since(begun))
 }
 
 // -------------------------------------------------------------------------------- with all members
 
 #[tokio::test]
 async fn acquire_writes_one_token_to_all_members_and_release_frees_them() {
-    let world = World::of(3);
-    let lock = world
-        .lock()
+    let (_, members) = new_members(3);
+    let lock = new_lock(&members)
         .await
         .options(options().payload(Payload::from_json_str("7").expect("is JSON")))
         .owner("us")
@@ -149,14 +109,13 @@ async fn acquire_writes_one_token_to_all_members_and_release_frees_them() {
     run_ready_tasks().await;
     assert_eq!((guard.name(), guard.is_held()), ("x", true));
     assert_eq!(guard.remaining(), TTL / 10 * 9);
-    for member in &world.members {
-        let record = member.record().expect("is there");
+    for member in &members {
+        let record = member.record("x");
         assert_eq!((record.token, record.holders[0].token), (guard.token(), guard.token()));
         assert_eq!(record.holders[0].owner.label, "us");
         assert_eq!(record.payload.expect("was set").to_json(), "7");
     }
-    let mut ids: Vec<_> =
-        world.members.iter().map(|m| m.record().expect("is").holders[0].id).collect();
+    let mut ids: Vec<_> = members.iter().map(|m| m.record("x").holders[0].id).collect();
     ids.dedup();
     assert_eq!(ids.len(), 3, "each entry has its own id");
 
@@ -168,94 +127,93 @@ async fn acquire_writes_one_token_to_all_members_and_release_frees_them() {
     let first = guard.token();
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     run_ready_tasks().await;
-    assert_eq!(world.holders(), [None; 3]);
+    assert_eq!(holders(&members), [None; 3]);
     let info = lock.inspect().await.expect("reads");
     assert_eq!((info.state, info.holder.is_none()), (Some(LockState::Free), true));
-    assert!(world.acquire().await.token() > first);
+    assert!(acquire(&members).await.token() > first);
 }
 
 #[tokio::test]
 async fn uncontended_cycle_costs_each_member_as_much_as_a_lock() {
-    let world = World::of(3);
-    let lock = world.lock().await;
+    let (_, members) = new_members(3);
+    let lock = new_lock(&members).await;
     lock.acquire().await.expect("acquires").release().await.expect("releases");
     run_ready_tasks().await;
-    for member in &world.members {
-        let counts = member.objects.counts();
+    for member in &members {
+        let counts = member.bucket.counts();
         assert_eq!((counts.reads(), counts.creates, counts.updates), (1, 1, 1));
-        member.objects.reset();
+        member.bucket.reset();
     }
     // The second cycle needs no read, because the library has cached its own last write.
     lock.with(async |guard| assert!(guard.is_held())).await.expect("runs");
     run_ready_tasks().await;
-    for member in &world.members {
-        let counts = member.objects.counts();
+    for member in &members {
+        let counts = member.bucket.counts();
         assert_eq!((counts.reads(), counts.writes()), (0, 2));
     }
 }
 
 #[tokio::test]
 async fn waiter_learns_the_holder_and_acquires_after_it() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
-    let other = world.lock().await;
+    let other = new_lock(&members).await;
     let info = other.try_acquire().await.expect_busy();
     assert_eq!((info.name.as_str(), info.holders[0].token), ("x", guard.token()));
-    let (waited, took) = world.timed(other.acquire_timeout(5 * SECOND)).await;
+    let (waited, took) = timed(&clock, other.acquire_timeout(5 * SECOND)).await;
     assert!(waited.is_busy());
     assert!((5 * SECOND..6 * SECOND).contains(&took), "{took:?}");
     let waiting = tokio::spawn(async move { other.acquire().await });
-    world.pass(40 * SECOND).await;
+    clock.pass(40 * SECOND).await;
     assert!(guard.is_held() && !waiting.is_finished());
     let token = guard.token();
     guard.release().await.expect("releases");
-    let next = world.passing(waiting).await.expect("no panic").expect("acquires");
+    let next = clock.passing(waiting).await.expect("no panic").expect("acquires");
     assert!(next.token() > token && next.is_held());
 }
 
 #[tokio::test]
 async fn expired_holder_is_taken_over() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
     let token = guard.token();
     // From now on all writes fail, and reads still work.
-    let lock = world.lock().await;
-    for member in &world.members {
-        member.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    let lock = new_lock(&members).await;
+    for member in &members {
+        member.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     }
     let waiting = tokio::spawn(async move { lock.acquire().await });
-    world.pass(26 * SECOND).await;
+    clock.pass(26 * SECOND).await;
     assert!(!waiting.is_finished() && guard.is_held());
-    world.pass(2 * SECOND).await;
+    clock.pass(2 * SECOND).await;
     assert!(!guard.is_held());
     let lost = guard.lost().await;
     assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
-    for member in &world.members {
-        member.objects.fail_next_puts(0, FailKind::BeforeGeneric);
+    for member in &members {
+        member.bucket.fail_next_puts(0, FailKind::BeforeGeneric);
     }
-    let next = world.passing(waiting).await.expect("no panic").expect("takes over");
+    let next = clock.passing(waiting).await.expect("no panic").expect("takes over");
     assert!(next.token() > token);
-    world.crash(guard).await;
 }
 
 #[tokio::test]
 async fn renewals_and_payloads_need_a_majority() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
-    world.pass(5 * SECOND).await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
+    clock.pass(5 * SECOND).await;
     let before = guard.remaining();
     guard.renew().await.expect("renews");
     assert!(guard.remaining() > before);
-    world.set(&[(2, Line::Down)]);
+    members[2].bucket.set_line(Line::Down);
     let payload = Payload::from_json_str("{\"at\":3}").expect("is JSON");
     guard.set_payload(payload.clone()).await.expect("a majority is enough");
-    for member in &world.members[..2] {
-        assert_eq!(member.record().expect("is there").payload, Some(payload.clone()));
+    for member in &members[..2] {
+        assert_eq!(member.record("x").payload, Some(payload.clone()));
     }
-    world.set(&[(1, Line::Down)]);
-    let failed = world.passing(guard.renew()).await.expect_err("has no majority");
+    members[1].bucket.set_line(Line::Down);
+    let failed = clock.passing(guard.renew()).await.expect_err("has no majority");
     assert_eq!(failed.kind(), ErrorKind::Unavailable);
     assert!(guard.is_held(), "until its deadline");
 }
@@ -266,18 +224,18 @@ async fn renewals_and_payloads_need_a_majority() {
 async fn lock_works_without_one_of_three_members() {
     for line in [Line::Down, Line::Hanging] {
         for missing in 0..3 {
-            let world = World::of(3);
-            world.set(&[(missing, line)]);
-            let lock = world.lock().await;
-            let (guard, took) = world.timed(lock.acquire()).await;
+            let (clock, members) = new_members(3);
+            members[missing].bucket.set_line(line);
+            let lock = new_lock(&members).await;
+            let (guard, took) = timed(&clock, lock.acquire()).await;
             let guard = guard.expect("two of three are enough");
             assert!(took < SECOND / 2, "{line:?}: acquire waited for member {missing}: {took:?}");
-            world.pass(100 * SECOND).await;
+            clock.pass(100 * SECOND).await;
             assert!(guard.is_held());
-            let info = world.passing(lock.inspect()).await.expect("a majority answers");
+            let info = clock.passing(lock.inspect()).await.expect("a majority answers");
             assert_eq!(info.state, Some(LockState::Held));
             assert!(info.members[missing].answer.is_err());
-            let (released, took) = world.timed(guard.release()).await;
+            let (released, took) = timed(&clock, guard.release()).await;
             assert_eq!(released.expect("releases"), ReleaseOutcome::Released);
             assert!(took < SECOND / 2, "{line:?}: release waited for member {missing}: {took:?}");
         }
@@ -286,10 +244,11 @@ async fn lock_works_without_one_of_three_members() {
 
 #[tokio::test]
 async fn acquire_without_two_of_three_members_fails_with_the_reason() {
-    let world = World::of(3);
-    world.set(&[(0, Line::Down), (2, Line::Down)]);
-    let lock = world.lock().await;
-    let error = world.passing(lock.try_acquire()).await.expect_err("no majority");
+    let (clock, members) = new_members(3);
+    members[0].bucket.set_line(Line::Down);
+    members[2].bucket.set_line(Line::Down);
+    let lock = new_lock(&members).await;
+    let error = clock.passing(lock.try_acquire()).await.expect_err("no majority");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(
         error.to_string().contains("1 of 3 stores answered, 2 failed, and 2 are needed"),
@@ -297,49 +256,37 @@ async fn acquire_without_two_of_three_members_fails_with_the_reason() {
     );
     let source = std::error::Error::source(&error).expect("has a cause").to_string();
     assert!(source.contains("cut off"), "{source}");
-    assert_eq!(world.members[1].objects.counts().writes(), 0);
-    let error = world.passing(lock.inspect()).await.expect_err("no majority");
+    assert_eq!(members[1].bucket.counts().writes(), 0);
+    let error = clock.passing(lock.inspect()).await.expect_err("no majority");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 
-    let (error, took) = world.timed(lock.acquire_timeout(10 * SECOND)).await;
+    let (error, took) = timed(&clock, lock.acquire_timeout(10 * SECOND)).await;
     assert_eq!(error.expect_err("no majority").kind(), ErrorKind::Unavailable);
     assert!((10 * SECOND..15 * SECOND).contains(&took), "{took:?}");
-    let (error, took) = world.timed(lock.acquire()).await;
+    let (error, took) = timed(&clock, lock.acquire()).await;
     assert_eq!(error.expect_err("no majority").kind(), ErrorKind::Unavailable);
     assert!((30 * SECOND..40 * SECOND).contains(&took), "{took:?}");
 
     let waiting = tokio::spawn(async move { lock.acquire().await });
-    world.pass(10 * SECOND).await;
-    world.set(&[(0, Line::Up)]);
-    let guard = world.passing(waiting).await.expect("no panic").expect("acquires");
+    clock.pass(10 * SECOND).await;
+    members[0].bucket.set_line(Line::Up);
+    let guard = clock.passing(waiting).await.expect("no panic").expect("acquires");
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn lease_without_a_majority_is_lost_before_the_takeover() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
-    world.pass(SECOND).await;
-    world.set(&[(0, Line::Down)]);
-    world.pass(100 * SECOND).await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
+    clock.pass(SECOND).await;
+    members[0].bucket.set_line(Line::Down);
+    clock.pass(100 * SECOND).await;
     assert!(guard.is_held());
     let token = guard.token();
-    world.set(&[(1, Line::Down)]);
+    members[1].bucket.set_line(Line::Down);
     // Other processes still reach the two members. Only the holder is cut off.
-    let others = World {
-        late_renewals: false,
-        members: world
-            .members
-            .iter()
-            .map(|member| Member {
-                raw: Arc::clone(&member.raw),
-                line: member.line.clone(),
-                objects: Bucket::new(Arc::clone(&member.raw) as _),
-            })
-            .collect(),
-        clock: world.clock.clone(),
-    };
-    let lock = others.lock().await;
+    let others = join_all(members.iter().map(Member::process_with_connection)).await;
+    let lock = lock_on(others.into_iter().map(|(store, _)| store).collect());
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let mut lost_at = None;
     let mut taken_at = None;
@@ -350,7 +297,7 @@ async fn lease_without_a_majority_is_lost_before_the_takeover() {
         if waiting.is_finished() {
             taken_at.get_or_insert(step);
         }
-        world.clock.advance(SECOND / 10);
+        clock.advance(SECOND / 10);
         run_ready_tasks().await;
     }
     let next = waiting.await.expect("no panic").expect("takes over");
@@ -362,15 +309,15 @@ async fn lease_without_a_majority_is_lost_before_the_takeover() {
 
 #[tokio::test]
 async fn lease_survives_the_loss_of_one_entry_but_not_of_two() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (_, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
-    let stores = world.stores().await;
+    let stores = open_all(&members).await;
     stores[0].lock("x").break_lease(Break::force()).await.expect("breaks");
     guard.renew().await.expect("a majority is enough");
     assert!(guard.is_held());
-    world.members[1].delete_record();
-    world.members[2].delete_record();
+    delete_record(&members[1]);
+    delete_record(&members[2]);
     assert!(guard.renew().await.is_err());
     assert!(!guard.is_held());
     assert_eq!(guard.lost().await, LossReason::RecordDeleted);
@@ -379,269 +326,266 @@ async fn lease_survives_the_loss_of_one_entry_but_not_of_two() {
 
 #[tokio::test]
 async fn returning_member_gets_an_entry_with_the_same_token() {
-    let world = World::of(3);
-    world.set(&[(2, Line::Down)]);
-    let guard = world.acquire().await;
-    world.pass(60 * SECOND).await;
-    assert_eq!(world.members[2].holder(), None);
-    world.set(&[(2, Line::Up)]);
-    world.pass(45 * SECOND).await;
-    assert_eq!(world.members[2].holder(), Some(guard.token()));
+    let (clock, members) = new_members(3);
+    members[2].bucket.set_line(Line::Down);
+    let guard = acquire(&members).await;
+    clock.pass(60 * SECOND).await;
+    assert_eq!(holder_of(&members[2]), None);
+    members[2].bucket.set_line(Line::Up);
+    clock.pass(45 * SECOND).await;
+    assert_eq!(holder_of(&members[2]), Some(guard.token()));
     // The new entry counts, so that another member may fail now.
-    world.set(&[(0, Line::Hanging)]);
-    world.pass(100 * SECOND).await;
+    members[0].bucket.set_line(Line::Hanging);
+    clock.pass(100 * SECOND).await;
     assert!(guard.is_held());
-    assert!(world.members[2].record().expect("is there").holders[0].renewals > 5);
+    assert!(members[2].record("x").holders[0].renewals > 5);
     // That member also returns, after its entry has expired.
-    let before = world.members[0].record().expect("is there");
-    world.set(&[(0, Line::Up)]);
-    world.pass(45 * SECOND).await;
-    world.set(&[(1, Line::Hanging)]);
-    world.pass(100 * SECOND).await;
-    let after = world.members[0].record().expect("is there");
+    let before = members[0].record("x");
+    members[0].bucket.set_line(Line::Up);
+    clock.pass(45 * SECOND).await;
+    members[1].bucket.set_line(Line::Hanging);
+    clock.pass(100 * SECOND).await;
+    let after = members[0].record("x");
     assert_eq!(after.holders[0].token, guard.token());
     assert_ne!(
         after.holders[0].id, before.holders[0].id,
         "an expired entry's id is not used again"
     );
     assert!(guard.is_held());
-    world.set(&[(1, Line::Up)]);
-    let released = world.passing(guard.release()).await.expect("releases");
+    members[1].bucket.set_line(Line::Up);
+    let released = clock.passing(guard.release()).await.expect("releases");
     assert_eq!(released, ReleaseOutcome::Released);
-    world.pass(5 * SECOND).await;
-    assert_eq!(world.holders()[0], None);
-    assert_eq!(world.holders()[2], None);
+    clock.pass(5 * SECOND).await;
+    assert_eq!(holders(&members)[0], None);
+    assert_eq!(holders(&members)[2], None);
 }
 
 #[tokio::test]
 async fn slow_break_at_a_majority_ends_the_lease() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
-    let stores = world.stores().await;
+    let stores = open_all(&members).await;
     stores[1].lock("x").break_lease(Break::force().now()).await.expect("breaks");
-    world.pass(60 * SECOND).await;
+    clock.pass(60 * SECOND).await;
     assert!(guard.is_held(), "a minority");
-    assert_eq!(world.members[1].holder(), None, "a broken entry is not repaired");
+    assert_eq!(holder_of(&members[1]), None, "a broken entry is not repaired");
     stores[0].lock("x").break_lease(Break::force()).await.expect("breaks");
-    world.pass(25 * SECOND).await;
+    clock.pass(25 * SECOND).await;
     assert!(matches!(guard.lost().await, LossReason::Broken { .. }));
 }
 
 #[tokio::test]
 async fn member_with_a_deleted_record_gets_a_new_entry() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
-    world.members[1].delete_record();
-    world.pass(25 * SECOND).await;
-    assert_eq!(world.holders(), [Some(guard.token()); 3]);
+    delete_record(&members[1]);
+    clock.pass(25 * SECOND).await;
+    assert_eq!(holders(&members), [Some(guard.token()); 3]);
     // The next holder gets a larger token than any member has issued, also the one without its record.
-    let (token, issued) = (guard.token(), world.members[1].record().expect("is there").token);
+    let (token, issued) = (guard.token(), members[1].record("x").token);
     assert!(issued > token, "its counter starts from its own time");
     guard.release().await.expect("releases");
-    assert!(world.acquire().await.token() > issued);
+    assert!(acquire(&members).await.token() > issued);
 }
 
 /// The member may have issued larger tokens than the others know. Its new counter starts from its
 /// store's time, which is above them.
 #[tokio::test]
 async fn member_with_a_deleted_record_does_not_vote_late() {
-    let world = World::of(3);
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    let guard = acquire(&members).await;
     run_ready_tasks().await;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     // The first two members get records that are an hour older.
-    for member in &world.members[..2] {
-        let mut record = member.record().expect("is there");
+    for member in &members[..2] {
+        let mut record = member.record("x");
         record.token = FencingToken::new(record.token.get() - 3_600_000_000).expect("is positive");
         let body = record.encode().expect("is small").into();
         member.raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("writes");
     }
-    world.members[2].delete_record();
-    world.set(&[(2, Line::Hanging)]);
-    let guard = world.acquire().await;
-    world.set(&[(2, Line::Up)]);
+    delete_record(&members[2]);
+    members[2].bucket.set_line(Line::Hanging);
+    let guard = acquire(&members).await;
+    members[2].bucket.set_line(Line::Up);
     run_ready_tasks().await;
-    let issued = || world.members[2].record().map(|record| record.token);
+    let issued = || record_of(&members[2]).map(|record| record.token);
     assert!(issued().is_none_or(|issued| issued > guard.token()), "{:?}", issued());
-    world.pass(25 * SECOND).await;
-    assert_eq!(world.members[2].holder(), Some(guard.token()), "it has joined the lease");
+    clock.pass(25 * SECOND).await;
+    assert_eq!(holder_of(&members[2]), Some(guard.token()), "it has joined the lease");
     assert!(issued() > Some(guard.token()));
 }
 
 #[tokio::test]
 async fn slow_member_does_not_delay_acquire_and_joins_later() {
-    let world = World::of(3);
-    world.members[2].objects.hold_puts();
-    let lock = world.lock().await;
-    let (guard, took) = world.timed(lock.acquire()).await;
+    let (clock, members) = new_members(3);
+    members[2].bucket.hold_puts();
+    let lock = new_lock(&members).await;
+    let (guard, took) = timed(&clock, lock.acquire()).await;
     let guard = guard.expect("acquires");
     assert!(took < SECOND / 2, "{took:?}");
-    assert_eq!(world.members[2].holder(), None);
-    world.members[2].objects.release_puts();
+    assert_eq!(holder_of(&members[2]), None);
+    members[2].bucket.release_puts();
     run_ready_tasks().await;
-    assert_eq!(world.members[2].holder(), Some(guard.token()), "the first write is enough");
-    world.set(&[(0, Line::Down)]);
-    world.pass(60 * SECOND).await;
+    assert_eq!(holder_of(&members[2]), Some(guard.token()), "the first write is enough");
+    members[0].bucket.set_line(Line::Down);
+    clock.pass(60 * SECOND).await;
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn write_that_is_applied_after_the_release_is_undone() {
-    let world = World::of(3);
-    world.members[2].objects.hold_puts();
-    let guard = world.acquire().await;
+    let (clock, members) = new_members(3);
+    members[2].bucket.hold_puts();
+    let guard = acquire(&members).await;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    world.members[2].objects.release_puts();
-    world.pass(5 * SECOND).await;
-    assert_eq!(world.holders(), [None; 3]);
+    members[2].bucket.release_puts();
+    clock.pass(5 * SECOND).await;
+    assert_eq!(holders(&members), [None; 3]);
 }
 
 // ---------------------------------------------------------------------- tokens, and undone entries
 
 #[tokio::test]
 async fn tokens_rise_with_every_majority() {
-    let world = World::of(3);
+    let (clock, members) = new_members(3);
     let mut last = None;
     for missing in [0, 1, 2, 2, 1, 0, 1, 0, 2] {
-        world.set(&[(missing, Line::Down)]);
-        let guard = world.acquire().await;
+        members[missing].bucket.set_line(Line::Down);
+        let guard = acquire(&members).await;
         assert!(Some(guard.token()) > last, "without {missing}");
         last = Some(guard.token());
-        world.passing(guard.release()).await.expect("releases");
-        world.set(&[(missing, Line::Up)]);
+        clock.passing(guard.release()).await.expect("releases");
+        members[missing].bucket.set_line(Line::Up);
     }
 }
 
 #[tokio::test]
 async fn tokens_rise_after_a_minority_lost_its_records() {
-    let world = World::of(3);
+    let (clock, members) = new_members(3);
     let mut last = None;
     for deleted in [0, 1, 2, 0, 1] {
-        let guard = world.acquire().await;
+        let guard = acquire(&members).await;
         run_ready_tasks().await;
         assert!(Some(guard.token()) > last);
         last = Some(guard.token());
         guard.release().await.expect("releases");
-        run_ready_tasks().await;
-        world.members[deleted].delete_record();
+        // A new record starts its tokens from the store's time, so that time must not stand still.
+        clock.pass(SECOND / 1000).await;
+        delete_record(&members[deleted]);
     }
     // Two members decide: one has no record, and the other has missed some acquisitions.
-    world.members[0].delete_record();
-    world.set(&[(2, Line::Down)]);
-    assert!(Some(world.acquire().await.token()) > last);
+    delete_record(&members[0]);
+    members[2].bucket.set_line(Line::Down);
+    assert!(Some(acquire(&members).await.token()) > last);
 }
 
 #[tokio::test]
 async fn next_token_is_above_every_members_counter() {
-    let world = World::of(3);
-    drop(world.acquire().await);
-    world.pass(SECOND).await;
+    let (clock, members) = new_members(3);
+    drop(acquire(&members).await);
+    clock.pass(SECOND).await;
     // Locks of this store alone advance its counter.
-    let store = world.stores().await.remove(1);
+    let store = open_all(&members).await.remove(1);
     for _ in 0..5 {
         store.lock("x").acquire().await.expect("acquires").release().await.expect("releases");
     }
-    let ahead = world.members[1].record().expect("is there").token;
+    let ahead = members[1].record("x").token;
     // The others do not know that counter while the member is down. When it returns it does not vote, but it
     // joins the lease.
-    world.set(&[(1, Line::Down)]);
-    let guard = world.acquire().await;
+    members[1].bucket.set_line(Line::Down);
+    let guard = acquire(&members).await;
     assert!(guard.token() < ahead);
-    world.set(&[(1, Line::Up)]);
-    world.pass(45 * SECOND).await;
-    assert_eq!(world.members[1].holder(), Some(guard.token()));
-    assert_eq!(world.members[1].record().expect("is there").token, ahead, "never decreases");
+    members[1].bucket.set_line(Line::Up);
+    clock.pass(45 * SECOND).await;
+    assert_eq!(holder_of(&members[1]), Some(guard.token()));
+    assert_eq!(members[1].record("x").token, ahead, "never decreases");
     guard.release().await.expect("releases");
     run_ready_tasks().await;
-    let guard = world.acquire().await;
+    let guard = acquire(&members).await;
     assert_eq!(guard.token().get(), ahead.get() + 1);
 }
 
 #[tokio::test]
 async fn entry_at_a_minority_is_undone() {
-    let world = World::of(3);
-    drop(world.acquire().await);
-    world.pass(SECOND).await;
-    let lock = world.lock().await;
+    let (clock, members) = new_members(3);
+    drop(acquire(&members).await);
+    clock.pass(SECOND).await;
+    let lock = new_lock(&members).await;
     // These members can be read but not written.
-    for member in &world.members[1..] {
-        member.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    for member in &members[1..] {
+        member.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     }
-    let error = world.passing(lock.try_acquire()).await.expect_err("no majority");
+    let error = clock.passing(lock.try_acquire()).await.expect_err("no majority");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(world.members[0].objects.counts().writes() > 2, "the entry was written and removed");
-    world.pass(SECOND).await;
-    assert_eq!(world.members[0].holder(), None);
+    assert!(members[0].bucket.counts().writes() > 2, "the entry was written and removed");
+    clock.pass(SECOND).await;
+    assert_eq!(holder_of(&members[0]), None);
 }
 
 #[tokio::test]
 async fn writes_that_are_applied_after_a_cancelled_attempt_are_undone() {
-    let world = World::of(3);
-    drop(world.acquire().await);
-    world.pass(SECOND).await;
-    for member in &world.members[1..] {
-        member.objects.hold_puts();
+    let (clock, members) = new_members(3);
+    drop(acquire(&members).await);
+    clock.pass(SECOND).await;
+    for member in &members[1..] {
+        member.bucket.hold_puts();
     }
-    let lock = world.lock().await;
+    let lock = new_lock(&members).await;
     let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
     run_ready_tasks().await;
-    assert!(world.members[0].holder().is_some());
+    assert!(holder_of(&members[0]).is_some());
     waiting.abort();
     run_ready_tasks().await;
-    for member in &world.members[1..] {
-        member.objects.release_puts();
+    for member in &members[1..] {
+        member.bucket.release_puts();
     }
-    world.pass(10 * SECOND).await;
-    for member in &world.members[1..] {
-        member.objects.apply_abandoned().await;
+    clock.pass(10 * SECOND).await;
+    for member in &members[1..] {
+        member.bucket.apply_abandoned().await;
     }
-    assert_eq!(world.holders(), [None; 3]);
-    assert!(world.acquire().await.is_held());
+    assert_eq!(holders(&members), [None; 3]);
+    assert!(acquire(&members).await.is_held());
 }
 
 /// A wins one member and B another. Each needs the third, and one of them wins it.
 #[tokio::test]
 async fn loser_of_a_race_for_one_token_gets_a_larger_one() {
     for winner in 0..2 {
-        let world = World::of(3);
-        drop(world.acquire().await);
-        world.pass(SECOND).await;
-        let (a, b) = (world.stores().await, world.stores().await);
-        let lock = |stores: Vec<Store>| {
-            Quorum::new(stores).expect("odd").lock("x").ttl(TTL).store_clock(false)
-        };
-        let (a, b) = (lock(a), lock(b));
+        let (clock, members) = new_members(3);
+        drop(acquire(&members).await);
+        clock.pass(SECOND).await;
+        let (a, b) = (new_lock(&members).await, new_lock(&members).await);
         // Both contenders read before either writes.
-        for member in &world.members {
-            member.objects.hold_puts();
+        for member in &members {
+            member.bucket.hold_puts();
         }
         let mut tasks = vec![
             tokio::spawn(async move { a.acquire().await.expect("acquires") }),
             tokio::spawn(async move { b.acquire().await.expect("acquires") }),
         ];
-        for member in &world.members {
-            member.objects.wait_for_held(2).await;
+        for member in &members {
+            member.bucket.wait_for_held(2).await;
         }
-        for member in &world.members {
-            member.objects.release_puts();
+        for member in &members {
+            member.bucket.release_puts();
         }
         let first = loop {
-            world.clock.advance(Duration::from_millis(20));
+            clock.advance(Duration::from_millis(20));
             run_ready_tasks().await;
             if let Some(done) = tasks.iter().position(tokio::task::JoinHandle::is_finished) {
                 break tasks.remove(done).await.expect("no panic");
             }
         };
-        world.pass(SECOND * (1 + winner)).await;
+        clock.pass(SECOND * (1 + winner)).await;
         assert!(first.is_held() && !tasks[0].is_finished());
         // The loser's entry is undone, and the winner has joined that member.
-        world.pass(15 * SECOND).await;
-        assert_eq!(world.holders(), [Some(first.token()); 3]);
+        clock.pass(15 * SECOND).await;
+        assert_eq!(holders(&members), [Some(first.token()); 3]);
         let token = first.token();
         first.release().await.expect("releases");
-        let second = world.passing(tasks.remove(0)).await.expect("no panic");
+        let second = clock.passing(tasks.remove(0)).await.expect("no panic");
         assert!(second.token() > token);
     }
 }
@@ -650,12 +594,12 @@ async fn loser_of_a_race_for_one_token_gets_a_larger_one() {
 
 #[tokio::test]
 async fn even_numbers_and_repeated_stores_are_refused() {
-    let world = World::of(4);
-    let error = Quorum::new(world.stores().await).expect_err("four");
+    let (_, members) = new_members(4);
+    let error = Quorum::new(open_all(&members).await).expect_err("four");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
     assert!(error.to_string().contains("odd number"), "{error}");
     assert!(Quorum::new([]).is_err());
-    let store = world.stores().await.remove(0);
+    let store = open_all(&members).await.remove(0);
     assert!(Quorum::new([store.clone()]).is_ok());
     let clones = Quorum::new([store.clone(), store.clone(), store]).expect_err("is one store");
     assert_eq!(clones.kind(), ErrorKind::InvalidOptions);
@@ -676,23 +620,23 @@ async fn directory_that_was_opened_twice_is_no_quorum() {
 
 #[tokio::test]
 async fn maximum_hold_ends_the_lock_at_all_members() {
-    let world = World::of(3);
-    let lock = world.lock().await.options(options().max_hold(40 * SECOND));
-    let guard = world.passing(lock.acquire()).await.expect("acquires");
-    world.pass(39 * SECOND).await;
+    let (clock, members) = new_members(3);
+    let lock = new_lock(&members).await.options(options().max_hold(40 * SECOND));
+    let guard = clock.passing(lock.acquire()).await.expect("acquires");
+    clock.pass(39 * SECOND).await;
     assert!(guard.is_held());
-    world.pass(SECOND).await;
+    clock.pass(SECOND).await;
     assert!(!guard.is_held());
     assert_eq!(guard.lost().await, LossReason::MaxHold);
     drop(guard);
-    world.pass(SECOND).await;
-    assert_eq!(world.holders(), [None; 3]);
+    clock.pass(SECOND).await;
+    assert_eq!(holders(&members), [None; 3]);
 }
 
 #[tokio::test]
 async fn lease_survives_the_shutdown_of_a_minority_only() {
-    let world = World::of(3);
-    let stores = world.stores().await;
+    let (clock, members) = new_members(3);
+    let stores = open_all(&members).await;
     let quorum = Quorum::new(stores.clone()).expect("odd");
     let lock = quorum.lock("x").ttl(TTL).store_clock(false);
     let guard = lock.acquire().await.expect("acquires");
@@ -700,14 +644,14 @@ async fn lease_survives_the_shutdown_of_a_minority_only() {
     let report = stores[0].shutdown().await;
     assert_eq!((report.released, report.unconfirmed), (1, 0));
     assert!(guard.is_held());
-    world.pass(60 * SECOND).await;
+    clock.pass(60 * SECOND).await;
     assert!(guard.is_held());
-    assert_eq!(world.holders(), [None, Some(guard.token()), Some(guard.token())]);
+    assert_eq!(holders(&members), [None, Some(guard.token()), Some(guard.token())]);
     stores[1].shutdown().await;
     assert!(!guard.is_held());
     assert!(guard.lost().now_or_never().is_none(), "it was released, not lost");
-    world.pass(5 * SECOND).await;
-    let error = world.passing(lock.try_acquire()).await.expect_err("is shut down");
+    clock.pass(5 * SECOND).await;
+    let error = clock.passing(lock.try_acquire()).await.expect_err("is shut down");
     assert_eq!(error.kind(), ErrorKind::ShutDown);
 }
 
@@ -816,32 +760,32 @@ async fn lock_works_over_different_servers() {
 /// Another holder may have had the second and the third member meanwhile.
 #[tokio::test]
 async fn h43_new_member_does_not_make_an_overdue_lease_held() {
-    let world = World { late_renewals: true, ..World::of(3) };
-    world.set(&[(2, Line::Down)]);
-    let guard = world.acquire().await;
-    world.set(&[(1, Line::Down)]);
-    world.pass(2 * TTL).await;
-    world.set(&[(2, Line::Up)]);
-    world.pass(2 * TTL).await;
-    assert!(world.members[2].record().is_some(), "the repair has reached it");
+    let (clock, members) = new_members(3);
+    members[2].bucket.set_line(Line::Down);
+    let guard = acquire_with_late_renewals(&members).await;
+    members[1].bucket.set_line(Line::Down);
+    clock.pass(2 * TTL).await;
+    members[2].bucket.set_line(Line::Up);
+    clock.pass(2 * TTL).await;
+    assert!(record_of(&members[2]).is_some(), "the repair has reached it");
     assert!(!guard.is_held());
-    world.set(&[(1, Line::Up)]);
-    world.pass(TTL).await;
+    members[1].bucket.set_line(Line::Up);
+    clock.pass(TTL).await;
     assert!(guard.is_held());
 }
 
 #[tokio::test]
 async fn member_that_joins_later_continues_after_a_pause_too() {
-    let world = World { late_renewals: true, ..World::of(3) };
-    world.set(&[(2, Line::Down)]);
-    let guard = world.acquire().await;
-    world.set(&[(2, Line::Up)]);
-    world.pass(45 * SECOND).await;
-    assert_eq!(world.members[2].holder(), Some(guard.token()));
+    let (clock, members) = new_members(3);
+    members[2].bucket.set_line(Line::Down);
+    let guard = acquire_with_late_renewals(&members).await;
+    members[2].bucket.set_line(Line::Up);
+    clock.pass(45 * SECOND).await;
+    assert_eq!(holder_of(&members[2]), Some(guard.token()));
 
     // The majority now needs the member that has joined.
-    world.set(&[(0, Line::Down)]);
-    world.clock.advance(100 * TTL);
+    members[0].bucket.set_line(Line::Down);
+    clock.advance(100 * TTL);
     assert!(!guard.is_held());
-    assert!(world.passing(is_held_after_pause(&guard)).await);
+    assert!(clock.passing(is_held_after_pause(&guard)).await);
 }

@@ -2,81 +2,71 @@
 
 use std::time::Duration;
 
-use leaselock::{Lock, LockGuard, PollPolicy, Store};
+use leaselock::{Lock, LockGuard, PollPolicy};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-struct World {
-    clock: ManualClock,
-    objects: Bucket,
+fn new_world() -> World<ManualClock> {
+    World::manual().ignoring(".leaselock/time")
 }
 
-impl World {
-    fn new() -> Self {
-        Self { clock: ManualClock::new(), objects: Bucket::in_memory().ignoring(".leaselock/time") }
-    }
+/// The number of tickets in the queue.
+async fn tickets(world: &World<ManualClock>) -> usize {
+    new_lock(world).await.inspect().await.expect("reads").waiters.len()
+}
 
-    async fn process(&self) -> Store {
-        self.clock.process(self.objects.as_store()).open().await.expect("opens")
-    }
+async fn new_lock(world: &World<ManualClock>) -> Lock {
+    world.process().await.lock("x").ttl(TTL)
+}
 
-    async fn lock(&self) -> Lock {
-        self.process().await.lock("x").ttl(TTL)
-    }
+/// The lock in a process that may not list, and so can only poll. Also returns its requests.
+async fn lock_without_queue(world: &World<ManualClock>) -> (Lock, Bucket) {
+    let own = Bucket::new(world.bucket.as_store());
+    own.deny_lists();
+    let process = world.process_on(&own).await;
+    (process.lock("x").ttl(TTL), own)
+}
 
-    /// The lock in a process that may not list, and so can only poll. Also returns its requests.
-    async fn lock_without_queue(&self) -> (Lock, Bucket) {
-        let own = Bucket::new(self.objects.as_store());
-        own.deny_lists();
-        let process = self.clock.process(own.as_store()).open().await.expect("opens");
-        (process.lock("x").ttl(TTL), own)
-    }
+/// A waiter that polls so often that it misses no holder.
+fn waiter(lock: Lock) -> JoinHandle<LockGuard> {
+    let often = PollPolicy::fast().longest(Duration::from_millis(50));
+    let lock = lock.polling(often);
+    tokio::spawn(async move { lock.acquire().await.expect("acquires") })
+}
 
-    /// A waiter that polls so often that it misses no holder.
-    fn waiter(&self, lock: Lock) -> JoinHandle<LockGuard> {
-        let often = PollPolicy::fast().longest(Duration::from_millis(50));
-        let lock = lock.polling(often);
-        tokio::spawn(async move { lock.acquire().await.expect("acquires") })
+/// Acquires the lock, and passes it on `times` times. Each next holder acquires it before a waiter polls.
+async fn change_holders(world: &World<ManualClock>, times: usize) -> LockGuard {
+    let others = new_lock(world).await;
+    let mut guard = others.acquire().await.expect("acquires");
+    for _ in 0..times {
+        world.clock.pass(SECOND).await;
+        guard.release().await.expect("releases");
+        guard = others.acquire().await.expect("acquires");
     }
-
-    /// Acquires the lock, and passes it on `times` times. Each next holder acquires it before a waiter polls.
-    async fn change_holders(&self, times: usize) -> LockGuard {
-        let others = self.lock().await;
-        let mut guard = others.acquire().await.expect("acquires");
-        for _ in 0..times {
-            self.clock.pass(SECOND).await;
-            guard.release().await.expect("releases");
-            guard = others.acquire().await.expect("acquires");
-        }
-        self.clock.pass(SECOND).await;
-        guard
-    }
-
-    /// The number of tickets in the queue.
-    async fn tickets(&self) -> usize {
-        self.lock().await.inspect().await.expect("reads").waiters.len()
-    }
+    world.clock.pass(SECOND).await;
+    guard
 }
 
 #[tokio::test]
 async fn waiter_that_loses_a_race_takes_a_ticket() {
-    let world = World::new();
-    let guard = world.change_holders(0).await;
-    let waiting = world.waiter(world.lock().await);
+    let world = new_world();
+    let guard = change_holders(&world, 0).await;
+    let waiting = waiter(new_lock(&world).await);
     run_ready_tasks().await;
     world.clock.pass(5 * SECOND).await;
-    assert_eq!(world.tickets().await, 0, "no race was lost to a single holder");
+    assert_eq!(tickets(&world).await, 0, "no race was lost to a single holder");
     guard.release().await.expect("releases");
-    let guard = world.change_holders(0).await;
-    assert_eq!(world.tickets().await, 1);
+    let guard = change_holders(&world, 0).await;
+    assert_eq!(tickets(&world).await, 1);
     // From now on no contender can pass the ticket.
     guard.release().await.expect("releases");
-    assert!(world.lock().await.try_acquire().await.is_busy());
+    assert!(new_lock(&world).await.try_acquire().await.is_busy());
     let guard = world.clock.passing(waiting).await.expect("no panic");
     assert!(guard.is_held());
     guard.release().await.expect("releases");
@@ -84,47 +74,47 @@ async fn waiter_that_loses_a_race_takes_a_ticket() {
 
 #[tokio::test]
 async fn waiter_that_finds_a_queue_takes_a_ticket_at_once() {
-    let world = World::new();
-    let _guard = world.change_holders(0).await;
-    let _first = world.waiter(world.lock().await.fair());
+    let world = new_world();
+    let _guard = change_holders(&world, 0).await;
+    let _first = waiter(new_lock(&world).await.fair());
     world.clock.pass(SECOND).await;
-    assert_eq!(world.tickets().await, 1);
+    assert_eq!(tickets(&world).await, 1);
 
-    let _second = world.waiter(world.lock().await);
+    let _second = waiter(new_lock(&world).await);
     run_ready_tasks().await;
-    assert_eq!(world.tickets().await, 2);
+    assert_eq!(tickets(&world).await, 2);
 }
 
 #[tokio::test]
 async fn only_waiter_takes_a_ticket_after_half_of_its_ttl() {
-    let world = World::new();
-    let _guard = world.change_holders(0).await;
-    let _waiting = world.waiter(world.lock().await);
+    let world = new_world();
+    let _guard = change_holders(&world, 0).await;
+    let _waiting = waiter(new_lock(&world).await);
     world.clock.pass(TTL / 2 - SECOND).await;
-    assert_eq!(world.tickets().await, 0);
+    assert_eq!(tickets(&world).await, 0);
     world.clock.pass(2 * SECOND).await;
-    assert_eq!(world.tickets().await, 1);
+    assert_eq!(tickets(&world).await, 1);
 }
 
 /// The name of a ticket cannot carry all of these, so the waiter completes its entry itself.
 #[tokio::test]
 async fn waiter_from_the_queue_holds_the_lock_with_its_own_options() {
-    let world = World::new();
+    let world = new_world();
     let (long_note, hour) = ("a long note ".repeat(15), 3600 * SECOND);
     let cases = [
-        (world.lock().await.note("a note"), Some("a note"), TTL),
-        (world.lock().await.note(&long_note), Some(long_note.as_str()), TTL),
-        (world.lock().await.ttl(hour), None, hour),
-        (world.lock().await.auto_renew(false), None, TTL),
-        (world.lock().await.renew_every(2 * SECOND), None, TTL),
+        (new_lock(&world).await.note("a note"), Some("a note"), TTL),
+        (new_lock(&world).await.note(&long_note), Some(long_note.as_str()), TTL),
+        (new_lock(&world).await.ttl(hour), None, hour),
+        (new_lock(&world).await.auto_renew(false), None, TTL),
+        (new_lock(&world).await.renew_every(2 * SECOND), None, TTL),
     ];
     for (lock, note, ttl) in cases {
-        let guard = world.change_holders(0).await;
-        let waiting = world.waiter(lock.clone());
+        let guard = change_holders(&world, 0).await;
+        let waiting = waiter(lock.clone());
         world.clock.pass(SECOND).await;
         guard.release().await.expect("releases");
-        let guard = world.change_holders(0).await;
-        assert_eq!(world.tickets().await, 1);
+        let guard = change_holders(&world, 0).await;
+        assert_eq!(tickets(&world).await, 1);
         guard.release().await.expect("releases");
 
         let own = world.clock.passing(waiting).await.expect("no panic");
@@ -137,21 +127,21 @@ async fn waiter_from_the_queue_holds_the_lock_with_its_own_options() {
 
 #[tokio::test]
 async fn waiter_that_cannot_create_a_ticket_goes_on_polling() {
-    let world = World::new();
-    let guard = world.change_holders(0).await;
-    let waiting = world.waiter(world.lock().await);
+    let world = new_world();
+    let guard = change_holders(&world, 0).await;
+    let waiting = waiter(new_lock(&world).await);
     run_ready_tasks().await;
     world.clock.pass(SECOND).await;
     guard.release().await.expect("releases");
-    let guard = world.lock().await.acquire().await.expect("acquires");
+    let guard = new_lock(&world).await.acquire().await.expect("acquires");
     // The next writes are those of the ticket.
-    world.objects.reset();
-    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+    world.bucket.reset();
+    world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(3 * SECOND).await;
-    assert!(world.objects.counts().creates > 0, "it was tried");
-    world.objects.fail_next_puts(0, FailKind::BeforeDenied);
+    assert!(world.bucket.counts().creates > 0, "it was tried");
+    world.bucket.fail_next_puts(0, FailKind::BeforeDenied);
     world.clock.pass(3 * SECOND).await;
-    assert_eq!(world.tickets().await, 0);
+    assert_eq!(tickets(&world).await, 0);
     guard.release().await.expect("releases");
     let guard = world.clock.passing(waiting).await.expect("no panic");
     assert!(guard.is_held());
@@ -160,31 +150,31 @@ async fn waiter_that_cannot_create_a_ticket_goes_on_polling() {
 
 #[tokio::test]
 async fn waiter_at_its_timeout_takes_no_ticket() {
-    let world = World::new();
+    let world = new_world();
     // Without renewals, the waiter does not poll for them.
-    let others = world.lock().await.auto_renew(false);
+    let others = new_lock(&world).await.auto_renew(false);
     let first = others.acquire().await.expect("acquires");
     // The waiter polls after 7.5 to 10 s, and at its timeout.
     let rarely = PollPolicy::new().shortest(10 * SECOND).longest(10 * SECOND);
-    let lock = world.lock().await.polling(rarely);
+    let lock = new_lock(&world).await.polling(rarely);
     let waiting = tokio::spawn(async move { lock.acquire_timeout(11 * SECOND).await });
     run_ready_tasks().await;
     world.clock.pass(SECOND * 21 / 2).await;
     first.release().await.expect("releases");
     let second = others.acquire().await.expect("acquires");
-    world.objects.reset();
+    world.bucket.reset();
     world.clock.pass(SECOND / 2).await;
     let attempt = waiting.await.expect("no panic");
     assert!(attempt.is_busy());
-    assert_eq!(world.objects.counts().writes(), 0);
+    assert_eq!(world.bucket.counts().writes(), 0);
     assert!(second.is_held());
 }
 
 #[tokio::test]
 async fn pauses_without_a_ticket_keep_growing_although_the_holder_changes_at_every_poll() {
-    let world = World::new();
-    let mut guard = world.lock().await.acquire().await.expect("acquires");
-    let (lock, own) = world.lock_without_queue().await;
+    let world = new_world();
+    let mut guard = new_lock(&world).await.acquire().await.expect("acquires");
+    let (lock, own) = lock_without_queue(&world).await;
     let waiting = tokio::spawn(async move { lock.acquire().await });
     run_ready_tasks().await;
 
@@ -194,7 +184,7 @@ async fn pauses_without_a_ticket_keep_growing_although_the_holder_changes_at_eve
         for _ in 0..60 {
             world.clock.pass(SECOND / 2).await;
             guard.release().await.expect("releases");
-            guard = world.lock().await.try_acquire().await.expect("is free");
+            guard = new_lock(&world).await.try_acquire().await.expect("is free");
         }
         reads_in_each_half_minute.push(own.counts().reads());
     }
@@ -206,13 +196,13 @@ async fn pauses_without_a_ticket_keep_growing_although_the_holder_changes_at_eve
 
 #[tokio::test]
 async fn frequent_poller_does_not_wait_behind_a_rare_one() {
-    let world = World::new();
-    let guard = world.lock().await.acquire().await.expect("acquires");
-    let lock = world.lock().await;
+    let world = new_world();
+    let guard = new_lock(&world).await.acquire().await.expect("acquires");
+    let lock = new_lock(&world).await;
     let rarely = lock.clone().polling(PollPolicy::new().shortest(20 * SECOND).longest(20 * SECOND));
     let patient = tokio::spawn(async move { rarely.acquire().await.map(drop) });
     run_ready_tasks().await;
-    let waiting = world.waiter(lock);
+    let waiting = waiter(lock);
     run_ready_tasks().await;
     world.clock.pass(SECOND).await;
     assert!(!waiting.is_finished());

@@ -10,9 +10,10 @@ use leaselock::once::Outcome;
 use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Lock, Store, escape};
 use leaselock_test_support::bucket::{Bucket, Cloud, Fate};
-use leaselock_test_support::clock::{ManualClock, eventually_async};
+use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::world::World;
 use object_store::path::Path;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -36,33 +37,19 @@ fn trouble_with(key: &str) -> Option<&'static str> {
     rules.into_iter().find(|(is_broken, _)| *is_broken).map(|(_, rule)| rule)
 }
 
-/// A bucket that notes the key of every request.
-struct World {
-    clock: ManualClock,
-    bucket: Bucket,
-    keys: Arc<Mutex<Vec<String>>>,
+/// Notes the key of every later request.
+fn note_keys(bucket: &Bucket) -> Arc<Mutex<Vec<String>>> {
+    let keys = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&keys);
+    bucket.on_request(move |request| {
+        noted.lock().expect("is not poisoned").push(request.key.to_string());
+        Fate::Plain
+    });
+    keys
 }
 
-impl World {
-    fn new() -> Self {
-        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
-        bucket.stamp_by(&clock);
-        let keys = Arc::new(Mutex::new(Vec::new()));
-        let noted = Arc::clone(&keys);
-        bucket.on_request(move |request| {
-            noted.lock().expect("is not poisoned").push(request.key.to_string());
-            Fate::Plain
-        });
-        Self { clock, bucket, keys }
-    }
-
-    async fn process(&self, prefix: &str) -> Result<Store, Error> {
-        self.clock.process(self.bucket.as_store()).prefix(prefix).open().await
-    }
-
-    fn keys(&self) -> Vec<String> {
-        self.keys.lock().expect("is not poisoned").clone()
-    }
+async fn open_below(world: &World, prefix: &str) -> Result<Store, Error> {
+    world.builder().prefix(prefix).open().await
 }
 
 /// A fair lock whose ticket gets as long a name as a ticket can have.
@@ -78,21 +65,22 @@ async fn listed(store: &Store, start: &str) -> Result<Vec<String>, Error> {
 async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool {
     let world = World::new();
     world.bucket.imitate(cloud);
+    let keys = note_keys(&world.bucket);
     let first_use = async {
-        let store = world.process(prefix).await?;
+        let store = open_below(&world, prefix).await?;
         let guard = store.lock(name).try_acquire().await?;
         Ok::<_, Error>((store, guard))
     };
-    let (store, guard) = match world.clock.passing(first_use).await {
+    let (store, guard) = match first_use.await {
         Ok(used) => used,
         Err(error) => {
             assert!([ErrorKind::InvalidName, ErrorKind::InvalidUrl].contains(&error.kind()));
-            assert_eq!(world.keys(), [""; 0], "{error:?} came after a request");
+            assert_eq!(world.bucket.counts().total(), 0, "{error:?} came after a request");
             return false;
         }
     };
 
-    let waiter = with_longest_ticket(&world.process(prefix).await.expect("opens"), name);
+    let waiter = with_longest_ticket(&open_below(&world, prefix).await.expect("opens"), name);
     let waiting = tokio::spawn(async move { waiter.acquire().await });
     world.clock.pass(Duration::from_secs(3)).await;
     assert_eq!(store.lock(name).inspect().await.expect("reads").waiters.len(), 1);
@@ -106,10 +94,10 @@ async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool
         let outcome = once.run(async |_| Ok::<_, Error>(1)).await.expect("runs");
         assert!(matches!(outcome, Outcome::Ran(1)));
     };
-    world.clock.passing(others).await;
+    others.await;
 
-    for key in world.keys() {
-        assert_eq!(trouble_with(&key), None, "{key}");
+    for key in keys.lock().expect("is not poisoned").iter() {
+        assert_eq!(trouble_with(key), None, "{key}");
     }
     true
 }
@@ -143,7 +131,8 @@ fn every_name_is_refused_at_once_or_fits_every_store_in_a_queue() {
     let cases = (prop::sample::select(Cloud::ALL.to_vec()), text(2), text(6));
 
     let outcome = TestRunner::new(config).run(&cases, |(cloud, prefix, text)| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("starts");
         let path = Path::parse(&prefix).unwrap_or_default();
 
@@ -173,7 +162,7 @@ fn prefix_beyond_the_limits_of_a_key_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_escaped_text_is_a_name_below_the_longest_and_deepest_prefix() {
     let prefix = "prefix7/".repeat(31) + "prefix78";
     assert_eq!((prefix.len(), prefix.split('/').count()), (256, 32));
@@ -219,10 +208,10 @@ fn assert_refused(error: Option<Error>, kind: ErrorKind, reason: &str) {
 }
 
 /// Azure would store `Acme Inc./7` as `Acme Inc/7`, and `x.lock.` over the record of `x`.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn h49_what_azure_would_change_is_refused_wherever_it_becomes_a_key() {
     let world = World::new();
-    let store = world.process("p").await.expect("opens");
+    let store = open_below(&world, "p").await.expect("opens");
     let name = "Acme Inc./7";
     let errors = [
         store.lock(name).try_acquire().await.err(),
@@ -240,10 +229,10 @@ async fn h49_what_azure_would_change_is_refused_wherever_it_becomes_a_key() {
         let error = store.objects().put_new(path, "").await.err();
         assert_refused(error, ErrorKind::InvalidName, reason);
     }
-    assert_eq!(world.keys(), [""; 0]);
+    assert_eq!(world.bucket.counts().total(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefix_that_some_store_would_change_or_refuse_is_refused() {
     let world = World::new();
     for (prefix, reason) in [
@@ -258,15 +247,15 @@ async fn prefix_that_some_store_would_change_or_refuse_is_refused() {
         (&"prefix7/".repeat(40), "319 bytes"),
         (&"p/".repeat(33), "33 parts"),
     ] {
-        assert_refused(world.process(prefix).await.err(), ErrorKind::InvalidUrl, reason);
+        assert_refused(open_below(&world, prefix).await.err(), ErrorKind::InvalidUrl, reason);
     }
     let error = leaselock::open("memory:///Acme%20Inc./locks").await.err();
     assert_refused(error, ErrorKind::InvalidUrl, "ends in a dot");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn name_without_room_for_a_ticket_is_refused_with_the_numbers() {
-    let store = World::new().process("team/locks").await.expect("opens");
+    let store = open_below(&World::new(), "team/locks").await.expect("opens");
     let name = ["語".repeat(22).as_str(); 4].join("/");
 
     let error = store.lock(name).try_acquire().await.err();

@@ -28,17 +28,17 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Makes a test of each function for each cloud, on its emulator and on a bucket in memory.
 macro_rules! on_every_profile {
     ($($body:ident),* $(,)?) => {
-        on_every_profile!(@ ministack World::emulator(Backend::Ministack);
+        on_every_profile!(@ ministack CloudStore::emulator(Backend::Ministack);
             $(#[ignore = "needs an emulator"] $body)*);
-        on_every_profile!(@ azurite World::emulator(Backend::Azurite);
+        on_every_profile!(@ azurite CloudStore::emulator(Backend::Azurite);
             $(#[ignore = "needs an emulator"] $body)*);
-        on_every_profile!(@ gcs World::emulator(Backend::Gcs);
+        on_every_profile!(@ gcs CloudStore::emulator(Backend::Gcs);
             $(#[ignore = "needs an emulator"] $body)*);
-        on_every_profile!(@ like_s3 World::in_memory(Cloud::S3); $($body)*);
-        on_every_profile!(@ like_azure World::in_memory(Cloud::Azure); $($body)*);
-        on_every_profile!(@ like_google World::in_memory(Cloud::Google); $($body)*);
+        on_every_profile!(@ like_s3 CloudStore::in_memory(Cloud::S3); $($body)*);
+        on_every_profile!(@ like_azure CloudStore::in_memory(Cloud::Azure); $($body)*);
+        on_every_profile!(@ like_google CloudStore::in_memory(Cloud::Google); $($body)*);
     };
-    (@ $module:ident $world:expr; $($(#[$attribute:meta])* $body:ident)*) => {
+    (@ $module:ident $cloud:expr; $($(#[$attribute:meta])* $body:ident)*) => {
         mod $module {
             use super::*;
             $(
@@ -46,7 +46,7 @@ macro_rules! on_every_profile {
                 $(#[$attribute])*
                 async fn $body() {
                     collect_warnings();
-                    super::$body(&$world).await;
+                    super::$body(&$cloud).await;
                     assert_eq!(WARNINGS.take(), Vec::<String>::new());
                 }
             )*
@@ -62,28 +62,28 @@ on_every_profile!(
     old_records_are_listed_and_pruned,
 );
 
-async fn locks_and_permits_cost_the_documented_requests(world: &World) {
-    let store = world.busy_process().await;
+async fn locks_and_permits_cost_the_documented_requests(cloud: &CloudStore) {
+    let store = cloud.busy_process().await;
     for lock in [store.lock("lock").ttl(TTL), store.semaphore("permits", 3).permits(1).ttl(TTL)] {
         let guard = lock.acquire().await.expect("acquires");
-        assert_eq!(world.take_requests(), Requests { reads: 1, writes: 1 }, "a new lock");
+        assert_eq!(cloud.take_requests(), Requests { reads: 1, writes: 1 }, "a new lock");
         guard.renew().await.expect("renews");
-        assert_eq!(world.take_requests(), Requests { reads: 0, writes: 1 }, "a renewal");
+        assert_eq!(cloud.take_requests(), Requests { reads: 0, writes: 1 }, "a renewal");
         release(guard).await;
-        assert_eq!(world.take_requests(), Requests { reads: 0, writes: 1 }, "a release");
+        assert_eq!(cloud.take_requests(), Requests { reads: 0, writes: 1 }, "a release");
     }
 }
 
-async fn fair_waiter_costs_the_documented_writes(world: &World) {
-    let (holder, waiter) = (world.busy_process().await, world.busy_process().await);
+async fn fair_waiter_costs_the_documented_writes(cloud: &CloudStore) {
+    let (holder, waiter) = (cloud.busy_process().await, cloud.busy_process().await);
     let guard = holder.lock("x").ttl(TTL).acquire().await.expect("acquires");
-    world.take_requests();
+    cloud.take_requests();
 
     let lock = waiter.lock("x").fair();
     let waiting = tokio::spawn(async move { lock.acquire().await.expect("acquires") });
     let mut writes = 0;
     eventually("a trial deletion, the ticket, and the sign in the record", || {
-        writes += world.take_requests().writes;
+        writes += cloud.take_requests().writes;
         writes >= 3
     })
     .await;
@@ -91,61 +91,61 @@ async fn fair_waiter_costs_the_documented_writes(world: &World) {
 
     release(guard).await;
     let guard = waiting.await.expect("no panic");
-    assert_eq!(world.take_requests().writes, 2, "the release meets the sign, and then admits");
+    assert_eq!(cloud.take_requests().writes, 2, "the release meets the sign, and then admits");
     release(guard).await;
     waiter.shutdown().await;
-    assert_eq!(world.take_requests().writes, 2, "the release, and the deletion of the ticket");
+    assert_eq!(cloud.take_requests().writes, 2, "the release, and the deletion of the ticket");
 }
 
-async fn forty_new_keys_cost_three_requests_each(world: &World) {
+async fn forty_new_keys_cost_three_requests_each(cloud: &CloudStore) {
     // The first lock checks the store, which gets many errors from it.
-    let store = world.process(Check::Yes).await;
+    let store = cloud.process(Check::Yes).await;
     release(store.lock("first").acquire().await.expect("acquires")).await;
-    world.take_requests();
+    cloud.take_requests();
 
     for number in 0..40 {
         assert!(runs(&store, &format!("key/{number}"), None).await);
     }
 
-    assert_eq!(world.take_requests(), Requests { reads: 40, writes: 2 * 40 });
+    assert_eq!(cloud.take_requests(), Requests { reads: 40, writes: 2 * 40 });
     assert!(!runs(&store, "key/0", None).await);
 }
 
-async fn retention_ends_and_expired_lease_is_taken_at_once(world: &World) {
-    let crashed = world.process(Check::No).await;
+async fn retention_ends_and_expired_lease_is_taken_at_once(cloud: &CloudStore) {
+    let crashed = cloud.process(Check::No).await;
     // We detach the lease, because its guard would warn when it ends.
     let lock = crashed.lock("crashed").ttl(SHORT_TTL).auto_renew(false);
     lock.acquire().await.expect("acquires").detach().await.expect("detaches");
-    let store = world.busy_process().await;
+    let store = cloud.busy_process().await;
     let (began, retention) = (Instant::now(), Duration::from_secs(2));
     assert!(runs(&store, "report", Some(retention)).await);
 
     // Each attempt is the first of its process, which therefore has only the store's clock to go by.
     eventually_async("the retention ends", async || {
         tokio::time::sleep(PAUSE).await;
-        runs(&world.busy_process().await, "report", Some(retention)).await
+        runs(&cloud.busy_process().await, "report", Some(retention)).await
     })
     .await;
     assert!(began.elapsed() >= retention, "it has ended too early");
 
     eventually_async("the lease is taken over", async || {
         tokio::time::sleep(PAUSE).await;
-        let attempt = world.busy_process().await.lock("crashed").try_acquire().await;
+        let attempt = cloud.busy_process().await.lock("crashed").try_acquire().await;
         attempt.acquired().is_some()
     })
     .await;
 }
 
-async fn old_records_are_listed_and_pruned(world: &World) {
-    let store = world.busy_process().await;
+async fn old_records_are_listed_and_pruned(cloud: &CloudStore) {
+    let store = cloud.busy_process().await;
     for number in 0..5 {
         release(store.lock(format!("old/{number}")).acquire().await.expect("acquires")).await;
     }
-    world.take_requests();
+    cloud.take_requests();
 
     let listed: Vec<_> = store.listing("old/").records().try_collect().await.expect("lists");
     assert_eq!(listed.len(), 5);
-    assert_eq!(world.take_requests(), Requests { reads: 1 + 5, writes: 0 });
+    assert_eq!(cloud.take_requests(), Requests { reads: 1 + 5, writes: 0 });
 
     // A record stays until the store's time has passed its first token.
     let any_age = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
@@ -163,7 +163,7 @@ async fn old_records_are_listed_and_pruned(world: &World) {
 #[tokio::test]
 async fn warnings_of_the_library_are_collected() {
     collect_warnings();
-    let lock = World::in_memory(Cloud::S3).process(Check::No).await.lock("x");
+    let lock = CloudStore::in_memory(Cloud::S3).process(Check::No).await.lock("x");
     let _guard = lock.acquire().await.expect("acquires");
     lock.break_lease(Break::force().now()).await.expect("breaks");
     assert!(WARNINGS.take().iter().any(|warning| warning.contains("broke a lease")));
@@ -216,7 +216,7 @@ async fn runs(store: &Store, key: &str, retention: Option<Duration>) -> bool {
 }
 
 /// A new store with the profile of a cloud.
-enum World {
+enum CloudStore {
     Emulator(TestUrl),
     InMemory(Bucket),
 }
@@ -235,7 +235,7 @@ struct Requests {
     writes: u64,
 }
 
-impl World {
+impl CloudStore {
     fn emulator(backend: Backend) -> Self {
         Self::Emulator(backend.fresh_url().like_its_cloud())
     }

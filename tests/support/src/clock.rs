@@ -26,6 +26,8 @@ const START_MICROS: i64 = 1_795_000_000_000_000;
 pub struct VirtualClock {
     start: Instant,
     wall_at_start: WallTime,
+    /// How many of tokio's seconds make one of ours.
+    scale: u32,
 }
 
 #[allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
@@ -44,22 +46,59 @@ impl VirtualClock {
         let start = Instant::now();
         // Otherwise the test would wait in real time, perhaps for a year.
         assert!(start.elapsed().is_zero(), "this test needs #[tokio::test(start_paused = true)]");
-        Self { start, wall_at_start: wall }
+        Self { start, wall_at_start: wall, scale: 1 }
+    }
+
+    /// Like [`new`](Self::new), with timers that are exact to the microsecond. It runs a thousand
+    /// times slower than tokio's clock, so the test must not use tokio's timers itself.
+    pub fn precise() -> Self {
+        Self { scale: 1000, ..Self::new() }
     }
 
     /// The time since the clock was made.
     pub fn elapsed(&self) -> Duration {
-        self.start.elapsed()
+        self.start.elapsed() / self.scale
     }
 
     /// Lets `time` pass. All tasks of this thread run when they are due.
     pub async fn pass(&self, time: Duration) {
-        tokio::time::sleep(time).await;
+        self.pass_until(self.elapsed() + time).await;
+    }
+
+    /// Lets time pass until the clock is this old.
+    pub async fn pass_until(&self, elapsed: Duration) {
+        self.sleep_until(BootTime::new(UPTIME + elapsed)).await;
     }
 
     /// Awaits `work`, or drops it and returns `None` after `limit`.
-    pub async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-        tokio::time::timeout(limit, work).await.ok()
+    pub async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout(limit * self.scale, work).await.ok()
+    }
+
+    /// Awaits `work`.
+    ///
+    /// # Panics
+    /// When that takes longer than `limit`.
+    #[track_caller]
+    pub fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = T> {
+        let caller = std::panic::Location::caller();
+        // Each layer of futures would otherwise hold a copy of large work, and overflow the stack.
+        let work = Box::pin(work);
+        async move {
+            let output = self.timeout(limit, work).await;
+            output.unwrap_or_else(|| panic!("{caller}: not done within {limit:?}"))
+        }
+    }
+
+    /// Awaits `work`, and also returns how long that took.
+    pub async fn timed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
+        let began = self.elapsed();
+        let output = work.await;
+        (output, self.elapsed() - began)
     }
 }
 
@@ -73,7 +112,8 @@ impl Clock for VirtualClock {
     }
 
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        match self.start.checked_add(until.since_origin().saturating_sub(UPTIME)) {
+        let since_start = until.since_origin().saturating_sub(UPTIME).saturating_mul(self.scale);
+        match self.start.checked_add(since_start) {
             Some(deadline) => Box::pin(tokio::time::sleep_until(deadline)),
             // The library sleeps "for ever" until a time that no `Instant` can hold.
             None => Box::pin(std::future::pending()),
@@ -106,7 +146,9 @@ impl ManualClock {
     /// A builder of a process with this clock, on objects that are no part of a
     /// [`World`](crate::world::World).
     pub fn process(&self, objects: Arc<dyn ObjectStore>) -> StoreBuilder {
-        process_builder(self, objects)
+        // Equal seeds would give equal ids, so these stay clear of the small ones of a world.
+        static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
+        process_builder(self, objects, NEXT_SEED.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Moves both clocks forward and wakes the sleepers that are due.
@@ -115,7 +157,7 @@ impl ManualClock {
     }
 
     /// Like [`advance`](Self::advance). Returns whether a sleeper was due.
-    pub fn advance_and_wake(&self, by: Duration) -> bool {
+    fn advance_and_wake(&self, by: Duration) -> bool {
         self.move_wall(i64::try_from(by.as_micros()).unwrap_or(i64::MAX));
         self.state().boot += by;
         self.wake_due()
@@ -140,13 +182,9 @@ impl ManualClock {
         }
     }
 
-    /// Lets time pass until `work` is done, in steps of 0.1 s.
+    /// Lets time pass until `work` is done, in steps of 0.1 s. Every sleep ends up to one step late.
     pub async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
-        self.passing_in_steps(Duration::from_millis(100), work).await
-    }
-
-    /// Lets time pass until `work` is done. Every sleep ends up to one `step` late.
-    pub async fn passing_in_steps<T>(&self, step: Duration, work: impl Future<Output = T>) -> T {
+        let step = Duration::from_millis(100);
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -164,7 +202,7 @@ impl ManualClock {
     }
 
     /// The number of tasks that sleep.
-    pub fn sleepers(&self) -> usize {
+    fn sleepers(&self) -> usize {
         self.state().sleepers.len()
     }
 
@@ -229,7 +267,7 @@ impl Drop for Sleep {
 }
 
 /// A [`Clock`] that passes each reading of another clock through a hook, which may falsify it or
-/// cause a fault at that moment. Sleeps are those of the other clock.
+/// cause a fault at that moment. Each sleep begins with a reading too.
 #[derive(Clone)]
 pub struct HookedClock {
     inner: Arc<dyn Clock>,
@@ -245,10 +283,10 @@ impl HookedClock {
         Self { inner: Arc::new(inner.clone()), hook: Arc::new(hook) }
     }
 
-    /// A clock whose wall time is `micros` microseconds ahead of `inner`, or behind if that is negative.
-    pub fn skewed(inner: &(impl Clock + Clone), micros: i64) -> Self {
+    /// A clock whose wall time is this many `seconds` ahead of `inner`, or behind if that is negative.
+    pub fn skewed(inner: &(impl Clock + Clone), seconds: i64) -> Self {
         Self::new(inner, move |reading| ClockReading {
-            wall: WallTime::from_micros(reading.wall.micros() + micros),
+            wall: WallTime::from_micros(reading.wall.micros() + seconds * 1_000_000),
             ..reading
         })
     }
@@ -260,7 +298,9 @@ impl Clock for HookedClock {
     }
 
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        self.inner.sleep_until(until)
+        let reading = self.inner.now();
+        let left = until.since((self.hook)(reading).boot);
+        self.inner.sleep_until(reading.boot.plus(left))
     }
 }
 
@@ -272,16 +312,15 @@ impl fmt::Debug for HookedClock {
 
 /// A store builder for one simulated process, which runs on the test's own runtime.
 ///
-/// Its jitter is the same in each run of a test that has a process to itself, as under nextest.
-/// Otherwise a bound on times or requests could fail once in a thousand runs, and never again.
+/// The `seed` gives it the same jitter in each run. Otherwise a bound on times or requests could fail
+/// once in a thousand runs, and never again.
 pub(crate) fn process_builder(
     clock: &(impl Clock + Clone),
     objects: Arc<dyn ObjectStore>,
+    seed: u64,
 ) -> StoreBuilder {
-    // Equal seeds would give equal ids, so these stay clear of the small ones that tests choose.
-    static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
     Store::from_object_store(objects)
-        .seed(NEXT_SEED.fetch_add(1, Ordering::Relaxed))
+        .seed(seed)
         .check_preconditions(false)
         .runtime(TaskRuntime::Current)
         .clock(Arc::new(clock.clone()))

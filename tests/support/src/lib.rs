@@ -19,4 +19,5 @@ pub mod recorder;
 pub mod relay;
 pub mod test_store;
 pub mod timing;
+pub mod users;
 pub mod world;

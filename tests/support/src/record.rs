@@ -1,9 +1,14 @@
 //! Reads records and tickets of a store in memory, without the library's client.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use futures::{FutureExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use proto::record::{Record, Ticket};
+
+use crate::bucket::Bucket;
 
 /// The record at `key`. `None` when there is no object.
 ///
@@ -30,4 +35,14 @@ pub fn tickets_in(raw: &InMemory) -> Vec<Ticket> {
     let mut tickets: Vec<_> = objects.iter().map(parse).collect();
     tickets.sort_by_key(Ticket::place);
     tickets
+}
+
+/// Counts the later writes of the object at `key` that are sent on this `connection`.
+pub fn count_writes(connection: &Bucket, key: &'static str) -> Arc<AtomicU64> {
+    let writes = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&writes);
+    connection.on_put(move |path, _, _| {
+        counter.fetch_add(u64::from(path.as_ref() == key), Ordering::Relaxed);
+    });
+    writes
 }

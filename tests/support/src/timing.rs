@@ -15,7 +15,7 @@
 //! 1. Keep the default TTL. That includes the waiters and observers of a short lease, because a
 //!    lease expires by the TTL of its holder. If a holder has to notice a loss, call `confirm`,
 //!    or renew every [`FAST_RENEWAL`].
-//! 2. Let a [`ManualClock`](crate::clock::ManualClock) pass the time.
+//! 2. Let the time pass in a [`World`](crate::world::World).
 //! 3. Give the one lease that has to expire or be renewed in real time a TTL from this module.
 //!
 //! Two limits of one second do not depend on the TTL. After that time, a release admits no waiter if
@@ -49,6 +49,16 @@ pub const SHORT_TTL_ARG: &str = "10s";
 
 /// A TTL below the default under which no request times out in a stall.
 pub const PATIENT_TTL: Duration = Duration::from_secs(24);
+
+/// Short for [`Duration::from_millis`].
+pub const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Short for [`Duration::from_secs`].
+pub const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
 
 #[cfg(test)]
 mod tests {

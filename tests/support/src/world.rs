@@ -30,13 +30,17 @@
 //! that file, which takes the world.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use leaselock::clock::Clock;
 use leaselock::{Store, StoreBuilder};
 use object_store::memory::InMemory;
+use proto::record::{Record, Ticket};
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, Request, Verb};
 use crate::clock::{ManualClock, VirtualClock, process_builder};
+use crate::record::{record_in, tickets_in};
 
 /// A bucket in memory, and the clock by which it dates its objects. Clones share both.
 #[derive(Clone, Debug)]
@@ -45,8 +49,11 @@ pub struct World<C = VirtualClock> {
     pub clock: C,
     /// The connection that processes share, unless they have one of their own.
     pub bucket: Bucket,
-    /// The objects behind the bucket. Requests to them are not counted, delayed or failed.
+    /// The objects behind the bucket. Requests to them are not counted, delayed or failed, and
+    /// a write to them is not dated by our clock.
     pub raw: Arc<InMemory>,
+    /// Each process gets another seed, because equal seeds would give equal ids.
+    next_seed: Arc<AtomicU64>,
 }
 
 impl World {
@@ -73,7 +80,35 @@ impl<C: Clock + Clone> World<C> {
         let raw = Arc::new(InMemory::new());
         let bucket = Bucket::new(Arc::clone(&raw) as _);
         bucket.stamp_by(&clock);
-        Self { clock, bucket, raw }
+        Self { clock, bucket, raw, next_seed: Arc::default() }
+    }
+
+    /// An empty bucket on the same clock, such as the next member of a quorum.
+    #[must_use]
+    pub fn with_another_bucket(&self) -> Self {
+        Self { next_seed: Arc::clone(&self.next_seed), ..Self::with_clock(self.clock.clone()) }
+    }
+
+    /// Gives all objects the same date. No lease then looks old by the store's clock, so a waiter
+    /// has to watch it for a whole TTL before a takeover.
+    #[must_use]
+    pub fn with_stopped_store_clock(self) -> Self {
+        self.bucket.stamp_by(&ManualClock::new());
+        self
+    }
+
+    /// Gives the processes other random numbers, for a test that repeats itself with several seeds.
+    #[must_use]
+    pub fn seeded(self, seed: u64) -> Self {
+        self.next_seed.store(seed * 1000, Ordering::Relaxed);
+        self
+    }
+
+    /// Lets each request on the shared connection take this long.
+    #[must_use]
+    pub fn with_round_trip(self, time: Duration) -> Self {
+        self.bucket.answer_after(&self.clock, time);
+        self
     }
 
     /// Leaves the keys that contain `text` out of the counts and faults of the shared connection.
@@ -112,6 +147,29 @@ impl<C: Clock + Clone> World<C> {
 
     /// The builder behind [`process_on`](Self::process_on).
     pub fn builder_on(&self, connection: &Bucket) -> StoreBuilder {
-        process_builder(&self.clock, connection.as_store())
+        let seed = self.next_seed.fetch_add(1, Ordering::Relaxed);
+        process_builder(&self.clock, connection.as_store(), seed)
+    }
+
+    /// The record of the lock `name`, read without a request.
+    ///
+    /// # Panics
+    /// When there is none.
+    pub fn record(&self, name: &str) -> Record {
+        record_in(&self.raw, &format!("{name}.lock")).expect("has a record")
+    }
+
+    /// The tickets of all locks in the order of their places, read without a request.
+    pub fn tickets(&self) -> Vec<Ticket> {
+        tickets_in(&self.raw)
+    }
+}
+
+/// The time of a request to a typical cloud, or of its answer back, for [`Bucket::delay_each_way`].
+/// A whole read takes 25 ms, and any other request 60 ms.
+pub fn one_way_to_a_cloud(request: &Request) -> Duration {
+    match request.verb {
+        Verb::Get => Duration::from_millis(25) / 2,
+        Verb::Put | Verb::Delete | Verb::List => Duration::from_millis(60) / 2,
     }
 }

@@ -69,7 +69,7 @@ impl Contender {
     }
 }
 
-struct World {
+struct Model {
     without: Without,
     random: fastrand::Rng,
     members: Vec<Option<Record>>,
@@ -80,7 +80,7 @@ struct World {
     events: Events,
 }
 
-impl World {
+impl Model {
     fn new(seed: u64, without: Without) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let count = *random.choice([1, 3, 3, 3, 5]).as_ref().unwrap_or(&3);
@@ -318,13 +318,13 @@ fn now() -> ClockReading {
 fn explore(runs: u64, without: Without) -> (Option<String>, Events) {
     let mut total = Events::default();
     for seed in 0..runs {
-        let mut world = World::new(seed, without);
+        let mut model = Model::new(seed, without);
         for step in 0..120 {
-            if let Err(violation) = world.step() {
+            if let Err(violation) = model.step() {
                 return (Some(format!("run {seed}, step {step}: {violation}")), total);
             }
         }
-        let seen = world.events;
+        let seen = model.events;
         total.acquired += seen.acquired;
         total.same_token += seen.same_token;
         total.undone += seen.undone;

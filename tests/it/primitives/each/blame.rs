@@ -7,22 +7,22 @@ use super::*;
 /// Runs 60 items on three healthy workers, which begin after `delay`, and `broken` ones that fail at once.
 /// Returns the reports of the healthy ones.
 async fn beside_broken_workers(
-    world: &World,
+    fleet: &Fleet,
     broken: usize,
     delay: Duration,
     options: impl Fn(Each) -> Each,
 ) -> Vec<Report> {
     let items = files(60);
     let healthy = (0..3).map(async |_| {
-        world.sleep(delay).await;
-        let process = world.process().await;
+        fleet.world.clock.pass(delay).await;
+        let process = fleet.process().await;
         let each = options(process.store.each("job"));
-        world.worker(&process, each, &items, |_| End::Succeeds).await.expect("survives")
+        fleet.worker(&process, each, &items, |_| End::Succeeds).await.expect("survives")
     });
     let failures = Cell::new(0);
     let broken = (0..broken).map(async |number| {
-        world.sleep(ROUND_TRIP * 3 * number as u32).await;
-        let each = options(world.process().await.store.each("job"));
+        fleet.world.clock.pass(ROUND_TRIP * 3 * number as u32).await;
+        let each = options(fleet.process().await.store.each("job"));
         let fail = async |_: &str, _: &_| {
             failures.set(failures.get() + 1);
             Err("no mount")
@@ -30,12 +30,12 @@ async fn beside_broken_workers(
         each.run(&items, fail).await.expect("the store works")
     });
 
-    let (reports, _) = world.run(async { tokio::join!(join_all(healthy), join_all(broken)) }).await;
+    let (reports, _) = fleet.run(async { tokio::join!(join_all(healthy), join_all(broken)) }).await;
     assert!(failures.get() >= 3, "the broken workers have hardly taken part");
     reports
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn healthy_workers_finish_what_broken_ones_fail() {
     for (limit, broken, work_time, is_in_groups) in [
         (Some(3), 1, 1, false),
@@ -47,108 +47,108 @@ async fn healthy_workers_finish_what_broken_ones_fail() {
         (Some(3), 4, 1, true),
         (None, 1, 1, true),
     ] {
-        let world = World { work_time: SECOND * work_time, ..World::new() };
+        let fleet = Fleet { work_time: SECOND * work_time, ..Fleet::new() };
         let options =
             |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
         let case = format!("{limit:?} {broken} {work_time} {is_in_groups}");
-        for report in beside_broken_workers(&world, broken, Duration::ZERO, options).await {
+        for report in beside_broken_workers(&fleet, broken, Duration::ZERO, options).await {
             assert!(report.is_success() && report.ran_here >= 10, "{case}: {report:?}");
         }
-        assert_eq!(world.take_attempts(), files(60), "{case}");
+        assert_eq!(fleet.take_attempts(), files(60), "{case}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_worker_that_comes_first_waits_for_others_to_start() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let options = |each: Each| each.max_attempts(3);
-    let reports = beside_broken_workers(&world, 1, 6 * SECOND, options).await;
+    let reports = beside_broken_workers(&fleet, 1, 6 * SECOND, options).await;
     assert!(reports.iter().all(Report::is_success), "{reports:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(30);
-    let process = world.process().await;
+    let process = fleet.process().await;
     let each = process.store.each("job").max_attempts(3);
-    let healthy = world.worker(&process, each, &items, |_| End::Succeeds);
+    let healthy = fleet.worker(&process, each, &items, |_| End::Succeeds);
     let restarted = async {
         for _ in 0..12 {
-            let each = world.process().await.store.each("job").max_attempts(3).max_failures(10);
+            let each = fleet.process().await.store.each("job").max_attempts(3).max_failures(10);
             let _ = each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
         }
     };
-    let (report, ()) = world.run(async { tokio::join!(healthy, restarted) }).await;
+    let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
 
     assert!(report.expect("survives").is_success());
-    assert!(world.attempts.borrow().iter().any(|(_, attempt)| *attempt == 3));
+    assert!(fleet.attempts.borrow().iter().any(|(_, attempt)| *attempt == 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn worker_that_breaks_half_way_leaves_the_rest_to_the_others() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(60);
     let workers = (0..3).map(async |number| {
-        let process = world.process().await;
+        let process = fleet.process().await;
         let mut runs = 0;
         let end = |_: &str| {
             runs += 1;
             if number == 0 && runs > 5 { End::Fails } else { End::Succeeds }
         };
-        world.worker(&process, process.store.each("job").max_attempts(2), &items, end).await
+        fleet.worker(&process, process.store.each("job").max_attempts(2), &items, end).await
     });
-    let reports = world.run(join_all(workers)).await;
+    let reports = fleet.run(join_all(workers)).await;
     assert!(reports.iter().flatten().all(Report::is_success), "{reports:?}");
-    assert!(world.take_attempts().len() > 65);
+    assert!(fleet.take_attempts().len() > 65);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn workers_that_all_fail_use_up_the_attempts_without_long_waits() {
     for (workers, is_in_groups) in [(1, false), (4, false), (1, true), (4, true)] {
-        let world = World { work_time: Duration::ZERO, ..World::new() };
-        let (items, start) = (files(40), world.clock.now());
+        let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
+        let (items, start) = (files(40), fleet.world.clock.now());
         let options = |each: Each| each.max_attempts(3).groups(is_in_groups);
-        for report in world.workers(workers, options, &items, |_| End::Fails).await {
+        for report in fleet.workers(workers, options, &items, |_| End::Fails).await {
             assert!(report.failures.iter().map(|it| it.attempts).eq([3; 40]), "{report:?}");
         }
-        assert_eq!(world.take_attempts().len(), 120);
+        assert_eq!(fleet.take_attempts().len(), 120);
         // The requests alone take a third of this.
-        let time = world.clock.now().since(start);
+        let time = fleet.world.clock.now().since(start);
         assert!(time < 50 * SECOND, "{workers} workers, {is_in_groups}: {time:?}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn workers_share_the_retries_after_an_outage_of_their_work() {
-    let world = World::new();
-    let start = world.clock.now();
-    let end = |_: &str| match world.clock.now().since(start) < 40 * SECOND {
+    let fleet = Fleet::new();
+    let start = fleet.world.clock.now();
+    let end = |_: &str| match fleet.world.clock.now().since(start) < 40 * SECOND {
         true => End::Fails,
         false => End::Succeeds,
     };
-    for report in world.workers(4, |each| each.max_attempts(3), &files(120), end).await {
+    for report in fleet.workers(4, |each| each.max_attempts(3), &files(120), end).await {
         assert!(report.is_success() && report.ran_here > 15, "{report:?}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
     for (is_in_groups, most_deaths) in [(false, 3), (true, 4)] {
-        let world = World::new();
+        let fleet = Fleet::new();
         let mut deaths = 0;
         let report = loop {
-            let process = world.process().await;
+            let process = fleet.process().await;
             let each = process.store.each("job").max_attempts(3).groups(is_in_groups);
             let killed = Notify::new();
             let working = each.run_concurrently(files(40), 8, async |item, guard| {
-                world.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
-                world.sleep(SECOND).await;
+                fleet.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
+                fleet.world.clock.pass(SECOND).await;
                 if item == "f0005" {
                     process.connection.set_line(Line::Down);
                     killed.notify_one();
                 }
-                world.sleep(3 * SECOND).await;
+                fleet.world.clock.pass(3 * SECOND).await;
                 Ok::<_, String>(())
             });
             let call = async {
@@ -157,7 +157,7 @@ async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
                     () = killed.notified() => None,
                 }
             };
-            match world.run(call).await {
+            match fleet.run(call).await {
                 Some(report) => break report,
                 None => deaths += 1,
             }
@@ -167,39 +167,39 @@ async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
         assert_eq!(deaths, most_deaths);
         let is_last = |(item, attempt): &(String, u32)| item != "f0005" && *attempt == 3;
         assert!(
-            is_in_groups || world.attempts.borrow().iter().any(is_last),
+            is_in_groups || fleet.attempts.borrow().iter().any(is_last),
             "no neighbour died twice"
         );
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn call_halts_at_its_limit_on_failures() {
     for (concurrency, is_in_groups) in [(1, false), (3, false), (3, true)] {
-        let world = World::new();
-        let each = world.process().await.store.each("job").max_failures(3).groups(is_in_groups);
+        let fleet = Fleet::new();
+        let each = fleet.process().await.store.each("job").max_failures(3).groups(is_in_groups);
         let (begun, ended) = (Cell::new(0), Cell::new(0));
         // The items end one after the other, and every second one fails.
         let work = async |_: &str, _: &_| {
             let number = begun.replace(begun.get() + 1);
             assert!(ended.get() < 6, "an item has begun after the third failure");
             while ended.get() < number {
-                world.sleep(SECOND).await;
+                fleet.world.clock.pass(SECOND).await;
             }
-            world.sleep(SECOND).await;
+            fleet.world.clock.pass(SECOND).await;
             ended.set(number + 1);
             if number % 2 == 1 && number < 6 { Err("no") } else { Ok(()) }
         };
-        let report = world.run(each.run_concurrently(files(40), concurrency, work)).await;
+        let report = fleet.run(each.run_concurrently(files(40), concurrency, work)).await;
 
         let report = report.expect("the store works");
         assert!(report.is_halted && !report.is_success());
         assert_eq!((report.failures.len(), report.ran_here), (3, 2 + concurrency), "{report:?}");
-        let summary = world.run(each.inspect()).await.expect("reads").expect("has begun");
+        let summary = each.inspect().await.expect("reads").expect("has begun");
         assert_eq!(summary.state, BatchState::Unfinished);
 
         let rest =
-            world.workers(1, |it| it.groups(is_in_groups), &files(40), |_| End::Succeeds).await;
+            fleet.workers(1, |it| it.groups(is_in_groups), &files(40), |_| End::Succeeds).await;
         assert_eq!(rest[0].ran_here, 40 - report.ran_here);
     }
 }

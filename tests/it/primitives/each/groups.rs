@@ -14,123 +14,123 @@ fn in_groups(each: Each) -> Each {
 }
 
 /// Runs workers in groups whose work succeeds, and returns the items that they have run, sorted.
-async fn complete(world: &World, count: usize, items: &[String]) -> Vec<String> {
-    world.take_attempts();
-    let reports = world.workers(count, in_groups, items, |_| End::Succeeds).await;
+async fn complete(fleet: &Fleet, count: usize, items: &[String]) -> Vec<String> {
+    fleet.take_attempts();
+    let reports = fleet.workers(count, in_groups, items, |_| End::Succeeds).await;
     assert!(reports.iter().all(Report::is_success), "{reports:?}");
-    let attempts = world.take_attempts();
+    let attempts = fleet.take_attempts();
     assert_eq!(reports.iter().map(|report| report.ran_here).sum::<usize>(), attempts.len());
     attempts
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_item_runs_once_and_a_longer_list_runs_only_its_new_ones() {
-    let world = World { work_time: Duration::ZERO, ..World::new() };
+    let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
     let items = files(6001);
-    assert_eq!(complete(&world, 4, &items[1..]).await, items[1..]);
-    let requests = world.take_requests_for_each(&items);
+    assert_eq!(complete(&fleet, 4, &items[1..]).await, items[1..]);
+    let requests = fleet.take_requests_for_each(&items);
     assert!(requests < 0.6, "{requests}");
 
     let reversed: Vec<_> = items.iter().rev().cloned().collect();
-    assert_eq!(complete(&world, 1, &reversed).await, items[..1]);
-    let requests = world.take_requests_for_each(&items[..1]);
+    assert_eq!(complete(&fleet, 1, &reversed).await, items[..1]);
+    let requests = fleet.take_requests_for_each(&items[..1]);
     assert!(requests < 280.0, "each of the 256 groups needs one read, not {requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn crash_repeats_only_the_items_since_the_last_save() {
     for trusts_store_clock in [true, false] {
-        let world = World::new();
+        let fleet = Fleet::new();
         let items = items_of_one_group(60);
-        let end = |_: &str| match world.attempts.borrow().len() {
+        let end = |_: &str| match fleet.attempts.borrow().len() {
             30 => End::Crashes,
             _ => End::Succeeds,
         };
         let options =
             |each: Each| each.groups(true).max_attempts(1).store_clock(trusts_store_clock);
-        let reports = world.workers(2, options, &items, end).await;
+        let reports = fleet.workers(2, options, &items, end).await;
 
         assert!(reports.len() == 1 && reports[0].is_success(), "{reports:?}");
-        let attempts = world.take_attempts();
+        let attempts = fleet.take_attempts();
         assert_eq!(BTreeSet::from_iter(&attempts), BTreeSet::from_iter(&items));
         assert!((62..=68).contains(&attempts.len()), "{}", attempts.len());
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn careful_holder_does_not_blame_its_last_item_for_a_later_crash() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = items_of_one_group(60);
-    let end = |_: &str| match world.attempts.borrow().len() {
+    let end = |_: &str| match fleet.attempts.borrow().len() {
         3 | 15 => End::Crashes,
         _ => End::Succeeds,
     };
-    let reports = world.workers(3, |each| each.groups(true).max_attempts(1), &items, end).await;
+    let reports = fleet.workers(3, |each| each.groups(true).max_attempts(1), &items, end).await;
     assert!(reports.len() == 1 && reports[0].is_success(), "{reports:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_worker_saves_what_it_has_finished() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = items_of_one_group(20);
-    let process = world.process().await;
+    let process = fleet.process().await;
     let each = process.store.each("job").groups(true);
     let interrupted = async {
         tokio::select! {
-            _ = world.worker(&process, each, &items, |_| End::Succeeds) => {}
-            () = world.sleep(SECOND * 5) => {}
+            _ = fleet.worker(&process, each, &items, |_| End::Succeeds) => {}
+            () = fleet.world.clock.pass(SECOND * 5) => {}
         }
     };
-    world.run(interrupted).await;
-    assert_eq!(world.take_attempts().len(), 5);
+    fleet.run(interrupted).await;
+    assert_eq!(fleet.take_attempts().len(), 5);
 
-    assert_eq!(complete(&world, 1, &items).await.len(), 16);
+    assert_eq!(complete(&fleet, 1, &items).await.len(), 16);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_lease_loses_no_item_and_counts_none_twice() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = items_of_one_group(30);
-    let process = world.process().await;
+    let process = fleet.process().await;
     let outage = async {
-        world.sleep(SECOND * 12).await;
+        fleet.world.clock.pass(SECOND * 12).await;
         process.connection.set_line(Line::Down);
-        world.sleep(SECOND * 30).await;
+        fleet.world.clock.pass(SECOND * 30).await;
         process.connection.set_line(Line::Up);
     };
     let worker =
-        world.worker(&process, process.store.each("job").groups(true), &items, |_| End::Succeeds);
-    let (report, ()) = world.run(async { tokio::join!(worker, outage) }).await;
+        fleet.worker(&process, process.store.each("job").groups(true), &items, |_| End::Succeeds);
+    let (report, ()) = fleet.run(async { tokio::join!(worker, outage) }).await;
 
     let report = report.expect("survives");
     assert_eq!((report.done, report.ran_here), (30, 30));
-    assert!(world.take_attempts().len() > 30, "the lease was not lost");
+    assert!(fleet.take_attempts().len() > 30, "the lease was not lost");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_item_keeps_its_attempts_and_can_be_forgotten() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(30);
     for (limit, expected) in [(3, &[1, 2, 3][..]), (3, &[1, 2, 3]), (4, &[1, 2, 3, 4])] {
         let options = |each: Each| each.groups(true).max_attempts(limit);
-        for report in world.workers(3, options, &items, ends_if("f0003", End::Fails)).await {
+        for report in fleet.workers(3, options, &items, ends_if("f0003", End::Fails)).await {
             assert_eq!((failures(&report), report.done), (vec![("f0003", limit)], 29));
         }
-        assert_eq!(world.attempts_of("f0003"), expected);
+        assert_eq!(fleet.attempts_of("f0003"), expected);
     }
 
-    world.forget("f0003").await;
-    assert_eq!(complete(&world, 2, &items).await, ["f0003"]);
-    assert_eq!(complete(&world, 2, &items).await, [""; 0]);
+    fleet.forget("f0003").await;
+    assert_eq!(complete(&fleet, 2, &items).await, ["f0003"]);
+    assert_eq!(complete(&fleet, 2, &items).await, [""; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_worker_moves_few_items_out_of_their_groups() {
-    let world = World { work_time: SECOND / 10, ..World::new() };
+    let fleet = Fleet { work_time: SECOND / 10, ..Fleet::new() };
     let items = files(1500);
     let failures = Cell::new(0);
     let broken = async {
-        let each = world.process().await.store.each("job").groups(true).max_attempts(3);
+        let each = fleet.process().await.store.each("job").groups(true).max_attempts(3);
         let fail = async |_: &str, _: &_| {
             failures.set(failures.get() + 1);
             Err("no mount")
@@ -138,84 +138,84 @@ async fn broken_worker_moves_few_items_out_of_their_groups() {
         each.run(&items, fail).await.expect("the store works")
     };
     let healthy = (0..3).map(async |_| {
-        let process = world.process().await;
+        let process = fleet.process().await;
         let each = process.store.each("job").groups(true).max_attempts(3);
-        world.worker(&process, each, &items, |_| End::Succeeds).await
+        fleet.worker(&process, each, &items, |_| End::Succeeds).await
     });
-    let (report, _) = world.run(async { tokio::join!(broken, join_all(healthy)) }).await;
+    let (report, _) = fleet.run(async { tokio::join!(broken, join_all(healthy)) }).await;
 
     assert!(report.is_success());
     assert!((3..40).contains(&failures.get()), "{failures:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prune_leaves_the_progress_until_the_retention_is_over() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = items_of_one_group(40);
     let options = |each: Each| each.groups(true).retention(100 * HOUR);
     let end =
-        |_: &str| if world.attempts.borrow().len() == 20 { End::Crashes } else { End::Succeeds };
-    assert_eq!(world.workers(1, options, &items, end).await, []);
-    world.take_attempts();
+        |_: &str| if fleet.attempts.borrow().len() == 20 { End::Crashes } else { End::Succeeds };
+    assert_eq!(fleet.workers(1, options, &items, end).await, []);
+    fleet.take_attempts();
 
     let prune_after = async |time| {
-        world.clock.advance(time);
-        let store = world.clock.process(world.bucket.as_store());
-        let store = store.conditional_delete(Arc::new(world.bucket.clone())).open().await;
+        fleet.world.clock.pass(time).await;
+        let store = fleet.world.builder();
+        let store = store.conditional_delete(Arc::new(fleet.world.bucket.clone())).open().await;
         let everything = PruneOptions::new().older_than(HOUR).payloads(true).crashes(true);
-        world.run(store.expect("opens").prune("", &everything)).await.expect("prunes");
+        store.expect("opens").prune("", &everything).await.expect("prunes");
     };
     prune_after(48 * HOUR).await;
-    assert!((21..30).contains(&complete(&world, 1, &items).await.len()));
+    assert!((21..30).contains(&complete(&fleet, 1, &items).await.len()));
     prune_after(48 * HOUR).await;
-    assert_eq!(complete(&world, 1, &items).await, [""; 0]);
+    assert_eq!(complete(&fleet, 1, &items).await, [""; 0]);
 
     prune_after(48 * HOUR).await;
-    let names = world.process().await.store.listing("job/").names();
-    assert_eq!(world.run(names.count()).await, 0);
+    let names = fleet.process().await.store.listing("job/").names();
+    assert_eq!(names.count().await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_items_run_again_after_the_retention_or_forget() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(20);
-    world.workers(1, |each| each.groups(true).retention(HOUR), &items, |_| End::Succeeds).await;
-    world.clock.advance(2 * HOUR);
-    assert_eq!(complete(&world, 2, &items).await, items);
+    fleet.workers(1, |each| each.groups(true).retention(HOUR), &items, |_| End::Succeeds).await;
+    fleet.world.clock.pass(2 * HOUR).await;
+    assert_eq!(complete(&fleet, 2, &items).await, items);
 
-    let each = world.process().await.store.each("job");
-    world.run(each.forget(Forget::force())).await.expect("forgets");
-    assert_eq!(complete(&world, 2, &items).await, items);
+    let each = fleet.process().await.store.each("job");
+    each.forget(Forget::force()).await.expect("forgets");
+    assert_eq!(complete(&fleet, 2, &items).await, items);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn success_of_a_retry_does_not_count_when_the_batch_has_begun_again() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let options = |each: Each| each.groups(true).retention(HOUR).max_attempts(2);
-    let end = |item: &str| if world.attempts_of(item) == [1] { End::Fails } else { End::Succeeds };
+    let end = |item: &str| if fleet.attempts_of(item) == [1] { End::Fails } else { End::Succeeds };
     let slowly = |each: Each| options(each).retry_after(HOUR / 4);
-    assert!(world.workers(1, slowly, &files(1), end).await[0].is_success());
+    assert!(fleet.workers(1, slowly, &files(1), end).await[0].is_success());
 
     // The groups have expired, but the key of the retry has not.
-    world.clock.advance(HOUR * 7 / 8);
-    let reports = world.workers(1, options, &files(1), |_| End::Fails).await;
+    fleet.world.clock.pass(HOUR * 7 / 8).await;
+    let reports = fleet.workers(1, options, &files(1), |_| End::Fails).await;
     assert_eq!(failures(&reports[0]), [("f0000", 2)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn list_that_does_not_fit_is_refused_before_any_work() {
-    let world = World { work_time: Duration::ZERO, ..World::new() };
+    let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
     let items = items_of_one_group(1001);
-    complete(&world, 1, &items[..600]).await;
+    complete(&fleet, 1, &items[..600]).await;
 
     // The second list would fit by itself, but not beside the first.
     for list in [&items[..], &items[600..]] {
-        let each = world.process().await.store.each("job").groups(true);
+        let each = fleet.process().await.store.each("job").groups(true);
         let mut batch = each.start(list).expect("is valid");
-        let error = world.run(batch.next()).await.expect_err("does not fit");
+        let error = batch.next().await.expect_err("does not fit");
         assert!(error.to_string().contains("does not fit into the batch \"job\""), "{error}");
     }
-    assert_eq!(complete(&world, 1, &items[..1000]).await, items[600..1000]);
+    assert_eq!(complete(&fleet, 1, &items[..1000]).await, items[600..1000]);
 }
 
 #[tokio::test]
@@ -238,10 +238,10 @@ async fn calls_with_and_without_groups_refuse_each_other() {
     assert_eq!(limited.start(["a"]).expect_err("is refused").kind(), ErrorKind::InvalidOptions);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice() {
-    let world = World::new();
-    let process = world.process().await;
+    let fleet = Fleet::new();
+    let process = fleet.process().await;
     let each = process.store.each("job").groups(true).max_attempts(2);
     let mut batch = each.start(files(30)).expect("is valid");
     let mut attempts = Vec::new();
@@ -250,7 +250,7 @@ async fn cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice() {
             let claim = tokio::select! {
                 biased;
                 claim = batch.next() => claim.expect("the store works"),
-                () = world.sleep(limit) => continue,
+                () = fleet.world.clock.pass(limit) => continue,
             };
             let Some(claim) = claim else { break };
             attempts.push(claim.run.attempt());
@@ -261,7 +261,7 @@ async fn cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice() {
             }
         }
     };
-    world.run(working).await;
+    fleet.run(working).await;
 
     assert_eq!(attempts, [&[1; 30][..], &[2; 3]].concat());
     assert_eq!((batch.report().done, batch.report().ran_here), (30, 30));

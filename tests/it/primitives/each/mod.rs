@@ -12,32 +12,29 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
+use leaselock::ErrorKind;
 use leaselock::clock::Clock as _;
 use leaselock::each::{BatchState, Each, Report};
 use leaselock::inspect::LockState;
 use leaselock::once::Forget;
-use leaselock::{ErrorKind, Store};
 use leaselock_test_support::bucket::{Bucket, Fate, Line};
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 use tokio::sync::Notify;
+
+use crate::process::Process;
 
 const SECOND: Duration = Duration::from_secs(1);
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-struct World {
-    clock: ManualClock,
-    bucket: Bucket,
+/// The workers of a test, and the log of their requests and attempts.
+struct Fleet {
+    world: World,
     connections: RefCell<Vec<Bucket>>,
     /// The item and the number of each attempt that has begun.
     attempts: RefCell<Vec<(String, u32)>>,
     /// How long the work of an item takes.
     work_time: Duration,
-}
-
-struct Process {
-    store: Store,
-    connection: Bucket,
 }
 
 /// How an attempt ends.
@@ -49,45 +46,25 @@ enum End {
     Crashes,
 }
 
-impl World {
+impl Fleet {
     fn new() -> Self {
-        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
-        bucket.stamp_by(&clock);
-        bucket.configure(|profile| profile.page_size = Some(1000));
+        let world = World::new();
+        world.bucket.configure(|profile| profile.page_size = Some(1000));
         let (connections, attempts) = Default::default();
-        Self { clock, bucket, connections, attempts, work_time: SECOND }
+        Self { world, connections, attempts, work_time: SECOND }
     }
 
     async fn process(&self) -> Process {
         // Each process reads the store's time from an object. Real stores send it with each response.
-        let connection = self.bucket.connect().ignoring(".leaselock/time");
-        connection.answer_after(&self.clock, ROUND_TRIP);
+        let connection = self.world.bucket.connect().ignoring(".leaselock/time");
+        connection.answer_after(&self.world.clock, ROUND_TRIP);
         self.connections.borrow_mut().push(connection.clone());
-        let seed = self.connections.borrow().len() as u64;
-        let store = self.clock.process(connection.as_store()).seed(seed).open().await;
-        Process { store: store.expect("opens"), connection }
+        Process { store: self.world.process_on(&connection).await, connection }
     }
 
-    async fn sleep(&self, time: Duration) {
-        self.clock.sleep_until(self.clock.now().boot.plus(time)).await;
-    }
-
-    /// Lets time pass until `work` is done, and fails if that takes hours.
+    /// Awaits `work`, and fails if that takes hours.
     async fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        let passing = async {
-            let end = self.clock.now().boot.plus(SECOND * 3 * 3600);
-            while self.clock.now().boot < end {
-                for _ in 0..16 {
-                    tokio::task::yield_now().await;
-                }
-                while !self.clock.advance_and_wake(ROUND_TRIP / 2) && self.clock.sleepers() > 0 {}
-            }
-        };
-        tokio::select! {
-            biased;
-            output = work => output,
-            () = passing => panic!("the batch does not end"),
-        }
+        self.world.clock.within(SECOND * 3 * 3600, work).await
     }
 
     /// A worker in `process`. It has no report if it is killed.
@@ -101,7 +78,7 @@ impl World {
         let killed = Notify::new();
         let working = each.run(items, async |item, guard| {
             self.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
-            self.sleep(self.work_time).await;
+            self.world.clock.pass(self.work_time).await;
             match end(item) {
                 End::Succeeds => Ok(()),
                 End::Fails => Err("bad input"),
@@ -190,33 +167,33 @@ fn failures(report: &Report) -> Vec<(&str, u32)> {
 /// Runs 2,000 items on `count` workers. Two are killed, one early and one near the end, and are
 /// replaced. Returns the requests for an item.
 async fn requests_with_killed_workers(count: usize) -> f64 {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(2000);
     let worker = async |number: usize| {
         // Real processes do not start in the same instant.
-        world.sleep(SECOND / 16 * number as u32).await;
+        fleet.world.clock.pass(SECOND / 16 * number as u32).await;
         let mut left = [Some(5), Some(1900 / count)].get(number).copied().flatten();
         let mut end = |_: &str| {
             left = left.and_then(|left| left.checked_sub(1));
             if left == Some(0) { End::Crashes } else { End::Succeeds }
         };
         loop {
-            let process = world.process().await;
+            let process = fleet.process().await;
             let each = process.store.each("job").max_attempts(3);
-            if let Some(report) = world.worker(&process, each, &items, &mut end).await {
+            if let Some(report) = fleet.worker(&process, each, &items, &mut end).await {
                 return report;
             }
         }
     };
-    let reports = world.run(join_all((0..count).map(worker))).await;
+    let reports = fleet.run(join_all((0..count).map(worker))).await;
 
     assert!(reports.iter().all(|report| report.is_success() && report.done == 2000));
-    assert_eq!(world.connections.borrow().len(), count + 2, "two workers were replaced");
-    let attempts = world.take_attempts();
+    assert_eq!(fleet.connections.borrow().len(), count + 2, "two workers were replaced");
+    let attempts = fleet.take_attempts();
     assert_eq!(attempts.len(), 2002, "only the items of the killed workers ran twice");
     assert_eq!(BTreeSet::from_iter(&attempts), BTreeSet::from_iter(&items));
 
-    let requests = world.take_requests_for_each(&items);
+    let requests = fleet.take_requests_for_each(&items);
     println!("{count} workers: {requests} requests for an item");
     requests
 }
@@ -235,157 +212,157 @@ async fn thirty_two_workers_need_six_requests_for_an_item() {
     assert!(requests <= 6.0, "{requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_worker_keeps_the_order_and_needs_three_requests_for_an_item() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items: Vec<_> = files(100).into_iter().rev().collect();
-    let reports = world.workers(1, |each| each, &items, |_| End::Succeeds).await;
+    let reports = fleet.workers(1, |each| each, &items, |_| End::Succeeds).await;
 
     assert_eq!((reports[0].done, reports[0].ran_here), (100, 100));
-    assert!(world.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
-    let requests = world.take_requests();
+    assert!(fleet.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
+    let requests = fleet.take_requests();
     // The batch's own record and one listing cost the same for a list of any length.
     assert!(requests <= 3 * 100 + 11, "{requests}");
 
-    let world = World::new();
-    world.complete(1, &files(200)).await;
-    assert_eq!(world.take_requests(), requests + 3 * 100);
+    let fleet = Fleet::new();
+    fleet.complete(1, &files(200)).await;
+    assert_eq!(fleet.take_requests(), requests + 3 * 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn six_workers_take_a_fifth_of_the_time() {
     let items = files(120);
     let mut times = Vec::new();
     for count in [1, 6] {
-        let world = World::new();
-        let start = world.clock.now();
-        assert_eq!(world.complete(count, &items).await, items);
-        times.push(world.clock.now().since(start));
+        let fleet = Fleet::new();
+        let start = fleet.world.clock.now();
+        assert_eq!(fleet.complete(count, &items).await, items);
+        times.push(fleet.world.clock.now().since(start));
         // In so short a list, the collisions and the wait at the end weigh more than in a long one.
-        let requests = world.take_requests_for_each(&items);
+        let requests = fleet.take_requests_for_each(&items);
         assert!(requests <= 6.0, "{requests}");
     }
     assert!(times[1] * 5 <= times[0], "{times:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn workers_after_the_end_share_one_read_of_each_item() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(300);
-    world.complete(6, &items).await;
-    world.take_requests_for_each(&items);
+    fleet.complete(6, &items).await;
+    fleet.take_requests_for_each(&items);
 
-    assert_eq!(world.complete(6, &items).await, [""; 0]);
-    let requests = world.take_requests_for_each(&items);
+    assert_eq!(fleet.complete(6, &items).await, [""; 0]);
+    let requests = fleet.take_requests_for_each(&items);
     assert!(requests <= 1.4, "{requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repetition_after_an_interruption_runs_the_rest() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(100);
-    let process = world.process().await;
+    let process = fleet.process().await;
     let interrupted = async {
         tokio::select! {
-            _ = world.worker(&process, process.store.each("job"), &items, |_| End::Succeeds) => {}
-            () = world.sleep(SECOND * 43) => {}
+            _ = fleet.worker(&process, process.store.each("job"), &items, |_| End::Succeeds) => {}
+            () = fleet.world.clock.pass(SECOND * 43) => {}
         }
     };
-    world.run(interrupted).await;
-    let begun = world.take_attempts().len();
+    fleet.run(interrupted).await;
+    let begun = fleet.take_attempts().len();
     assert!((30..50).contains(&begun), "{begun}");
 
     // The last one that was begun was cut off.
-    assert_eq!(world.complete(3, &items).await, items[begun - 1..]);
+    assert_eq!(fleet.complete(3, &items).await, items[begun - 1..]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forgotten_item_runs_again_even_if_listings_do_not_show_that() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(60);
-    world.complete(3, &items).await;
-    world.bucket.freeze_listings().await;
+    fleet.complete(3, &items).await;
+    fleet.world.bucket.freeze_listings().await;
 
-    world.forget("f0031").await;
-    assert_eq!(world.complete(3, &items).await, ["f0031"]);
+    fleet.forget("f0031").await;
+    assert_eq!(fleet.complete(3, &items).await, ["f0031"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn items_run_again_after_their_retention() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(40);
     let options = |each: Each| each.retention(SECOND * 600);
     for expected in [40, 0] {
-        world.workers(2, options, &items, |_| End::Succeeds).await;
-        assert_eq!(world.take_attempts().len(), expected);
+        fleet.workers(2, options, &items, |_| End::Succeeds).await;
+        assert_eq!(fleet.take_attempts().len(), expected);
     }
-    world.clock.pass(SECOND * 700).await;
-    assert_eq!(world.complete(2, &items).await, items);
+    fleet.world.clock.pass(SECOND * 700).await;
+    assert_eq!(fleet.complete(2, &items).await, items);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn workers_with_other_lists_believe_only_surveys_of_their_own() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let all = files(130);
-    world.complete(1, &all[..120]).await;
-    world.forget("f0100").await;
+    fleet.complete(1, &all[..120]).await;
+    fleet.forget("f0100").await;
 
     // The lists are equally long, and the second has an open item where the first has none.
     let reversed: Vec<_> = all[60..120].iter().rev().cloned().collect();
     let lists = [&all[..60], &all[60..120], &reversed[..], &all[..]];
     let workers = lists.into_iter().enumerate().map(async |(number, items)| {
-        let process = world.process().await;
+        let process = fleet.process().await;
         // The first worker is the quickest, so the others find its survey.
-        process.connection.answer_after(&world.clock, ROUND_TRIP * (1 + 3 * number as u32));
-        let report = world.worker(&process, process.store.each("job"), items, |_| End::Succeeds);
+        process.connection.answer_after(&fleet.world.clock, ROUND_TRIP * (1 + 3 * number as u32));
+        let report = fleet.worker(&process, process.store.each("job"), items, |_| End::Succeeds);
         assert_eq!(report.await.expect("survives").done, items.len());
         let forgotten = process.store.once("job/f0100").inspect().await.expect("reads");
         assert!(number == 0 || forgotten.state == LockState::Done, "worker {number}");
     });
-    world.run(join_all(workers)).await;
-    assert_eq!(world.take_attempts(), [&all[100..101], &all[120..]].concat());
+    fleet.run(join_all(workers)).await;
+    assert_eq!(fleet.take_attempts(), [&all[100..101], &all[120..]].concat());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failing_item_is_given_up_until_the_limit_is_higher() {
     for total in [5, 60] {
-        let world = World::new();
+        let fleet = Fleet::new();
         let items = files(total);
         for (limit, expected) in [(3, &[1, 2, 3][..]), (3, &[1, 2, 3]), (4, &[1, 2, 3, 4])] {
             let end = ends_if("f0003", End::Fails);
-            for report in world.workers(4, |each| each.max_attempts(limit), &items, end).await {
+            for report in fleet.workers(4, |each| each.max_attempts(limit), &items, end).await {
                 assert_eq!(failures(&report), [("f0003", limit)]);
                 assert_eq!((report.done, report.is_success()), (total - 1, false));
             }
-            assert_eq!(world.attempts_of("f0003"), expected);
+            assert_eq!(fleet.attempts_of("f0003"), expected);
         }
-        assert_eq!(world.complete(2, &items).await, ["f0003"]);
+        assert_eq!(fleet.complete(2, &items).await, ["f0003"]);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_limit_a_failing_item_gets_one_more_attempt_from_another_worker() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(60);
     for (attempts, expected) in [(2, &[1, 2][..]), (4, &[1, 2, 3, 4])] {
-        let reports = world.workers(6, |each| each, &items, ends_if("f0003", End::Fails)).await;
+        let reports = fleet.workers(6, |each| each, &items, ends_if("f0003", End::Fails)).await;
         assert!(reports.iter().all(|report| report.failures.len() == 1), "{reports:?}");
-        assert_eq!(world.attempts_of("f0003"), expected);
+        assert_eq!(fleet.attempts_of("f0003"), expected);
 
         // Only the worker that has run it last knows the text of the last error.
         let knows_text = |report: &&Report| {
             report.failures[0].attempts == attempts && report.failures[0].reason == "bad input"
         };
         assert_eq!(reports.iter().filter(knows_text).count(), 1);
-        world.clock.pass(SECOND).await;
+        fleet.world.clock.pass(SECOND).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn item_that_kills_its_workers_is_given_up() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let end = ends_if("f0003", End::Crashes);
-    let reports = world.workers(4, |each| each.max_attempts(2), &files(40), end).await;
+    let reports = fleet.workers(4, |each| each.max_attempts(2), &files(40), end).await;
 
     assert_eq!(reports.len(), 2);
     for report in reports {
@@ -394,43 +371,43 @@ async fn item_that_kills_its_workers_is_given_up() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_limit_the_item_of_a_killed_worker_is_taken_over() {
     for trusts_store_clock in [true, false] {
-        let world = World::new();
-        let end = |item: &str| match world.attempts_of(item)[..] {
+        let fleet = Fleet::new();
+        let end = |item: &str| match fleet.attempts_of(item)[..] {
             [1] if item == "f0003" => End::Crashes,
             _ => End::Succeeds,
         };
         let options = |each: Each| each.store_clock(trusts_store_clock);
-        let reports = world.workers(3, options, &files(40), end).await;
+        let reports = fleet.workers(3, options, &files(40), end).await;
 
         assert!(reports.len() == 2 && reports.iter().all(Report::is_success), "{reports:?}");
-        assert_eq!(world.attempts_of("f0003"), [1, 2]);
+        assert_eq!(fleet.attempts_of("f0003"), [1, 2]);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn item_whose_lease_is_always_lost_does_not_loop() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let options = leaselock::LockOptions::new().max_hold(SECOND / 2);
     let configure = |each: Each| each.options(options.clone());
-    let reports = world.workers(1, configure, &files(1), |_| End::Succeeds).await;
+    let reports = fleet.workers(1, configure, &files(1), |_| End::Succeeds).await;
 
     assert_eq!(failures(&reports[0]), [("f0000", 1)]);
-    assert_eq!(world.take_attempts(), ["f0000"]);
+    assert_eq!(fleet.take_attempts(), ["f0000"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn attempts_are_spaced_while_other_items_run() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let starts = RefCell::new(Vec::new());
     let end = |item: &str| {
-        starts.borrow_mut().push((item.to_owned(), world.clock.now()));
+        starts.borrow_mut().push((item.to_owned(), fleet.world.clock.now()));
         ends_if("f0000", End::Fails)(item)
     };
     let options = |each: Each| each.max_attempts(2).retry_after(SECOND * 60);
-    let reports = world.workers(1, options, &files(3), end).await;
+    let reports = fleet.workers(1, options, &files(3), end).await;
 
     assert_eq!(failures(&reports[0]), [("f0000", 2)]);
     let starts = starts.take();
@@ -439,67 +416,69 @@ async fn attempts_are_spaced_while_other_items_run() {
     assert!((SECOND * 60..SECOND * 75).contains(&gap), "{gap:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repetition_after_a_mass_failure_is_shared() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(300);
-    let reports = world.workers(6, |each| each.max_attempts(1), &items, |_| End::Fails).await;
+    let reports = fleet.workers(6, |each| each.max_attempts(1), &items, |_| End::Fails).await;
     assert!(reports.iter().all(|report| report.failures.len() == 300));
-    world.take_requests_for_each(&items);
-    world.take_attempts();
+    fleet.take_requests_for_each(&items);
+    fleet.take_attempts();
 
-    let reports = world.workers(6, |each| each.max_attempts(2), &items, |_| End::Succeeds).await;
+    let reports = fleet.workers(6, |each| each.max_attempts(2), &items, |_| End::Succeeds).await;
     assert!(
         reports.iter().all(|report| report.is_success() && report.ran_here > 35),
         "{reports:?}"
     );
-    assert_eq!(world.take_attempts(), items);
+    assert_eq!(fleet.take_attempts(), items);
     // Beside the three of a run, there is a survey before and one after. Each worker also looks at
     // some items in the hope of a new one, and reads the batch's record.
-    let requests = world.take_requests_for_each(&items);
+    let requests = fleet.take_requests_for_each(&items);
     assert!(requests <= 6.3, "{requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_workers_poll_slowly_beside_long_items() {
-    let world = World { work_time: SECOND * 900, ..World::new() };
+    let fleet = Fleet { work_time: SECOND * 900, ..Fleet::new() };
     let items = files(4);
-    assert_eq!(world.complete(8, &items).await, items);
+    assert_eq!(fleet.complete(8, &items).await, items);
     // An item is renewed every 10 s, and an idle worker reads one key every 5 s.
-    let requests = world.take_requests_for_each(&items);
+    let requests = fleet.take_requests_for_each(&items);
     assert!(requests <= 1.4 * (90.0 + 180.0), "{requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_listings_only_cost_requests() {
     let items = files(60);
     for fault in ["stale", "denied", "without versions"] {
-        let world = World::new();
+        let fleet = Fleet::new();
         match fault {
-            "stale" => world.bucket.freeze_listings().await,
-            "without versions" => world.bucket.configure(|profile| profile.lists_only_keys = true),
+            "stale" => fleet.world.bucket.freeze_listings().await,
+            "without versions" => {
+                fleet.world.bucket.configure(|profile| profile.lists_only_keys = true)
+            }
             _ => {}
         }
         let workers = (0..4).map(async |_| {
-            let process = world.process().await;
+            let process = fleet.process().await;
             if fault == "denied" {
                 process.connection.deny_lists();
             }
-            world.worker(&process, process.store.each("job"), &items, |_| End::Succeeds).await
+            fleet.worker(&process, process.store.each("job"), &items, |_| End::Succeeds).await
         });
-        let reports = world.run(join_all(workers)).await;
+        let reports = fleet.run(join_all(workers)).await;
         assert!(reports.iter().all(|it| it.as_ref().is_some_and(Report::is_success)), "{fault}");
-        assert_eq!(world.take_attempts(), items, "{fault}");
+        assert_eq!(fleet.take_attempts(), items, "{fault}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn survey_of_a_killed_worker_is_made_again() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(60);
-    world.complete(1, &items).await;
+    fleet.complete(1, &items).await;
 
-    let first = world.process().await;
+    let first = fleet.process().await;
     let connection = first.connection.clone();
     first.connection.on_request(move |request| {
         if request.key.as_ref() == "job/f0030.lock" {
@@ -508,57 +487,57 @@ async fn survey_of_a_killed_worker_is_made_again() {
         Fate::Plain
     });
     let mut batch = first.store.each("job").start(&items).expect("is valid");
-    let killed = world.run(batch.next()).await.expect_err("is cut off");
+    let killed = batch.next().await.expect_err("is cut off");
     assert_eq!(killed.kind(), ErrorKind::Unavailable);
 
-    let lock = world.process().await.store.lock("job/=batch");
-    assert_eq!(world.run(lock.inspect()).await.expect("reads").holders.len(), 1);
-    assert_eq!(world.complete(2, &items).await, [""; 0]);
+    let lock = fleet.process().await.store.lock("job/=batch");
+    assert_eq!(lock.inspect().await.expect("reads").holders.len(), 1);
+    assert_eq!(fleet.complete(2, &items).await, [""; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreadable_records_cost_only_their_own_item() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(60);
-    world.bucket.put(&"job/f0003.lock".into(), "garbage".into()).await.expect("writes");
-    for report in world.workers(3, |each| each, &items, |_| End::Succeeds).await {
+    fleet.world.bucket.put(&"job/f0003.lock".into(), "garbage".into()).await.expect("writes");
+    for report in fleet.workers(3, |each| each, &items, |_| End::Succeeds).await {
         assert_eq!((report.done, failures(&report)), (59, vec![("f0003", 0)]));
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn short_outage_ends_no_worker() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(30);
-    let process = world.process().await;
+    let process = fleet.process().await;
     process.connection.set_line(Line::Down);
     let recovery = async {
-        world.sleep(SECOND * 20).await;
+        fleet.world.clock.pass(SECOND * 20).await;
         process.connection.set_line(Line::Up);
     };
-    let worker = world.worker(&process, process.store.each("job"), &items, |_| End::Succeeds);
-    let (report, ()) = world.run(async { tokio::join!(worker, recovery) }).await;
+    let worker = fleet.worker(&process, process.store.each("job"), &items, |_| End::Succeeds);
+    let (report, ()) = fleet.run(async { tokio::join!(worker, recovery) }).await;
     assert!(report.expect("survives").is_success());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_text_is_an_item_and_counts_once() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let long = "é/".repeat(2000);
     let odd = ["None", "..", "/", "a/b", " ", "a.lock", "=batch", "-n", "x\ny", "A", "a", &long];
     let mut items: Vec<_> = odd.map(str::to_owned).into_iter().chain(files(10)).collect();
     items.push(format!("{long}x"));
 
-    let ran = world.complete(3, &[&items[..], &items[..]].concat()).await;
+    let ran = fleet.complete(3, &[&items[..], &items[..]].concat()).await;
     items.sort();
     assert_eq!(ran, items);
-    assert_eq!(world.complete(1, &items).await, [""; 0]);
-    assert_eq!(world.complete(1, &[]).await, [""; 0]);
+    assert_eq!(fleet.complete(1, &items).await, [""; 0]);
+    assert_eq!(fleet.complete(1, &[]).await, [""; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_input_is_refused_before_any_work() {
-    let store = World::new().process().await.store;
+    let store = Fleet::new().process().await.store;
     let empty = store.each("job").start(["a", ""]).expect_err("has an empty item");
     assert_eq!(empty.to_string(), "item 2 of the batch is empty");
 
@@ -569,13 +548,13 @@ async fn bad_input_is_refused_before_any_work() {
     assert!(store.each("import/None").trust_key(true).start(["a"]).is_ok());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_calls_of_next_lose_no_item() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(40);
-    world.complete(1, &items[..20]).await;
+    fleet.complete(1, &items[..20]).await;
 
-    let process = world.process().await;
+    let process = fleet.process().await;
     let mut batch = process.store.each("job").max_attempts(1).start(&items).expect("is valid");
     let mut cancellations = 0;
     let working = async {
@@ -587,26 +566,26 @@ async fn cancelled_calls_of_next_lose_no_item() {
                     Some(claim) => claim.run.finish().await.expect("is recorded"),
                     None => break,
                 },
-                () = world.sleep(limit) => cancellations += 1,
+                () = fleet.world.clock.pass(limit) => cancellations += 1,
             }
         }
     };
-    world.run(working).await;
+    fleet.run(working).await;
 
     assert!(cancellations > 10, "{cancellations}");
     assert_eq!((batch.report().done, batch.report().ran_here), (40, 20));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn progress_includes_the_items_of_others_and_ends_complete() {
-    let world = World::new();
+    let fleet = Fleet::new();
     let items = files(120);
     let seen = Arc::new(Mutex::new(Vec::new()));
     let options = |each: Each| {
         let seen = Arc::clone(&seen);
         each.on_progress(move |progress| seen.lock().unwrap().push(progress))
     };
-    world.workers(4, options, &items, ends_if("f0003", End::Fails)).await;
+    fleet.workers(4, options, &items, ends_if("f0003", End::Fails)).await;
 
     let seen = seen.lock().unwrap();
     assert!(seen.iter().all(|it| it.total == 120 && it.done + it.failed <= 120));

@@ -9,9 +9,10 @@ use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
 use leaselock::status::{Health, Overview, PeriodOutcome, Status, Verdict};
 use leaselock_test_support::bucket::{Fate, Line, Verb};
+use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 
-use super::world::{World, pass, time};
+use super::hosts::{new_job, new_process, pass_until, process_ahead, time, time_of, world_at};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -32,7 +33,7 @@ async fn fail(job: &Once) {
 }
 
 async fn overview(world: &World) -> Overview {
-    world.process(0).await.store.status().read().await.expect("reads")
+    new_process(world).await.store.status().read().await.expect("reads")
 }
 
 async fn verdict(world: &World) -> Verdict {
@@ -55,17 +56,17 @@ async fn row(world: &World) -> (Health, bool, String) {
 #[tokio::test(start_paused = true)]
 async fn job_for_weekdays_is_quiet_at_the_weekend_and_a_missed_tuesday_is_noticed() {
     // This is a Thursday.
-    let world = World::starting_at("2026-10-01T06:00:05Z");
+    let world = world_at("2026-10-01T06:00:05Z");
     let mut alarms = Vec::new();
     for _ in 0..10 * 24 {
-        let now = world.now().strftime("%a %H").to_string();
+        let now = time_of(&world).strftime("%a %H").to_string();
         if ["Mon 06", "Wed 06", "Thu 06", "Fri 06"].contains(&now.as_str()) {
-            succeed(&world.job("0 6 * * 1-5").await).await;
+            succeed(&new_job(&world, "0 6 * * 1-5").await).await;
         }
         if !overview(&world).await.is_ok {
             alarms.push(now);
         }
-        pass(HOUR).await;
+        world.clock.pass(HOUR).await;
     }
 
     assert_eq!((&*alarms[0], &*alarms[alarms.len() - 1], alarms.len()), ("Tue 07", "Wed 05", 23));
@@ -74,38 +75,38 @@ async fn job_for_weekdays_is_quiet_at_the_weekend_and_a_missed_tuesday_is_notice
 
 #[tokio::test(start_paused = true)]
 async fn limit_for_the_alert_ends_when_the_job_becomes_late() {
-    let world = World::starting_at("2026-10-02T06:00:05Z");
+    let world = world_at("2026-10-02T06:00:05Z");
     let berlin = Schedule::parse("0 8 * * 1-5", Some("Europe/Berlin")).expect("is a schedule");
-    succeed(&world.process(0).await.store.once_per("job", berlin)).await;
+    succeed(&new_process(&world).await.store.once_per("job", berlin)).await;
 
     let job = verdict(&world).await;
     let deadline = job.succeeded_at.expect("has succeeded") + job.within.expect("can be late");
     assert_eq!(Timestamp::try_from(deadline).expect("is a time"), time("2026-10-05T07:00:00Z"));
 
-    world.pass_until(time("2026-10-05T07:00:30Z")).await;
+    pass_until(&world, time("2026-10-05T07:00:30Z")).await;
     let job = verdict(&world).await;
     assert_eq!((job.health, job.within), (Health::Late, Some(Duration::ZERO)));
-    let patient = world.process(0).await.store.status().grace(2 * HOUR);
+    let patient = new_process(&world).await.store.status().grace(2 * HOUR);
     assert!(patient.read().await.expect("reads").is_ok);
 }
 
 #[tokio::test(start_paused = true)]
 async fn run_is_overdue_only_after_its_period_and_the_grace() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let job = world.job("10m").await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let job = new_job(&world, "10m").await;
     let _hung = start(&job).await;
 
-    pass(14 * MINUTE).await;
+    world.clock.pass(14 * MINUTE).await;
     assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
-    pass(22 * MINUTE).await;
+    world.clock.pass(22 * MINUTE).await;
     assert_eq!(row(&world).await, (Health::Overdue, false, ">...".into()));
     assert!(verdict(&world).await.why.expect("has a reason").contains("running for 3"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let job = world.job("@hourly").await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let job = new_job(&world, "@hourly").await;
     fail(&job).await;
     assert_eq!(row(&world).await, (Health::Failing, false, "x".into()));
 
@@ -113,7 +114,7 @@ async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
     assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
     retry.fail("exit 2").await.expect("releases");
 
-    pass(HOUR).await;
+    world.clock.pass(HOUR).await;
     let next = start(&job).await;
     assert_eq!(row(&world).await, (Health::Failing, false, "x>".into()));
     next.finish(&()).await.expect("records");
@@ -123,12 +124,12 @@ async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
 
 #[tokio::test(start_paused = true)]
 async fn crash_alarms_before_anybody_has_taken_over() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let doomed = world.process(0).await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let doomed = new_process(&world).await;
     let _run = start(&doomed.job("@daily")).await;
     doomed.connection.set_line(Line::Down);
 
-    pass(2 * MINUTE).await;
+    world.clock.pass(2 * MINUTE).await;
 
     assert_eq!(row(&world).await, (Health::Failing, false, "x".into()));
     assert!(verdict(&world).await.why.expect("has a reason").starts_with("died or was cut off"));
@@ -136,23 +137,23 @@ async fn crash_alarms_before_anybody_has_taken_over() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_names_its_holder_and_alarms_once_the_job_is_late() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    succeed(&world.job("@hourly").await).await;
-    let pause = world.process(0).await.store.lock("job").owner("ana").note("new schema");
+    let world = world_at("2026-10-01T00:00:05Z");
+    succeed(&new_job(&world, "@hourly").await).await;
+    let pause = new_process(&world).await.store.lock("job").owner("ana").note("new schema");
     let _pause = pause.acquire().await.expect("is free");
 
     assert_eq!(row(&world).await, (Health::Paused, true, "+".into()));
     let why = verdict(&world).await.why.expect("has a reason");
     assert!(why.starts_with("held by ana on ") && why.ends_with(": new schema"), "{why}");
 
-    pass(95 * MINUTE).await;
+    world.clock.pass(95 * MINUTE).await;
     assert_eq!(row(&world).await, (Health::Paused, false, "+.".into()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let (job, store) = (world.job("@hourly").await, world.process(0).await.store);
+    let world = world_at("2026-10-01T00:00:05Z");
+    let (job, store) = (new_job(&world, "@hourly").await, new_process(&world).await.store);
     succeed(&job).await;
     job.forget(Forget::force()).await.expect("forgets");
     assert_eq!(verdict(&world).await.health, Health::Late);
@@ -170,11 +171,11 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 
 #[tokio::test(start_paused = true)]
 async fn named_job_hides_neither_an_age_nor_its_batch_nor_the_jobs_below_it() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let store = world.process(0).await.store;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let store = new_process(&world).await.store;
     let is_ok = async |status: Status| status.of(["job"]).read().await.expect("reads").is_ok;
-    succeed(&world.job("@daily").await).await;
-    pass(2 * HOUR).await;
+    succeed(&new_job(&world, "@daily").await).await;
+    world.clock.pass(2 * HOUR).await;
     assert!(is_ok(store.status()).await && is_ok(store.status().succeeded_within(3 * HOUR)).await);
     assert!(!is_ok(store.status().succeeded_within(HOUR)).await);
     let of_prefix = store.status().of(["job/"]).succeeded_within(HOUR).read().await;
@@ -190,8 +191,8 @@ async fn named_job_hides_neither_an_age_nor_its_batch_nor_the_jobs_below_it() {
 
 #[tokio::test(start_paused = true)]
 async fn success_in_a_period_of_the_future_is_no_all_clear() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let a_year_ahead = world.process(365 * 24 * 3600).await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let a_year_ahead = process_ahead(&world, 365 * 24 * 3600).await;
     succeed(&a_year_ahead.job("@daily").store_clock(false)).await;
 
     assert_eq!(verdict(&world).await.health, Health::Unreadable);
@@ -199,8 +200,8 @@ async fn success_in_a_period_of_the_future_is_no_all_clear() {
 
 #[tokio::test(start_paused = true)]
 async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let process = world.process(0).await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let process = new_process(&world).await;
     process.connection.on_request(|request| match request.key.as_ref() {
         "job/=job.lock" => Fate::DENIED,
         _ => Fate::Plain,
@@ -208,15 +209,15 @@ async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
     succeed(&process.job("@hourly")).await;
     assert!(overview(&world).await.jobs.is_empty());
 
-    pass(HOUR).await;
-    succeed(&world.job("@hourly").await).await;
+    world.clock.pass(HOUR).await;
+    succeed(&new_job(&world, "@hourly").await).await;
     assert_eq!(row(&world).await, (Health::Ok, true, "++".into()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_jobs_and_batches_are_read_and_one_bad_record_hides_none() {
-    let world = World::starting_at("2026-10-01T00:00:05Z");
-    let process = world.process(0).await;
+    let world = world_at("2026-10-01T00:00:05Z");
+    let process = new_process(&world).await;
     let (store, hourly) = (&process.store, Schedule::parse("@hourly", None).expect("is valid"));
     for name in ["etl/good", "etl/spoilt", "etl2"] {
         succeed(&store.once_per(name, hourly.clone())).await;
@@ -227,7 +228,7 @@ async fn only_jobs_and_batches_are_read_and_one_bad_record_hides_none() {
     drop(store.each("import").max_attempts(1).run(["file 1", "file 2"], work).await.expect("runs"));
     process.connection.put(&"etl/spoilt.lock".into(), "{".into()).await.expect("writes");
 
-    let (observer, keys) = (world.process(0).await, Arc::new(Mutex::new(Vec::new())));
+    let (observer, keys) = (new_process(&world).await, Arc::new(Mutex::new(Vec::new())));
     let read = Arc::clone(&keys);
     observer.connection.on_request(move |request| {
         assert!(matches!(request.verb, Verb::Get | Verb::List), "status only reads");

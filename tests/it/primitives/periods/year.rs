@@ -10,8 +10,9 @@ use leaselock::ErrorKind;
 use leaselock::once::Start;
 use leaselock::schedule::Schedule;
 use leaselock_test_support::bucket::Line;
+use leaselock_test_support::world::World;
 
-use super::world::{World, pass};
+use super::hosts::{pass_until, process_ahead, world_at};
 
 const YEAR_IN_SECONDS: i64 = 365 * 24 * 3600;
 
@@ -54,7 +55,7 @@ async fn call(
 ) {
     let ledger = || ledger.lock().expect("no panic");
     loop {
-        let process = world.process(ahead).await;
+        let process = process_ahead(&world, ahead).await;
         let job = process.store.once_per("job", schedule.clone());
         if ahead.abs() > YEAR_IN_SECONDS / 2 {
             assert_eq!(job.start().await.expect_err("is refused").kind(), ErrorKind::UnfitStore);
@@ -67,7 +68,7 @@ async fn call(
         };
 
         assert!(!std::mem::replace(&mut ledger().is_running, true), "two runs overlap");
-        pass(Duration::from_secs(rng.u64(1..15))).await;
+        world.clock.pass(Duration::from_secs(rng.u64(1..15))).await;
         ledger().is_running = false;
 
         match rng.u32(..10) {
@@ -88,7 +89,7 @@ async fn call(
                 return;
             }
         }
-        pass(Duration::from_secs(60)).await;
+        world.clock.pass(Duration::from_secs(60)).await;
     }
 }
 
@@ -97,7 +98,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
     let zone = TimeZone::tzif(zone_name, rules).expect("is valid");
     let schedule = Schedule::parse(&format!("{minute} {hour} * * *"), Some(zone_name));
     let schedule = schedule.expect("is a schedule");
-    let world = World::starting_at("2024-12-31T00:00:00Z");
+    let world = world_at("2024-12-31T00:00:00Z");
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     let mut rng = fastrand::Rng::with_seed(u64::from(hour.unsigned_abs()) + zone_name.len() as u64);
 
@@ -130,7 +131,7 @@ async fn simulate(zone_name: &str, hour: i8, minute: i8) {
                 let call =
                     call(world.clone(), schedule.clone(), ahead, rng.fork(), Arc::clone(&ledger));
                 calls.push(tokio::spawn(async move {
-                    world.pass_until(start).await;
+                    pass_until(&world, start).await;
                     call.await;
                 }));
             }

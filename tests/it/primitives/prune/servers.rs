@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use futures::future::BoxFuture;
-use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::clock::{Clock, SystemClock};
 use leaselock::credentials::{Credentials, Occasion};
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PrunedKind};
 use leaselock::{ErrorKind, Store, StoreBuilder, block_on};
-use leaselock_test_support::clock::eventually_async;
+use leaselock_test_support::clock::{HookedClock, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
@@ -28,21 +27,6 @@ on_every_http_store!(
 
 /// Names that a URL has to encode, which a signature must get right too.
 const NAMES: [&str; 3] = ["pay/1", "pay/Zoë & 100% +x=y?", "pay/a#b[c]"];
-
-/// This host's clock, a day later.
-#[derive(Debug)]
-struct Tomorrow;
-
-impl Clock for Tomorrow {
-    fn now(&self) -> ClockReading {
-        let now = SystemClock.now();
-        ClockReading { wall: now.wall.plus(DAY), ..now }
-    }
-
-    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        SystemClock.sleep_until(until)
-    }
-}
 
 /// Opens the store a day later by both clocks. Requests for which `fault` has one get that instead.
 async fn open_tomorrow(
@@ -67,7 +51,8 @@ fn builder_for_tomorrow(
             None => Fault::StripResponseHeader("date"),
         }
     });
-    (proxy, Store::builder(url).check_preconditions(false).clock(Arc::new(Tomorrow)))
+    let tomorrow = HookedClock::skewed(&SystemClock, DAY.as_secs() as i64);
+    (proxy, Store::builder(url).check_preconditions(false).clock(Arc::new(tomorrow)))
 }
 
 fn deletes_a_record(request: &RequestView) -> bool {

@@ -1,5 +1,5 @@
-//! `Date` headers. Only the library's HTTP client reads them, so these worlds have a server on the loopback
-//! interface. It shares the virtual clock.
+//! `Date` headers. Only the library's HTTP client reads them, so these tests have a server on the loopback
+//! interface. It shares the manual clock.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,84 +9,74 @@ use std::sync::{Arc, Mutex};
 use leaselock::clock::{Clock, WallTime};
 use leaselock::inspect::LockState;
 use leaselock::once::Outcome;
-use leaselock::{LockGuard, Store, block_on};
+use leaselock::{LockGuard, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
-
-use crate::world::seconds;
-use crate::{Verdict, promise};
+use leaselock_test_support::timing::seconds;
 
 /// The errors of `Last-Modified` and of `Date`, in seconds.
 const ERRORS: [(i64, i64); 3] = [(0, 60), (-60, 0), (-86_400, 86_400)];
 
-pub(crate) fn date_ahead_of_last_modified_ends_no_lease() -> Verdict {
-    ERRORS.into_iter().try_for_each(|errors| {
-        block_on(async {
-            let site = Site::new(errors, "");
-            let held = site.holder().await;
-            site.clock.advance(seconds(4));
-            let lock = site.process().await.lock("x");
-            let second = lock.try_acquire().await.acquired();
-            assert!(held.is_held());
-            promise(second.is_none(), format!("two holders with the errors {errors:?}"))?;
-            let state = lock.inspect().await.expect("reads").state;
-            promise(state == LockState::Held, format!("a live lease is shown as {state:?}"))?;
-            // This shows that the library reads these dates.
-            site.clock.advance(seconds(31));
-            site.newcomer_enters().await
-        })
-    })
+#[tokio::test]
+async fn date_ahead_of_last_modified_ends_no_lease() {
+    for errors in ERRORS {
+        let site = Site::new(errors, "");
+        let held = site.holder().await;
+        site.clock.advance(seconds(4));
+        let lock = site.process().await.lock("x");
+        let second = lock.try_acquire().await.acquired();
+        assert!(held.is_held());
+        assert!(second.is_none(), "two holders with the errors {errors:?}");
+        let state = lock.inspect().await.expect("reads").state;
+        assert!(state == LockState::Held, "a live lease is shown as {state:?}");
+        // This shows that the library reads these dates.
+        site.clock.advance(seconds(31));
+        site.newcomer_enters().await;
+    }
 }
 
-pub(crate) fn date_ahead_of_last_modified_ends_no_result() -> Verdict {
-    ERRORS.into_iter().try_for_each(|errors| {
-        block_on(async {
-            let (site, mut results) = (Site::new(errors, ""), Vec::new());
-            for call in 0..3_u32 {
-                let once = site.process().await.once("x").retention(seconds(30));
-                let work = once.run(async |_| Ok::<_, leaselock::Error>(call)).await;
-                results.push(matches!(work.expect("is answered"), Outcome::Ran(_)));
-                site.clock.advance(seconds(20));
-            }
-            promise(
-                results == [true, false, true],
-                format!("ran: {results:?} with the errors {errors:?}"),
-            )
-        })
-    })
+#[tokio::test]
+async fn date_ahead_of_last_modified_ends_no_result() {
+    for errors in ERRORS {
+        let (site, mut results) = (Site::new(errors, ""), Vec::new());
+        for call in 0..3_u32 {
+            let once = site.process().await.once("x").retention(seconds(30));
+            let work = once.run(async |_| Ok::<_, leaselock::Error>(call)).await;
+            results.push(matches!(work.expect("is answered"), Outcome::Ran(_)));
+            site.clock.advance(seconds(20));
+        }
+        assert!(results == [true, false, true], "ran: {results:?} with the errors {errors:?}");
+    }
 }
 
-pub(crate) fn newcomer_enters_the_morning_after_a_crash_behind_a_proxy() -> Verdict {
-    ["", "Via: 1.1 proxy\r\n", "Via: 1.1 proxy\r\nAge: 0\r\n"].into_iter().try_for_each(|headers| {
-        block_on(async {
-            let site = Site::new((0, 0), headers);
-            let _dead = site.holder().await;
-            site.clock.advance(seconds(8 * 3600));
-            site.newcomer_enters().await
-        })
-    })
-}
-
-pub(crate) fn errors_with_earlier_dates_delay_no_takeover() -> Verdict {
-    block_on(async {
-        let site = Site::with_lagging_errors(2);
+#[tokio::test]
+async fn newcomer_enters_the_morning_after_a_crash_behind_a_proxy() {
+    for headers in ["", "Via: 1.1 proxy\r\n", "Via: 1.1 proxy\r\nAge: 0\r\n"] {
+        let site = Site::new((0, 0), headers);
         let _dead = site.holder().await;
-        site.clock.advance(seconds(3600));
-
-        let store = site.process().await;
-        // A new lock begins with a 404, and goes on with a success.
-        let _other = store.lock("new").auto_renew(false).acquire().await.expect("acquires");
-        let attempt = store.lock("x").try_acquire().await;
-        promise(attempt.acquired().is_some(), "the lease of an hour ago still holds".to_owned())
-    })
+        site.clock.advance(seconds(8 * 3600));
+        site.newcomer_enters().await;
+    }
 }
 
-pub(crate) fn first_token_is_not_below_the_stores_time_although_its_date_lags() -> Verdict {
-    block_on(async {
-        let site = Site::with_lagging_errors(3);
-        let (token, time) = (site.holder().await.token().get(), site.clock.now().wall.micros());
-        promise(token > time as u64, format!("the token {token} at the time {time}"))
-    })
+#[tokio::test]
+async fn errors_with_earlier_dates_delay_no_takeover() {
+    let site = Site::with_lagging_errors(2);
+    let _dead = site.holder().await;
+    site.clock.advance(seconds(3600));
+
+    let store = site.process().await;
+    // A new lock begins with a 404, and goes on with a success.
+    let _other = store.lock("new").auto_renew(false).acquire().await.expect("acquires");
+    let attempt = store.lock("x").try_acquire().await;
+    assert!(attempt.acquired().is_some(), "the lease of an hour ago still holds");
+}
+
+#[tokio::test]
+async fn first_token_is_not_below_the_stores_time_although_its_date_lags() {
+    let site = Site::with_lagging_errors(3);
+    let (token, time) = (site.holder().await.token().get(), site.clock.now().wall.micros());
+    assert!(token > time as u64, "the token {token} at the time {time}");
 }
 
 /// As much of S3 as a lock without a queue needs.
@@ -144,11 +134,11 @@ impl Site {
         self.process().await.lock("x").auto_renew(false).acquire().await.expect("acquires")
     }
 
-    async fn newcomer_enters(&self) -> Verdict {
+    async fn newcomer_enters(&self) {
         let attempt = self.process().await.lock("x").try_acquire().await;
-        let guard = attempt.acquired().ok_or(format!("still held, with {:?}", self.headers))?;
+        let guard =
+            attempt.acquired().unwrap_or_else(|| panic!("still held, with {:?}", self.headers));
         assert_eq!(guard.previous().expect("there was a holder").ended.as_str(), "expired");
-        Ok(())
     }
 
     fn date(&self, error: i64) -> String {

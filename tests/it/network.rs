@@ -1,0 +1,153 @@
+//! Connects each process to the bucket, lets the test choose the fate of its requests, and keeps
+//! track of what the bucket has applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use leaselock::{Store, StoreBuilder};
+use leaselock_test_support::bucket::{Dates, Fate, Request, Verb};
+use leaselock_test_support::clock::HookedClock;
+use leaselock_test_support::world::World;
+use object_store::PutMode;
+use object_store::path::Path;
+
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Object {
+    Record,
+    Ticket,
+    Scratch,
+}
+
+/// Decides on a request of a process.
+type Decide = Box<dyn FnMut(usize, Verb, Object) -> Fate + Send>;
+
+/// The connections of processes, which are numbered from 0 in the order of their start.
+pub(crate) struct Network {
+    world: World,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    processes: usize,
+    dead: BTreeSet<usize>,
+    created_again: usize,
+    /// The writes that were applied, with their processes.
+    writes: Vec<(usize, Object, Bytes)>,
+    /// Every object that was ever written, and whether it exists now.
+    objects: BTreeMap<Path, bool>,
+    decide: Option<Decide>,
+}
+
+impl Network {
+    /// Also rounds the dates of the bucket to whole seconds, as HTTP does.
+    pub(crate) fn new(world: &World) -> Self {
+        world.bucket.configure(|profile| profile.dates = Some(Dates::WHOLE_SECONDS));
+        Self { world: world.clone(), state: Arc::default() }
+    }
+
+    pub(crate) async fn process(&self) -> Store {
+        self.builder().open().await.expect("opens")
+    }
+
+    /// A process whose wall clock is this many `seconds` ahead.
+    pub(crate) async fn process_ahead(&self, seconds: i64) -> Store {
+        let clock = HookedClock::skewed(&self.world.clock, seconds);
+        self.builder().clock(Arc::new(clock)).open().await.expect("opens")
+    }
+
+    pub(crate) fn builder(&self) -> StoreBuilder {
+        let process = self.state().processes;
+        self.state().processes += 1;
+
+        let connection = self.world.bucket.connect();
+        connection.answer_after(&self.world.clock, ROUND_TRIP);
+        let state = Arc::clone(&self.state);
+        connection
+            .on_request(move |request| state.lock().expect("no panic").fate_of(process, request));
+        let state = Arc::clone(&self.state);
+        connection.on_applied(move |request| {
+            state.lock().expect("no panic").on_applied(process, request)
+        });
+        self.world.builder_on(&connection)
+    }
+
+    /// Lets `fate` decide on each later request, by the number of its process and what it asks for.
+    pub(crate) fn on_request(
+        &self,
+        fate: impl FnMut(usize, Verb, Object) -> Fate + Send + 'static,
+    ) {
+        self.state().decide = Some(Box::new(fate));
+    }
+
+    /// From now on, no request of this process arrives.
+    pub(crate) fn kill(&self, process: usize) {
+        self.state().dead.insert(process);
+    }
+
+    pub(crate) fn set_store_clock_ahead(&self, seconds: i64) {
+        self.world.bucket.stamp_by(&HookedClock::skewed(&self.world.clock, seconds));
+    }
+
+    /// The process of each write of such an object that was applied and contains `text`.
+    pub(crate) fn writers(&self, object: Object, text: &str) -> Vec<usize> {
+        let mut writers = Vec::new();
+        for (process, written, body) in &self.state().writes {
+            if *written == object && String::from_utf8_lossy(body).contains(text) {
+                writers.push(*process);
+            }
+        }
+        writers
+    }
+
+    /// How often a copy of a request has created a deleted object again.
+    pub(crate) fn created_again(&self) -> usize {
+        self.state().created_again
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic")
+    }
+}
+
+impl State {
+    fn fate_of(&mut self, process: usize, request: &Request) -> Fate {
+        let fate = match &mut self.decide {
+            _ if self.dead.contains(&process) => Fate::Lost,
+            Some(decide) => decide(process, request.verb, object_at(&request.key)),
+            None => Fate::Plain,
+        };
+        // As on a real network, dropping the future must not recall the request.
+        if fate == Fate::Plain { Fate::Late(Duration::ZERO) } else { fate }
+    }
+
+    fn on_applied(&mut self, process: usize, request: &Request) {
+        let Request { verb, key, body, options, .. } = request;
+        match verb {
+            Verb::Put => {
+                assert_ne!(options.mode, PutMode::Overwrite, "{key} was written blindly");
+                self.writes.push((process, object_at(key), body.clone()));
+                let existed = self.objects.insert(key.clone(), true);
+                self.created_again += usize::from(existed == Some(false));
+            }
+            Verb::Delete => {
+                if let Some(exists) = self.objects.get_mut(key) {
+                    *exists = false;
+                }
+            }
+            Verb::Get | Verb::List => {}
+        }
+    }
+}
+
+fn object_at(key: &Path) -> Object {
+    match key.as_ref() {
+        key if key.starts_with(".leaselock/queue") => Object::Ticket,
+        key if key.starts_with(".leaselock") => Object::Scratch,
+        _ => Object::Record,
+    }
+}

@@ -1,0 +1,72 @@
+//! Hosts with clocks of their own around one bucket, in tokio's paused time.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use leaselock::Store;
+use leaselock::clock::{Clock, WallTime};
+use leaselock::once::Once;
+use leaselock::schedule::Schedule;
+use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::clock::{HookedClock, VirtualClock};
+use leaselock_test_support::world::World;
+
+/// One start of a job.
+pub(super) struct Process {
+    pub(super) store: Store,
+    /// It counts and fails only the requests for records, unless its whole line is cut.
+    pub(super) connection: Bucket,
+}
+
+pub(super) fn time(text: &str) -> Timestamp {
+    text.parse().expect("is a time")
+}
+
+pub(super) fn world_at(start: &str) -> World {
+    World::with_clock(VirtualClock::starting_at(WallTime::from_micros(
+        time(start).as_microsecond(),
+    )))
+}
+
+pub(super) fn time_of(world: &World) -> Timestamp {
+    Timestamp::from_microsecond(world.clock.now().wall.micros()).expect("is a time")
+}
+
+/// The whole seconds that have passed since `start`.
+pub(super) fn seconds_since(world: &World, start: &str) -> u64 {
+    time_of(world).duration_since(time(start)).unsigned_abs().as_secs()
+}
+
+pub(super) async fn pass_until(world: &World, time: Timestamp) {
+    world
+        .clock
+        .pass(WallTime::from_micros(time.as_microsecond()).since(world.clock.now().wall))
+        .await;
+}
+
+/// A new process on a host whose clock is this many seconds ahead.
+pub(super) async fn process_ahead(world: &World, ahead: i64) -> Process {
+    let clock = HookedClock::skewed(&world.clock, ahead);
+    let connection = world.bucket.connect().ignoring(".leaselock");
+    let store = world
+        .builder_on(&connection)
+        .conditional_delete(Arc::new(connection.clone()))
+        .clock(Arc::new(clock));
+    Process { store: store.open().await.expect("opens"), connection }
+}
+
+/// A new process on a host whose clock is right.
+pub(super) async fn new_process(world: &World) -> Process {
+    process_ahead(world, 0).await
+}
+
+/// The job in such a process.
+pub(super) async fn new_job(world: &World, schedule: &str) -> Once {
+    new_process(world).await.job(schedule)
+}
+
+impl Process {
+    pub(super) fn job(&self, schedule: &str) -> Once {
+        self.store.once_per("job", Schedule::parse(schedule, Some("UTC")).expect("is a schedule"))
+    }
+}

@@ -1,0 +1,64 @@
+//! Processes that can prune a bucket in memory, on a clock that the test moves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt, TryStreamExt};
+use leaselock::Store;
+use leaselock::clock::Clock;
+use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::world::World;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+
+/// A world that counts and holds only the requests for records.
+pub(super) fn new_world() -> World<ManualClock> {
+    let mut world = World::manual();
+    // Without the dates of a listing, a pruner reads every object.
+    world.bucket.configure(|profile| profile.lists_only_keys = true);
+    world.bucket = connect(&world.bucket);
+    world
+}
+
+fn connect(server: &Bucket) -> Bucket {
+    let bucket = server.connect().ignoring(".leaselock/");
+
+    bucket.on_request(|request| {
+        let is_plain_delete = request.verb == Verb::Delete && !request.is_conditional;
+        assert!(!is_plain_delete, "{} was deleted without a condition", request.key);
+        Fate::Plain
+    });
+    bucket
+}
+
+/// Opens the bucket as another process.
+pub(super) async fn new_process(world: &World<ManualClock>) -> Store {
+    let builder = world.builder();
+    builder.conditional_delete(Arc::new(world.bucket.clone())).open().await.expect("opens")
+}
+
+/// The same bucket at a later time, after all processes so far have crashed.
+pub(super) fn crash_and_wait(world: &World<ManualClock>, time: Duration) -> World<ManualClock> {
+    world.bucket.set_line(Line::Hanging);
+    let clock = ManualClock::new();
+    clock.advance(world.clock.now().since(clock.now()) + time);
+    world.bucket.stamp_by(&clock);
+
+    let mut later = world.clone();
+    later.clock = clock;
+    later.bucket = connect(&world.bucket);
+    later
+}
+
+/// All objects with their versions, which change with every write.
+pub(super) fn objects(world: &World<ManualClock>) -> Vec<ObjectMeta> {
+    world.raw.list(None).try_collect().now_or_never().expect("never waits").expect("lists")
+}
+
+pub(super) fn keys(world: &World<ManualClock>) -> Vec<String> {
+    objects(world).into_iter().map(|object| object.location.into()).collect()
+}
+
+pub(super) async fn create(world: &World<ManualClock>, key: &str, body: &'static str) {
+    world.bucket.put(&key.into(), body.into()).await.expect("is written");
+}

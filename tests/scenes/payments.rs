@@ -1,0 +1,83 @@
+//! Many calls of `once`, each with a new key.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use leaselock::Store;
+use leaselock_test_support::bucket::{Bucket, Fate};
+use leaselock_test_support::proxy::draw;
+use leaselock_test_support::timing::ms;
+use leaselock_test_support::world::World;
+
+use crate::cloud;
+
+/// A cloud tells its time in every response, so the probes for it are free here.
+fn new_world() -> World {
+    cloud().ignoring(".leaselock/time")
+}
+
+/// Lets one request in a hundred arrive 1 to 5 s late, or go unanswered.
+fn stall_at_random(connection: &Bucket, seed: u64) {
+    let seen = AtomicU64::new(0);
+    connection.on_request(move |_| {
+        let drawn = draw(seed, seen.fetch_add(1, SeqCst));
+        match drawn % 200 {
+            0 => Fate::Late(Duration::from_millis(1000 + (drawn >> 32) % 4000)),
+            1 => Fate::Unanswered,
+            _ => Fate::Plain,
+        }
+    });
+}
+
+/// Pays under a new key, and returns how long that took.
+async fn pay(world: &World, store: &Store, key: usize) -> Duration {
+    let once = store.once(key.to_string());
+    let (paid, took) = world.clock.timed(once.run(async |_| Ok::<_, ()>(1))).await;
+    assert!(matches!(paid, Ok(leaselock::once::Outcome::Ran(1))), "{paid:?}");
+    took
+}
+
+/// docs/internals/performance.md reports 0.31 s for the 99th percentile. A new process does not know
+/// yet how long its requests usually take, and so sends its copies later. A payment needs three
+/// requests.
+#[tokio::test(start_paused = true)]
+async fn stalls_hardly_slow_payments_down() {
+    const PAYMENTS: usize = 1000;
+    for (is_each_process_new, limit) in [(false, ms(360)), (true, ms(600))] {
+        let world = new_world();
+        let warm = world.process().await;
+        warm.lock("warm-up").with(async |_| ()).await.expect("is free");
+        world.bucket.reset();
+        stall_at_random(&world.bucket, 1);
+
+        let payments = stream::iter(0..PAYMENTS).map(async |key| match is_each_process_new {
+            true => pay(&world, &world.process_on(&world.bucket).await, key).await,
+            false => pay(&world, &warm, key).await,
+        });
+        let mut times: Vec<_> = payments.buffer_unordered(20).collect().await;
+
+        times.sort();
+        let percentile = times[PAYMENTS * 99 / 100];
+        println!("99 % of the payments took at most {percentile:?}");
+        assert!(percentile > ms(200), "over 1 % have met a stall: {percentile:?}");
+        assert!(percentile <= limit, "{percentile:?}");
+        assert!(world.bucket.counts().total() <= PAYMENTS as u64 * 31 / 10);
+    }
+}
+
+/// The ideal is a factor of 2, of which the last, partly filled round may cost a tenth.
+#[tokio::test(start_paused = true)]
+async fn twice_the_requests_in_flight_allow_twice_the_payments() {
+    let mut times = Vec::new();
+    for limit in [16, 32] {
+        let world = new_world();
+        let store = world.builder().max_requests(limit).open().await.expect("opens");
+        times.push(
+            world.clock.timed(join_all((0..150).map(|key| pay(&world, &store, key)))).await.1,
+        );
+    }
+    println!("150 payments took {times:?}");
+    assert!(times[0].div_duration_f64(times[1]) > 1.8, "{times:?}");
+}
