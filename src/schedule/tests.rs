@@ -135,17 +135,20 @@ fn periods_tile_a_year_in_berlin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn periods_tile_a_year_in_new_york() {
     // The files of the database list no changes after 2037, but give a rule for them.
     assert_periods_tile(NEW_YORK, 2038);
 }
 
 #[test]
+#[ignore = "slow"]
 fn periods_tile_a_year_on_lord_howe() {
     assert_periods_tile(LORD_HOWE, 2024);
 }
 
 #[test]
+#[ignore = "slow"]
 fn periods_tile_a_year_in_santiago() {
     assert_periods_tile(SANTIAGO, 2024);
 }

@@ -69,7 +69,7 @@ async fn keep_locking(sets: Vec<Vec<String>>) -> Vec<Duration> {
     waits
 }
 
-/// The bound is a measured figure with a margin.
+/// The mean wait was 2.0 s when this was written, and the bound is a quarter more.
 #[tokio::test(start_paused = true)]
 async fn four_processes_that_keep_locking_the_same_twenty_names_wait_briefly() {
     let waits = keep_locking(vec![names(0..20); 4]).await;
@@ -82,5 +82,7 @@ async fn four_processes_that_keep_locking_the_same_twenty_names_wait_briefly() {
 #[tokio::test(start_paused = true)]
 async fn processes_that_keep_locking_overlapping_names_do_not_deadlock() {
     let set = |own: u64| names((10..30).filter(|number| number % 5 != own).chain([own]));
-    assert_eq!(keep_locking((0..5).map(set).collect()).await.len(), 50);
+    let waits = keep_locking((0..5).map(set).collect()).await;
+    println!("a mean wait of {:?}", mean(&waits));
+    assert_eq!(waits.len(), 50);
 }

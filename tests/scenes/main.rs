@@ -3,7 +3,8 @@
 //!
 //! A bound follows from what the store allows, from a figure in the documents, or from what the
 //! library achieved when the scene was written. Each scene says which. `benches/` measures similar
-//! scenes at a larger scale, but bounds none of them.
+//! scenes at a larger scale, but bounds none of them. The large batches of `each` and the crowd
+//! that checks a store share much with small tests, so they are in `tests/it`, marked `slow`.
 
 mod hand_offs;
 mod lock_all;

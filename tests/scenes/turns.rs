@@ -89,8 +89,8 @@ async fn pass_turns(world: &World, users: &Users, count: usize) {
     world.clock.within(seconds(3600), passing).await;
 }
 
-/// A turn needs one write, so the store allows 100 in this time. The requests are a measured figure
-/// with a margin.
+/// A turn needs one write, so the store allows 100 in this time. For such a store,
+/// docs/internals/performance.md reports 15 to 16 requests for a turn.
 #[tokio::test(start_paused = true)]
 async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
     let world = like_google();
@@ -109,7 +109,7 @@ async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
 /// It needs half a round trip each for its write, until the next read, and for the answer.
 const TURN_OF_THE_BATON: Duration = ms(90);
 
-/// That page reports longest waits of about a second on such a store.
+/// That page reports longest waits of 0.8 s on such a store, and 10.7 requests for a turn.
 const LONGEST_WAIT_UNDER_A_LIMIT: Duration = seconds(2);
 
 /// The store takes 15 writes a second, including those whose condition fails.

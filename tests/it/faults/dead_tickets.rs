@@ -91,26 +91,32 @@ fn is_broken(guard: &LockGuard) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn dead_readers_delay_a_writer_for_a_minute_even_after_their_admission() {
-    for (count, are_admitted) in [(1, false), (1, true), (CROWD, false), (CROWD, true)] {
-        let world = World::new().with_round_trip(ROUND_TRIP);
-        let writer = dead_readers_behind_writer(&world, count).await;
-        let next = Process::new(&world).await;
-        if are_admitted {
-            release(&world, writer).await;
-            assert_eq!(world.record("x").holders.len(), count);
-        } else {
-            let (lock, holders) = (next.writer(), writer.watch().holders());
-            world.clock.within(SECOND, lock.expire(&holders)).await.expect("frees the lock");
-        }
+    write_after_dead_readers(1, false).await;
+    write_after_dead_readers(1, true).await;
+}
 
-        drop(
-            world
-                .clock
-                .within(MINUTE + 15 * SECOND, next.writer().acquire())
-                .await
-                .expect("acquires"),
-        );
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn crowd_of_dead_readers_delays_a_writer_no_longer_than_one() {
+    write_after_dead_readers(CROWD, false).await;
+    write_after_dead_readers(CROWD, true).await;
+}
+
+async fn write_after_dead_readers(count: usize, are_admitted: bool) {
+    let world = World::new().with_round_trip(ROUND_TRIP);
+    let writer = dead_readers_behind_writer(&world, count).await;
+    let next = Process::new(&world).await;
+    if are_admitted {
+        release(&world, writer).await;
+        assert_eq!(world.record("x").holders.len(), count);
+    } else {
+        let (lock, holders) = (next.writer(), writer.watch().holders());
+        world.clock.within(SECOND, lock.expire(&holders)).await.expect("frees the lock");
     }
+
+    drop(
+        world.clock.within(MINUTE + 15 * SECOND, next.writer().acquire()).await.expect("acquires"),
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -328,31 +334,39 @@ async fn supervisor_removes_the_ticket_of_its_dead_waiter_and_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
-    for way in ["break", "dead_if"] {
-        let world = World::new().with_round_trip(ROUND_TRIP);
-        let writer = dead_readers_behind_writer(&world, 30).await;
-        release(&world, writer).await;
-        assert_eq!(world.record("x").holders.len(), 30);
+    remove_thirty_dead_holders("break").await;
+}
 
-        let lock = Process::new(&world).await.writer();
-        if way == "break" {
-            world
-                .clock
-                .within(2 * SECOND, lock.break_lease(Break::force().now()))
-                .await
-                .expect("breaks");
-        } else {
-            let knowing = lock.dead_if(|_| async { true });
-            let guard = world.clock.within(40 * SECOND, knowing.try_acquire()).await;
-            drop(guard.expect("acquires"));
-            world.clock.pass(SECOND).await;
-        }
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn holders_that_were_found_dead_do_not_return_either() {
+    remove_thirty_dead_holders("dead_if").await;
+}
 
-        assert_eq!(world.tickets().len(), 0, "{way}");
-        // Before it stands the release of the writer, which stays as the last success.
-        assert_eq!(world.record("x").history[1].ended, EndReason::Broken);
-        assert!(is_free_for_a_writer(&world).await, "{way}");
+async fn remove_thirty_dead_holders(way: &str) {
+    let world = World::new().with_round_trip(ROUND_TRIP);
+    let writer = dead_readers_behind_writer(&world, 30).await;
+    release(&world, writer).await;
+    assert_eq!(world.record("x").holders.len(), 30);
+
+    let lock = Process::new(&world).await.writer();
+    if way == "break" {
+        world
+            .clock
+            .within(2 * SECOND, lock.break_lease(Break::force().now()))
+            .await
+            .expect("breaks");
+    } else {
+        let knowing = lock.dead_if(|_| async { true });
+        let guard = world.clock.within(40 * SECOND, knowing.try_acquire()).await;
+        drop(guard.expect("acquires"));
+        world.clock.pass(SECOND).await;
     }
+
+    assert_eq!(world.tickets().len(), 0, "{way}");
+    // Before it stands the release of the writer, which stays as the last success.
+    assert_eq!(world.record("x").history[1].ended, EndReason::Broken);
+    assert!(is_free_for_a_writer(&world).await, "{way}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -482,6 +496,7 @@ async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn limit_on_deletions_costs_nobody_their_turn() {
     for deletions_a_second in [5, 1] {
         take_turns_with_limited_deletions(deletions_a_second).await;

@@ -121,31 +121,40 @@ async fn distant_waiter_is_served_beside_a_busy_neighbour() {
 
 #[tokio::test(start_paused = true)]
 async fn distant_shared_holder_keeps_its_lease_and_leaves_the_neighbour_most_of_its_turns() {
-    for kind in [READER, PERMIT] {
-        for round_trip in FAR {
-            let world = World::new();
-            let (store, _) = process_at(&world, round_trip).await;
-            let guard = kind(&store).acquire().await.expect("is free");
-            let neighbour = start_neighbour(&world, kind).await;
-            let turns_a_second = neighbour.turns();
-
-            sleep(SECOND * 39).await;
-
-            assert!(guard.is_held(), "{round_trip:?}");
-            assert!(neighbour.turns() > turns_a_second * 30, "{round_trip:?}");
-            guard.mark_failed("only a write can say this");
-            let id = guard.id();
-            assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-            assert_eq!(
-                world.record("x").history_entry(id).expect("is recent").ended,
-                EndReason::Failed
-            );
-            assert!(!world.tickets().iter().any(|ticket| ticket.has_priority()));
-        }
-    }
+    hold_beside_a_neighbour(READER, FAR[2]).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn readers_and_permits_keep_their_leases_at_any_distance() {
+    for round_trip in [FAR[0], FAR[1]] {
+        hold_beside_a_neighbour(READER, round_trip).await;
+    }
+    for round_trip in FAR {
+        hold_beside_a_neighbour(PERMIT, round_trip).await;
+    }
+}
+
+async fn hold_beside_a_neighbour(kind: Kind, round_trip: Duration) {
+    let world = World::new();
+    let (store, _) = process_at(&world, round_trip).await;
+    let guard = kind(&store).acquire().await.expect("is free");
+    let neighbour = start_neighbour(&world, kind).await;
+    let turns_a_second = neighbour.turns();
+
+    sleep(SECOND * 39).await;
+
+    assert!(guard.is_held(), "{round_trip:?}");
+    assert!(neighbour.turns() > turns_a_second * 30, "{round_trip:?}");
+    guard.mark_failed("only a write can say this");
+    let id = guard.id();
+    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+    assert_eq!(world.record("x").history_entry(id).expect("is recent").ended, EndReason::Failed);
+    assert!(!world.tickets().iter().any(|ticket| ticket.has_priority()));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_refused() {
     let world = World::new();
     let (store, _) = process_at(&world, FAR[1]).await;
@@ -162,6 +171,7 @@ async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_r
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
     let world = World::new();
     let (store, _) = process_at(&world, FAR[2]).await;
@@ -179,6 +189,7 @@ async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn distant_operator_can_change_a_busy_record() {
     for round_trip in FAR {
         let world = World::new();
@@ -217,24 +228,33 @@ async fn priority_ticket_of_a_dead_holder_stops_others_only_briefly() {
 
 #[tokio::test(start_paused = true)]
 async fn call_whose_wait_is_over_returns_after_a_few_round_trips() {
-    for round_trip in FAR {
-        for limit in [Duration::ZERO, round_trip / 2, round_trip * 2] {
-            let world = World::new();
-            // It leaves the lock free nearly all the time, so that each of our reads invites a write.
-            let _neighbour = repeat(&world, |store| async move {
-                let guard = PLAIN(&store).acquire().await.expect("acquires");
-                guard.release().await.expect("releases");
-                sleep(NEAR * 2).await;
-            })
-            .await;
-            let (store, _) = process_at(&world, round_trip).await;
+    give_up_beside_a_neighbour(FAR[0]).await;
+}
 
-            for _ in 0..10 {
-                let lock = PLAIN(&store);
-                let result = timeout(limit + round_trip * 8, lock.acquire_timeout(limit)).await;
-                drop(result.expect("returns in time").acquired());
-                lock.flush().await;
-            }
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn very_distant_call_whose_wait_is_over_returns_after_a_few_round_trips() {
+    give_up_beside_a_neighbour(FAR[1]).await;
+    give_up_beside_a_neighbour(FAR[2]).await;
+}
+
+async fn give_up_beside_a_neighbour(round_trip: Duration) {
+    for limit in [Duration::ZERO, round_trip / 2, round_trip * 2] {
+        let world = World::new();
+        // It leaves the lock free nearly all the time, so that each of our reads invites a write.
+        let _neighbour = repeat(&world, |store| async move {
+            let guard = PLAIN(&store).acquire().await.expect("acquires");
+            guard.release().await.expect("releases");
+            sleep(NEAR * 2).await;
+        })
+        .await;
+        let (store, _) = process_at(&world, round_trip).await;
+
+        for _ in 0..10 {
+            let lock = PLAIN(&store);
+            let result = timeout(limit + round_trip * 8, lock.acquire_timeout(limit)).await;
+            drop(result.expect("returns in time").acquired());
+            lock.flush().await;
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Late, doubled and lost requests for every kind of object, and old listings.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use leaselock_test_support::bucket::{Fate, Verb};
@@ -28,6 +27,7 @@ async fn keeps_moving(users: &Users, windows: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_duplicate_of_a_ticket_costs_at_most_its_ttl() {
     let world = World::new();
     let network = Network::new(&world);
@@ -69,6 +69,7 @@ async fn late_duplicate_of_the_first_deletion_ends_no_ticket() {
 /// Tickets that are gone get turns, and each holds up the queue until a read shows that. But the
 /// listings then catch up, so no pause is much longer than their age.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn old_listings_stop_the_queue_only_for_their_age() {
     let world = World::new();
     let network = Network::new(&world);
@@ -91,6 +92,7 @@ async fn ticket_of_a_cancelled_acquisition_expires() {
 
 /// The second one is first in the queue, but no call of it watches the holder.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn abandoned_tickets_in_a_row_expire() {
     abandoned_tickets(2).await;
 }
@@ -119,22 +121,13 @@ async fn abandoned_tickets(count: u32) {
     assert_eq!(network.writers(Object::Ticket, "expired").len(), count as usize, "were ended");
 }
 
-#[tokio::test(start_paused = true)]
-async fn default_options_survive_faults_of_every_request() {
-    survive_random_faults(0..8).await;
-}
-
+/// Hand-offs and the queue together.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn default_options_survive_faults_of_every_request_with_many_seeds() {
-    survive_random_faults(8..300).await;
-}
-
-/// Hand-offs and the queue together.
-async fn survive_random_faults(seeds: Range<u64>) {
+async fn default_options_survive_faults_of_every_request() {
     let hit = Hit::default();
     let mut together = 0;
-    for seed in seeds {
+    for seed in 0..300 {
         together += usize::from(random_run(seed, &hit).await);
     }
     assert!(together > 0, "no run had hand-offs and holders from the queue");

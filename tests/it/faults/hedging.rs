@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::try_join_all;
-use leaselock::clock::Clock;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Verb};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
@@ -118,7 +116,8 @@ async fn h71_write_has_only_failed_if_its_copy_has_too() {
 #[tokio::test(start_paused = true)]
 async fn h71_copy_that_has_lost_a_race_reports_the_winner() {
     let world = World::new();
-    let ((slow, connection), (rival, _)) = (warm_process(&world).await, warm_process(&world).await);
+    let (slow, connection) = warm_process(&world).await;
+    let (rival, _) = warm_process(&world).await;
     script(&connection, Verb::Put, [Fate::Late(STALL)]);
 
     let (slow, rival) = (slow.lock("x"), rival.lock("x"));
@@ -157,8 +156,8 @@ async fn h71_overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
 #[tokio::test(start_paused = true)]
 async fn h71_tickets_are_not_written_twice() {
     let world = World::new();
-    let ((holder, _), (waiter, connection)) =
-        (warm_process(&world).await, warm_process(&world).await);
+    let (holder, _) = warm_process(&world).await;
+    let (waiter, connection) = warm_process(&world).await;
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
     connection.on_request(move |request| {
@@ -212,8 +211,8 @@ async fn read_finds_a_ticket_whose_answer_has_stalled() {
 async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion() {
     for verb in [Verb::List, Verb::Delete] {
         let world = World::new();
-        let ((holder, _), (waiter, connection)) =
-            (warm_process(&world).await, warm_process(&world).await);
+        let (holder, _) = warm_process(&world).await;
+        let (waiter, connection) = warm_process(&world).await;
         let guard = holder.lock("x").fair().acquire().await.expect("acquires");
         let (second, third) = (waiter.lock("x").fair(), holder.lock("x").fair());
         let release = async {
@@ -239,8 +238,8 @@ async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion(
 #[tokio::test(start_paused = true)]
 async fn listing_that_is_always_slow_gets_only_one_copy() {
     let world = World::new();
-    let ((holder, _), (waiter, connection)) =
-        (warm_process(&world).await, warm_process(&world).await);
+    let (holder, _) = warm_process(&world).await;
+    let (waiter, connection) = warm_process(&world).await;
     let (last_sent, copies) = (Mutex::new(None::<Instant>), Arc::new(AtomicU64::new(0)));
     let counter = Arc::clone(&copies);
     connection.on_request(move |request| {

@@ -68,8 +68,7 @@ async fn store_clock_that_is_set_ends_no_lease() {
                 before >= 0 || network.writers(Object::Scratch, "").contains(&2),
                 "did not ask"
             );
-            let is_refused = second.is_busy();
-            assert!(is_refused, "two holders: the clock went from {before} to {after} s");
+            assert!(second.is_busy(), "two holders: the clock went from {before} to {after} s");
         }
     }
 }

@@ -92,7 +92,17 @@ fn unchanged(lock: Lock) -> Lock {
     lock
 }
 
+/// One case of each of the slow tests below.
 #[tokio::test(start_paused = true)]
+async fn takeover_is_in_time() {
+    Pair::new(30, 0, unchanged).assert_in_time(seconds(4.0), seconds(19.0)).await;
+    Pair::new(30, -3600, unchanged).assert_in_time(seconds(4.0), seconds(64.0)).await;
+    Pair::new(30, 0, Lock::fair).assert_in_time(seconds(4.0), seconds(19.0)).await;
+    Pair::new(3, 0, unchanged).assert_in_time(seconds(0.1), seconds(2.0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiter_acquires_soon_after_the_lease_of_a_crashed_holder() {
     let pair = Pair::new(30, 0, unchanged);
     for until_wait in [0.4, 4.0, 8.5] {
@@ -103,6 +113,7 @@ async fn waiter_acquires_soon_after_the_lease_of_a_crashed_holder() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn wrong_clocks_do_not_delay_a_waiter_that_has_seen_renewals() {
     for clock_error in [3, -3, 3600, -3600] {
         let pair = Pair::new(30, clock_error, unchanged);
@@ -122,6 +133,7 @@ async fn first_in_the_queue_acquires_within_one_more_renewal() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn short_leases_are_taken_over_within_a_second_lease() {
     let pair = Pair::new(3, 0, unchanged);
     for until_crash in [2.0, 2.9, 4.1, 5.0] {

@@ -188,8 +188,10 @@ async fn waiter_gets_in_between_fair_tasks_of_one_process() {
             (Verb::Put, Object::Ticket) if std::mem::take(&mut lost) > 0 => Fate::Lost,
             _ => Fate::Plain,
         });
-        users.start(1, network.process().await.lock("x"), ms(20));
-        assert!(users.turns_in(seconds(20)).await.contains(&1), "no turn, {lost} objects lost");
+        let waiter = network.process().await.lock("x");
+        let guard = world.clock.within(seconds(20), waiter.acquire()).await.expect("acquires");
+        assert!(guard.is_held());
+        users.hold(1, guard, ms(20)).await;
     }
 }
 

@@ -10,8 +10,8 @@ use futures::TryStreamExt;
 use leaselock::clock::{BootTime, Clock};
 use leaselock::prune::PruneOptions;
 use leaselock::{ErrorKind, Store};
-use leaselock_test_support::bucket::{Bucket, Fate, Verb};
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::world::World;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
@@ -21,15 +21,14 @@ const HOUR: Duration = Duration::from_secs(3600);
 const ROUNDS: usize = 20;
 
 struct StrictStore {
-    clock: ManualClock,
-    bucket: Bucket,
+    world: World,
     throttled: Arc<Mutex<usize>>,
 }
 
 impl StrictStore {
     fn new() -> Self {
-        let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
-        bucket.stamp_by(&clock);
+        let world = World::new();
+        let World { clock, bucket, .. } = &world;
 
         let changed_at = Arc::new(Mutex::new(HashMap::<Path, BootTime>::new()));
         bucket.on_applied({
@@ -55,28 +54,28 @@ impl StrictStore {
                 Fate::Plain
             }
         });
-        Self { clock, bucket, throttled }
+        Self { world, throttled }
     }
 
     async fn process(&self) -> Store {
-        let builder = self.clock.process(self.bucket.as_store());
-        builder.conditional_delete(Arc::new(self.bucket.clone())).open().await.expect("opens")
+        let builder = self.world.builder();
+        builder.conditional_delete(Arc::new(self.world.bucket.clone())).open().await.expect("opens")
     }
 
-    /// Lets time pass until `work` is done, and makes sure that it has met the limit.
+    /// Awaits `work`, and makes sure that it has met the limit.
     async fn run(&self, work: impl Future<Output = ()>) {
         *self.throttled.lock().expect("no panic") = 0;
-        self.clock.passing(work).await;
+        work.await;
         assert!(*self.throttled.lock().expect("no panic") > 0, "no write was throttled");
     }
 
     async fn keys(&self) -> Vec<String> {
-        let keys = self.bucket.list(None).map_ok(|object| object.location.to_string());
+        let keys = self.world.bucket.list(None).map_ok(|object| object.location.to_string());
         keys.try_collect().await.expect("lists")
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lock_that_was_just_released_is_acquired_without_waiting() {
     let strict = StrictStore::new();
     let work = async {
@@ -89,7 +88,7 @@ async fn lock_that_was_just_released_is_acquired_without_waiting() {
     strict.run(work).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_guard_renews() {
     let strict = StrictStore::new();
     let store = strict.process().await;
@@ -102,7 +101,7 @@ async fn new_guard_renews() {
     strict.run(work).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn record_that_was_just_written_is_updated_by_anybody() {
     let strict = StrictStore::new();
     let (holder, other) = (strict.process().await, strict.process().await);
@@ -118,30 +117,30 @@ async fn record_that_was_just_written_is_updated_by_anybody() {
     strict.run(work).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiter_that_gives_up_at_once_leaves_no_ticket() {
     let strict = StrictStore::new();
     let holder = strict.process().await.lock("x");
-    let _held = strict.clock.passing(holder.acquire()).await.expect("is free");
+    let _held = holder.acquire().await.expect("is free");
     let lock = strict.process().await.lock("x").fair();
     let tickets =
         async || strict.keys().await.iter().filter(|key| key.ends_with(".ticket")).count();
 
     let waiting = tokio::spawn(async move { lock.acquire().await });
-    strict.clock.pass(SECOND / 4).await;
+    strict.world.clock.pass(SECOND / 4).await;
     assert_eq!(tickets().await, 1);
     waiting.abort();
-    strict.run(strict.clock.sleep_until(strict.clock.now().boot.plus(5 * SECOND))).await;
+    strict.run(strict.world.clock.pass(5 * SECOND)).await;
 
     assert_eq!(tickets().await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prune_deletes_old_records_and_its_own_scratch_objects() {
     let strict = StrictStore::new();
     let store = strict.process().await;
     strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
-    strict.clock.advance(2 * HOUR);
+    strict.world.clock.pass(2 * HOUR).await;
 
     let work = async {
         let options = PruneOptions::new().older_than(HOUR);
@@ -153,28 +152,27 @@ async fn prune_deletes_old_records_and_its_own_scratch_objects() {
     assert_eq!(strict.keys().await, Vec::<String>::new());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn races_whose_deletes_never_get_through_pass_no_store_for_pruning() {
     let strict = StrictStore::new();
     let store = strict.process().await;
     // The first two are those that the check sends one after the other.
     let deletes = AtomicUsize::new(0);
-    strict.bucket.on_request(move |request| {
+    strict.world.bucket.on_request(move |request| {
         let is_conditional_delete = request.verb == Verb::Delete && request.is_conditional;
         let is_in_a_race = is_conditional_delete && deletes.fetch_add(1, Ordering::Relaxed) >= 2;
         if is_in_a_race { Fate::THROTTLED } else { Fate::Plain }
     });
 
-    let error =
-        strict.clock.passing(store.prune("", &PruneOptions::new())).await.expect_err("fails");
+    let error = store.prune("", &PruneOptions::new()).await.expect_err("fails");
 
     assert!(format!("{error:#}").contains("had a clear outcome"), "{error:#}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn store_passes_its_check_and_keeps_no_scratch_objects() {
     let strict = StrictStore::new();
-    let builder = strict.clock.process(strict.bucket.as_store()).check_preconditions(true);
+    let builder = strict.world.builder().check_preconditions(true);
     let store = builder.open().await.expect("opens");
 
     strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
@@ -182,17 +180,17 @@ async fn store_passes_its_check_and_keeps_no_scratch_objects() {
     assert_eq!(strict.keys().await, ["x.lock"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn call_that_must_not_wait_gives_up_on_lasting_throttling() {
     let strict = StrictStore::new();
     let store = strict.process().await;
     store.lock("x").inspect().await.expect("reads");
-    strict.bucket.on_request(|_| Fate::THROTTLED);
-    let began = strict.clock.now().boot;
+    strict.world.bucket.on_request(|_| Fate::THROTTLED);
+    let began = strict.world.clock.now().boot;
 
-    let error = strict.clock.passing(store.lock("x").try_acquire()).await.expect_err("fails");
+    let error = store.lock("x").try_acquire().await.expect_err("fails");
 
-    let took = strict.clock.now().boot.since(began);
+    let took = strict.world.clock.now().boot.since(began);
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
     assert!((2 * SECOND..5 * SECOND).contains(&took), "{took:?}");
 }

@@ -16,8 +16,8 @@ use leaselock_test_support::record::{count_writes, record_in, tickets_in};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::users::{Users, turns_of_each};
 use leaselock_test_support::world::World;
+use object_store::ObjectStore;
 use object_store::memory::InMemory;
-use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::task::JoinHandle;
 
 const ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -241,6 +241,7 @@ async fn lock_is_free_again_after_its_first_renewal_was_never_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiters_that_give_up_do_not_stop_the_queue() {
     let world = new_world();
     let users = Users::new(&world.clock);

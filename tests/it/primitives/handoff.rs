@@ -666,14 +666,14 @@ async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
 }
 
 /// Tokens of a new record start from the store's time (hazard H9).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tokens_stay_behind_the_time_of_a_store_that_was_slow_at_first() {
-    let world = new_world();
+    let world = World::new().ignoring(".leaselock").with_stopped_store_clock();
     world.bucket.answer_after(&world.clock, SECOND);
     let store = world.process().await;
-    let first = world.clock.passing(acquire(&store)).await;
+    let first = acquire(&store).await;
     let begin = first.token().get();
-    world.clock.passing(release(first)).await;
+    release(first).await;
     let round_trip = Duration::from_millis(10);
     world.bucket.answer_after(&world.clock, round_trip);
     let (mut last, began) = (begin, world.clock.now().boot);
@@ -687,10 +687,7 @@ async fn tokens_stay_behind_the_time_of_a_store_that_was_slow_at_first() {
                 token
             })
         });
-        while !turns.iter().all(JoinHandle::is_finished) {
-            run_ready_tasks().await;
-            world.clock.advance(round_trip / 10);
-        }
+
         for turn in turns {
             last = last.max(turn.await.expect("no panic"));
         }

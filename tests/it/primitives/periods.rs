@@ -256,35 +256,46 @@ async fn live_holder_whose_clock_is_wrong_keeps_a_call_only_until_it_renews() {
 
 #[tokio::test(start_paused = true)]
 async fn crashed_run_is_taken_over_although_periods_are_shorter_than_its_ttl() {
+    take_over_in_short_periods(true, 0).await;
+    take_over_in_short_periods(false, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn crashed_run_with_a_wrong_clock_is_taken_over_in_short_periods() {
     for store_clock in [true, false] {
-        for holder_ahead in [0, -3600, 6] {
-            let world = world();
-            let crashing = process_ahead(&world, holder_ahead).await;
-            let job = crashing.job("2s").store_clock(false).ttl(20 * SECOND);
-            let run = run_of(job.start().await);
-            crashing.connection.set_line(Line::Down);
-            drop(run);
-
-            let mut calls = Vec::new();
-            for _ in 0..24 {
-                world.clock.pass(2 * SECOND).await;
-                let job = new_job(&world, "2s").await.store_clock(store_clock);
-                let world = world.clone();
-                calls.push(tokio::spawn(async move {
-                    let Start::Run(run) = job.start().await? else { panic!("is done") };
-                    let end = run.guard().period().expect("has a period").end();
-                    let now = SystemTime::try_from(time_of(&world)).expect("is a time");
-                    assert!(now <= end, "starts late");
-                    run.finish(&()).await
-                }));
-            }
-
-            let outcomes = futures::future::try_join_all(calls).await.expect("no panic");
-            let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-            assert!(errors.all(|error| error.kind() == ErrorKind::Busy), "{outcomes:?}");
-            assert!(outcomes[0].is_err() && outcomes[23].is_ok(), "{outcomes:?}");
+        for holder_ahead in [-3600, 6] {
+            take_over_in_short_periods(store_clock, holder_ahead).await;
         }
     }
+}
+
+async fn take_over_in_short_periods(store_clock: bool, holder_ahead: i64) {
+    let world = world();
+    let crashing = process_ahead(&world, holder_ahead).await;
+    let job = crashing.job("2s").store_clock(false).ttl(20 * SECOND);
+    let run = run_of(job.start().await);
+    crashing.connection.set_line(Line::Down);
+    drop(run);
+
+    let mut calls = Vec::new();
+    for _ in 0..24 {
+        world.clock.pass(2 * SECOND).await;
+        let job = new_job(&world, "2s").await.store_clock(store_clock);
+        let world = world.clone();
+        calls.push(tokio::spawn(async move {
+            let Start::Run(run) = job.start().await? else { panic!("is done") };
+            let end = run.guard().period().expect("has a period").end();
+            let now = SystemTime::try_from(time_of(&world)).expect("is a time");
+            assert!(now <= end, "starts late");
+            run.finish(&()).await
+        }));
+    }
+
+    let outcomes = futures::future::try_join_all(calls).await.expect("no panic");
+    let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    assert!(errors.all(|error| error.kind() == ErrorKind::Busy), "{outcomes:?}");
+    assert!(outcomes[0].is_err() && outcomes[23].is_ok(), "{outcomes:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -532,7 +543,7 @@ async fn unrecorded_success_never_stands_in_for_the_next_period() {
     for has_other_host_come in [false, true] {
         let world = world();
         let process = new_process(&world).await;
-        let job = process.job("10m");
+        let job = process.job("10m").record_timeout(MINUTE);
         let run = run_of(job.start().await);
         process.connection.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
         let error = run.finish(&"late".to_owned()).await.expect_err("is refused");

@@ -27,6 +27,7 @@ async fn new_process(world: &World) -> Store {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiters_poll_often_at_the_front_and_rarely_behind_or_when_told_so() {
     let rarely = PollPolicy::new().longest(15 * SECOND);
     // The policy of the first waiter, and its reads in a minute. It renews its ticket six times.

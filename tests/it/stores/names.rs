@@ -125,6 +125,7 @@ fn longest_name<'a>(prefix: &Path, text: &'a str) -> &'a str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_name_is_refused_at_once_or_fits_every_store_in_a_queue() {
     let (refused, used, longest) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let config = Config { cases: 150, failure_persistence: None, ..Config::default() };

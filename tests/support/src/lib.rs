@@ -1,5 +1,5 @@
 //! Helpers that the tests of leaselock share: stores to test against, a bucket and a proxy that fail on
-//! command, a clock that tests move, and a checker of mutual exclusion.
+//! command, a [`world`] in virtual time, and a checker of mutual exclusion.
 
 pub mod bucket;
 pub mod busy;

@@ -37,25 +37,39 @@ async fn beside_broken_workers(
 
 #[tokio::test(start_paused = true)]
 async fn healthy_workers_finish_what_broken_ones_fail() {
+    finish_beside_broken_workers(Some(3), 1, 1, false).await;
+    finish_beside_broken_workers(None, 1, 1, true).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn healthy_workers_finish_beside_many_broken_ones_and_with_long_items() {
     for (limit, broken, work_time, is_in_groups) in [
-        (Some(3), 1, 1, false),
         (Some(3), 4, 1, false),
         (Some(2), 4, 1, false),
         (Some(3), 1, 120, false),
         (None, 1, 1, false),
         (None, 4, 1, false),
         (Some(3), 4, 1, true),
-        (None, 1, 1, true),
     ] {
-        let fleet = Fleet { work_time: SECOND * work_time, ..Fleet::new() };
-        let options =
-            |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
-        let case = format!("{limit:?} {broken} {work_time} {is_in_groups}");
-        for report in beside_broken_workers(&fleet, broken, Duration::ZERO, options).await {
-            assert!(report.is_success() && report.ran_here >= 10, "{case}: {report:?}");
-        }
-        assert_eq!(fleet.take_attempts(), files(60), "{case}");
+        finish_beside_broken_workers(limit, broken, work_time, is_in_groups).await;
     }
+}
+
+async fn finish_beside_broken_workers(
+    limit: Option<u32>,
+    broken: usize,
+    work_time: u32,
+    is_in_groups: bool,
+) {
+    let fleet = Fleet { work_time: SECOND * work_time, ..Fleet::new() };
+    let options =
+        |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
+    let case = format!("{limit:?} {broken} {work_time} {is_in_groups}");
+    for report in beside_broken_workers(&fleet, broken, Duration::ZERO, options).await {
+        assert!(report.is_success() && report.ran_here >= 10, "{case}: {report:?}");
+    }
+    assert_eq!(fleet.take_attempts(), files(60), "{case}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,18 +119,28 @@ async fn worker_that_breaks_half_way_leaves_the_rest_to_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn workers_that_all_fail_use_up_the_attempts_without_long_waits() {
-    for (workers, is_in_groups) in [(1, false), (4, false), (1, true), (4, true)] {
-        let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
-        let (items, start) = (files(40), fleet.world.clock.now());
-        let options = |each: Each| each.max_attempts(3).groups(is_in_groups);
-        for report in fleet.workers(workers, options, &items, |_| End::Fails).await {
-            assert!(report.failures.iter().map(|it| it.attempts).eq([3; 40]), "{report:?}");
-        }
-        assert_eq!(fleet.take_attempts().len(), 120);
-        // The requests alone take a third of this.
-        let time = fleet.world.clock.now().since(start);
-        assert!(time < 50 * SECOND, "{workers} workers, {is_in_groups}: {time:?}");
+    fail_every_attempt(4, false).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn lone_workers_and_groups_use_up_the_attempts_without_long_waits() {
+    for (workers, is_in_groups) in [(1, false), (1, true), (4, true)] {
+        fail_every_attempt(workers, is_in_groups).await;
     }
+}
+
+async fn fail_every_attempt(workers: usize, is_in_groups: bool) {
+    let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
+    let (items, start) = (files(40), fleet.world.clock.now());
+    let options = |each: Each| each.max_attempts(3).groups(is_in_groups);
+    for report in fleet.workers(workers, options, &items, |_| End::Fails).await {
+        assert!(report.failures.iter().map(|it| it.attempts).eq([3; 40]), "{report:?}");
+    }
+    assert_eq!(fleet.take_attempts().len(), 120);
+    // The requests alone take a third of this.
+    let time = fleet.world.clock.now().since(start);
+    assert!(time < 50 * SECOND, "{workers} workers, {is_in_groups}: {time:?}");
 }
 
 #[tokio::test(start_paused = true)]

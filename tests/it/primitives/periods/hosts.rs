@@ -23,9 +23,8 @@ pub(super) fn time(text: &str) -> Timestamp {
 }
 
 pub(super) fn world_at(start: &str) -> World {
-    World::with_clock(VirtualClock::starting_at(WallTime::from_micros(
-        time(start).as_microsecond(),
-    )))
+    let wall = WallTime::from_micros(time(start).as_microsecond());
+    World::with_clock(VirtualClock::starting_at(wall))
 }
 
 pub(super) fn time_of(world: &World) -> Timestamp {
@@ -38,10 +37,8 @@ pub(super) fn seconds_since(world: &World, start: &str) -> u64 {
 }
 
 pub(super) async fn pass_until(world: &World, time: Timestamp) {
-    world
-        .clock
-        .pass(WallTime::from_micros(time.as_microsecond()).since(world.clock.now().wall))
-        .await;
+    let wall = WallTime::from_micros(time.as_microsecond());
+    world.clock.pass(wall.since(world.clock.now().wall)).await;
 }
 
 /// A new process on a host whose clock is this many seconds ahead.

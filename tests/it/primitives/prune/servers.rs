@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use leaselock::clock::{Clock, SystemClock};
+use leaselock::clock::SystemClock;
 use leaselock::credentials::{Credentials, Occasion};
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PrunedKind};
 use leaselock::{ErrorKind, Store, StoreBuilder, block_on};
