@@ -198,14 +198,14 @@ async fn requests_with_killed_workers(count: usize) -> f64 {
     requests
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn six_workers_need_four_and_a_half_requests_for_an_item() {
     let requests = requests_with_killed_workers(6).await;
     assert!(requests <= 4.5, "{requests}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn thirty_two_workers_need_six_requests_for_an_item() {
     let requests = requests_with_killed_workers(32).await;
