@@ -191,6 +191,24 @@ def test_exception_at_any_point_is_raised_and_leaves_no_lock(form):
     assert point > 0 and error is None, "not every point was tried"
 
 
+def test_exception_during_an_acquisition_does_not_hide_the_failure_before_it():
+    store = leaselock.open("memory:///")
+
+    unused = 0
+    for point in range(MAX_POINTS):
+        lock = store.lock(f"point/{point}", ttl=LONG)
+        with lock as guard:
+            guard.mark_failed("row 7")
+        error = run_cancelled_at(point, lock.acquire)
+        if error is None:
+            lock.release()
+            break
+        with store.lock(lock.name).acquire(timeout=PATIENCE) as guard:
+            assert guard.previous["ended"] == "failed", f"point {point}"
+            unused += lock.inspect()["history"][-1]["ended"] == "abandoned"
+    assert unused > 0 and error is None, "not every point after the grant was tried"
+
+
 def test_exception_at_any_point_of_once_leaves_no_run():
     store = leaselock.open("memory:///")
     store.once("first").run(lambda: None)

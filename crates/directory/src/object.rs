@@ -483,3 +483,46 @@ pub(crate) fn sync(directory: &Path) -> io::Result<()> {
         result => result,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::UNIX_EPOCH;
+
+    use super::*;
+
+    /// Only a change makes sshfs forget its cached listing.
+    #[test]
+    fn reader_on_sshfs_changes_the_directory_even_if_mkdir_and_rmdir_fail() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        // On sshfs, readers on other hosts make both calls fail. Here a file is in their way.
+        fs::write(path.join("look"), "").unwrap();
+        File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        let file_system = FileSystem { is_local: false, mount: "fuse.sshfs host:/srv".to_owned() };
+        let object = DirectoryObject { path: path.to_owned(), file_system: &file_system };
+
+        assert!(object.observe().unwrap().is_some());
+
+        assert_ne!(path.metadata().unwrap().modified().unwrap(), UNIX_EPOCH);
+    }
+
+    #[test]
+    fn sweep_fails_if_a_leftover_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let leftover = directory.path().join(format!("{RESERVED}1{TEMPORARY}"));
+        fs::create_dir(&leftover).unwrap();
+        let later = leftover.metadata().unwrap().mtime() + 2 * STALE_SECONDS;
+        // Permissions would not stop root. So we spell the directory with so many dots that the path to
+        // which the leftover is renamed becomes too long.
+        let mut long_path = directory.path().to_owned();
+        while Staged::new(&long_path).path.try_exists().is_ok() {
+            long_path.push(".");
+        }
+
+        assert!(sweep(&long_path, later).is_err());
+        assert!(leftover.exists());
+
+        sweep(directory.path(), later).unwrap();
+        assert!(!leftover.exists());
+    }
+}

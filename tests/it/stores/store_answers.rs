@@ -631,3 +631,41 @@ async fn h67_only_the_stores_own_404_ends_a_ticket() {
         guard.confirm().await.expect(name);
     }
 }
+
+/// MinIO answers so while drives are missing. The key of this name has a percent sign, and the listing
+/// would miss it if that were encoded again.
+#[tokio::test]
+async fn record_that_minio_lists_but_does_not_find_is_not_absent() {
+    let store = s3_at(&stub(|head| {
+        if !head.contains("list-type") {
+            "404\r\nserver: MinIO\r\n\r\n<Error><Code>NoSuchKey</Code></Error>"
+        } else if head.contains("prefix=p%2F%2523held.lock") {
+            "200\r\n\r\n<ListBucketResult><Contents><Key>p/%23held.lock</Key><Size>2</Size>\
+             <LastModified>2026-10-01T00:00:00Z</LastModified></Contents></ListBucketResult>"
+        } else {
+            "200\r\n\r\n<ListBucketResult></ListBucketResult>"
+        }
+    }))
+    .await;
+    store.lock("#new").inspect().await.expect("is absent");
+
+    let error = store.lock("#held").inspect().await.expect_err("is unclear");
+
+    assert_says(&error, ErrorKind::Unavailable, &["lists this object"]);
+}
+
+#[tokio::test]
+async fn missing_version_is_an_outage_only_if_the_store_has_sent_one_before() {
+    let store = s3_at(&stub(|head| match head.contains("/versioned.lock") {
+        true => "200\r\ncontent-length: 2\r\netag: \"1\"\r\n\r\n{}",
+        false => "200\r\ncontent-length: 2\r\n\r\n{}",
+    }))
+    .await;
+
+    let error = store.lock("x").inspect().await.expect_err("has no version");
+    assert_says(&error, ErrorKind::UnfitStore, &["ETag"]);
+
+    store.lock("versioned").inspect().await.expect("reads");
+    let error = store.lock("x").inspect().await.expect_err("has no version");
+    assert_says(&error, ErrorKind::Unavailable, &["ETag"]);
+}
