@@ -1,0 +1,77 @@
+//! Mistakes in the command.
+
+use super::Mutant;
+use crate::check::Check::{Rust, Unit};
+use crate::edit::{replace, skip};
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    // Undoes 17cd7a64.
+    Mutant {
+        name: "wall-clock-ends-pause",
+        mistake: "a paused command continues without a renewal if the wall clock is set back",
+        caught_by: Rust("cli", "pause::job_does_not_continue_because_the_wall_clock_is_set_back"),
+        edits: &[replace(
+            "cli/src/watchdog/enforcer.rs",
+            "now.wall.max(last_step.wall)",
+            "now.wall",
+        )],
+    },
+    // Undoes 8d91aa27.
+    Mutant {
+        name: "inner-skip-is-success",
+        mistake: "work counts as done although a command within it was skipped",
+        caught_by: Rust("cli", "nested::skipped_inner_command_is_no_success_of_the_outer_key"),
+        edits: &[replace("cli/src/acquire/nested.rs", "!is_under_outer_once()", "true")],
+    },
+    // Undoes a84977c9.
+    Mutant {
+        name: "daemon-undoes-success",
+        mistake: "a command that has succeeded runs again because it has left a daemon",
+        caught_by: Rust("cli", "daemons::daemon_is_stopped_without_a_say_in_the_outcome"),
+        edits: &[replace(
+            "cli/src/watchdog/enforcer.rs",
+            "in the background\");\n            if «has_work»",
+            "true",
+        )],
+    },
+    // Undoes 07706f54.
+    Mutant {
+        name: "hanging-item-not-failed",
+        mistake: "every worker tries an item that hangs or leaves processes running",
+        caught_by: Rust("cli", "each::item_that_leaves_processes_running_has_failed"),
+        edits: &[replace("cli/src/supervisor/term.rs", "child.item_end()", "child.work_end()")],
+    },
+    // Undoes c5f2a191.
+    Mutant {
+        name: "quiet-hides-missing-store",
+        mistake: "with -q, a host that has no store set locks locally without a warning",
+        caught_by: Rust("cli", "config::no_store::missing_store_causes_one_message"),
+        edits: &[replace(
+            "cli/src/config/open.rs",
+            "format::print_status(&format!(\"no store is set: {scope} ({path})\"))",
+            "if !global.quiet {
+                format::print_status(&format!(\"no store is set: {scope} ({path})\"))
+            }",
+        )],
+    },
+    // Undoes b1c0d95d.
+    Mutant {
+        name: "settings-not-passed-on",
+        mistake: "a nested command reads other settings, and may act as somebody else",
+        caught_by: Rust(
+            "cli",
+            "config::nested::inner_command_reads_no_file_if_the_outer_one_reads_none",
+        ),
+        edits: &[skip("cli/src/supervisor/job.rs", "environment.set_settings(self.global)")],
+    },
+    // Undoes 5fac7377.
+    Mutant {
+        name: "proxy-password-passed-on",
+        mistake: "the password of a proxy reaches the environment of the child",
+        caught_by: Unit(
+            "cli/src/main.rs",
+            "args::store::tests::address_has_the_endpoint_but_no_secret",
+        ),
+        edits: &[replace("cli/src/args/store.rs", "if «has_password» ||", "false")],
+    },
+];

@@ -1,0 +1,59 @@
+//! Mistakes in the store in a directory.
+
+use super::Mutant;
+use crate::check::Check::{Rust, Unit};
+use crate::edit::{replace, skip};
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    // Undoes 1348335e.
+    Mutant {
+        name: "torn-listing-is-deletion",
+        mistake: "a record counts as deleted if a share repeats an incomplete listing",
+        caught_by: Unit(
+            "crates/directory/src/lib.rs",
+            "interleaving_tests::share_that_repeats_an_incomplete_listing_hides_no_object",
+        ),
+        edits: &[replace(
+            "crates/directory/src/object.rs",
+            "self.file_system.is_local || versions.is_empty()",
+            "true",
+        )],
+    },
+    // Undoes 230de7d6.
+    Mutant {
+        name: "cached-listing-kept",
+        mistake: "sshfs answers from its cache if other readers get in the way of a refresh",
+        caught_by: Unit(
+            "crates/directory/src/lib.rs",
+            "object::tests::reader_on_sshfs_changes_the_directory_even_if_mkdir_and_rmdir_fail",
+        ),
+        edits: &[replace(
+            "crates/directory/src/object.rs",
+            "self.touch_finds_directory()",
+            "self.path.exists()",
+        )],
+    },
+    // Undoes 7990d1c1.
+    Mutant {
+        name: "frozen-creator-outlives-delete",
+        mistake: "a frozen creator can publish its record after a deletion, so tokens fall",
+        caught_by: Rust(
+            "directory",
+            "conditional_delete_takes_away_the_version_of_a_frozen_creator",
+        ),
+        edits: &[skip(
+            "crates/directory/src/directory.rs",
+            "self.sweep(parent, &now).map_err(failed)?",
+        )],
+    },
+    // Undoes 25686f57.
+    Mutant {
+        name: "failed-sweep-believed",
+        mistake: "a deletion goes ahead although the files of a frozen creator have stayed",
+        caught_by: Unit(
+            "crates/directory/src/lib.rs",
+            "object::tests::sweep_fails_if_a_leftover_stays",
+        ),
+        edits: &[skip("crates/directory/src/object.rs", "result => «result?»")],
+    },
+];

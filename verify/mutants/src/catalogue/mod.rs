@@ -1,0 +1,61 @@
+//! The mutants: mistakes that we or others have made, or that are easy to make.
+//!
+//! To add one, copy an entry in the file of its area. [`crate::edit`] explains the edits, and
+//! [`Check`] what can catch them. If it undoes a repair, name that commit above it.
+
+mod clouds;
+mod command;
+mod directory;
+mod handoff;
+mod leases;
+mod node;
+mod once;
+mod primitives;
+mod python;
+mod queue;
+mod recipes;
+mod storage;
+
+use crate::check::Check;
+use crate::edit::Edit;
+
+pub(crate) struct Mutant {
+    pub(crate) name: &'static str,
+    pub(crate) mistake: &'static str,
+    pub(crate) caught_by: Check,
+    pub(crate) edits: &'static [Edit],
+}
+
+pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
+    ("leases", leases::MUTANTS),
+    ("storage", storage::MUTANTS),
+    ("once", once::MUTANTS),
+    ("handoff", handoff::MUTANTS),
+    ("queue", queue::MUTANTS),
+    ("primitives", primitives::MUTANTS),
+    ("command", command::MUTANTS),
+    ("python", python::MUTANTS),
+    ("node", node::MUTANTS),
+    ("recipes", recipes::MUTANTS),
+    ("clouds", clouds::MUTANTS),
+    ("directory", directory::MUTANTS),
+];
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Mutant> {
+    AREAS.iter().flat_map(|(_, mutants)| *mutants)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn no_name_switches_two_mutants_on() {
+        let mut names = BTreeSet::new();
+        for mutant in all() {
+            assert!(names.insert(mutant.name), "{}", mutant.name);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Mistakes in the Node.js package.
+
+use super::Mutant;
+use crate::check::Check::Node;
+use crate::edit::{replace, skip};
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    // Undoes 9f35daf5.
+    Mutant {
+        name: "promises-outlive-lock",
+        mistake: "the lock is released while the promises that the work has returned are pending",
+        caught_by: Node(
+            "work.test.mjs",
+            "run holds the lock until an array of promises has settled",
+        ),
+        edits: &[replace("node/ts/work.ts", "await settle(members.filter(isPromise))", "[]")],
+    },
+    // Undoes 8c8141a4.
+    Mutant {
+        name: "running-child-is-done",
+        mistake: "work counts as done although the child process that it has returned still runs",
+        caught_by: Node(
+            "work.test.mjs",
+            "an item is not done while a child runs, however deep it is in the result",
+        ),
+        edits: &[replace("node/ts/unfinished.ts", "isUnfinishedChild(child)", "false")],
+    },
+    // Undoes 21d63558.
+    Mutant {
+        name: "stopped-abort-unheard",
+        mistake: "an abort goes unnoticed if another listener stops its event",
+        caught_by: Node(
+            "lock.test.mjs",
+            "an abort ends the wait even if another listener stops the event",
+        ),
+        edits: &[replace(
+            "node/ts/call.ts",
+            "addAbortListener(signal, notifyListeners)",
+            "signal.addEventListener('abort', notifyListeners)",
+        )],
+    },
+    // Undoes e18a7692.
+    Mutant {
+        name: "result-members-sorted",
+        mistake: "later callers get a result with its members in another order",
+        caught_by: Node(
+            "once.test.mjs",
+            "a result comes back with its members in their order, also from another process",
+        ),
+        edits: &[replace("node/ts/json.ts", "«isFingerprint» ? Object.keys(value).sort()", "true")],
+    },
+    // Undoes 2fadea6e.
+    Mutant {
+        name: "warnings-dropped",
+        mistake: "the program never hears of missed periods or of an unsafe store",
+        caught_by: Node(
+            "warnings.test.mjs",
+            "missed periods are reported before the work begins, and a loss only by its guard",
+        ),
+        edits: &[skip("node/src/thread.rs", "warnings::open_inbox()")],
+    },
+];

@@ -1,0 +1,118 @@
+//! Mistakes in work that runs once, or once in each period.
+
+use super::Mutant;
+use crate::check::Check::{Rust, Simulation};
+use crate::edit::{insert, replace};
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "result-ignored",
+        mistake: "work runs again although its result is on record",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/protocol/lock.rs",
+            "!is_result_expired(done, evidence.store)",
+            "false",
+        )],
+    },
+    Mutant {
+        name: "result-of-another-run",
+        mistake: "a run records its result after another run has taken over",
+        caught_by: Rust(
+            "it",
+            "primitives::once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
+        ),
+        edits: &[replace(
+            "crates/proto/src/protocol/once.rs",
+            "current.entry(id)?",
+            "current.holders.first()?",
+        )],
+    },
+    Mutant {
+        name: "finished-work-runs-again",
+        mistake: "a caller runs work whose success its own process is still recording",
+        caught_by: Rust(
+            "it",
+            "faults::once_recording::\
+             duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded",
+        ),
+        edits: &[replace(
+            "src/primitives/once/success.rs",
+            "if «success.has_outlived_retention(target)» ||",
+            "true",
+        )],
+    },
+    Mutant {
+        name: "success-for-a-later-period",
+        mistake: "a success that has lost its entry is recorded for whichever period has begun",
+        caught_by: Simulation,
+        edits: &[
+            replace(
+                "crates/proto/src/protocol/once.rs",
+                "current.period_start() != period",
+                "false",
+            ),
+            replace(
+                "src/primitives/once/success.rs",
+                "record.period_start() != self.period",
+                "false",
+            ),
+        ],
+    },
+    Mutant {
+        name: "store-clock-wins",
+        mistake: "a call goes by the store's clock if its own is far from that",
+        caught_by: Simulation,
+        edits: &[insert(
+            "src/primitives/once/periods.rs",
+            "return Ok(own.max(by_store));\n    }\n\n    «let message»",
+            "return Ok(by_store);",
+        )],
+    },
+    Mutant {
+        name: "busy-ends-recording",
+        mistake: "a success that has lost its entry is given up if anybody holds the key",
+        caught_by: Simulation,
+        edits: &[replace(
+            "src/primitives/once/success.rs",
+            "if «!self.is_superseded(target)» =>",
+            "false",
+        )],
+    },
+    Mutant {
+        name: "unbegun-periods-not-missed",
+        mistake: "a period in which nobody has called does not count as missed",
+        caught_by: Simulation,
+        edits: &[replace("crates/proto/src/protocol/period.rs", "count_since(previous.end)", "0")],
+    },
+    Mutant {
+        name: "plain-hold-is-attempt",
+        mistake: "a plain hold of a key that goes wrong counts as an attempt",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/record/document.rs",
+            "if «hold.is_run» && hold.ended.may_be_half_done()",
+            "hold.is_run || self.kind == Kind::Once",
+        )],
+    },
+    Mutant {
+        name: "plain-hold-prolongs-result",
+        mistake: "a retention counts from the last write of a plain holder",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/protocol/expiry/mod.rs",
+            "done.written_by_store(store.last_modified)",
+            "store.last_modified",
+        )],
+    },
+    Mutant {
+        name: "no-retention-margin",
+        mistake: "a result expires without a margin for the store's clock",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/protocol/expiry/mod.rs",
+            "when_older_than(«retention»,",
+            "retention.saturating_sub(store.margin)",
+        )],
+    },
+];

@@ -1,0 +1,128 @@
+//! Mistakes in reading and writing records, and faults of the store itself.
+
+use super::Mutant;
+use crate::check::Check::{FaultyStore, Rust, Simulation};
+use crate::edit::{insert, replace};
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "no-read-back",
+        mistake: "a refused write counts as another process's write, without a read",
+        caught_by: Simulation,
+        edits: &[
+            replace("src/storage/retry.rs", "record.nonce == nonce", "false"),
+            replace(
+                "crates/proto/src/machine/leases/held.rs",
+                "written.is_same_write(found)",
+                "false",
+            ),
+        ],
+    },
+    Mutant {
+        name: "nonce-reused",
+        mistake: "all writes of an acquisition have the same nonce",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/machine/mod.rs",
+            "Nonce::from_random(cx.env.rng().bits())",
+            "match batch.mutations.first() {
+                Some((id, _)) => id.to_string().replace('-', \"\").parse().unwrap(),
+                None => Nonce::from_random(cx.env.rng().bits()),
+            }",
+        )],
+    },
+    Mutant {
+        name: "release-by-delete",
+        mistake: "a release deletes the record",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/machine/mod.rs",
+            "«record.kind == Kind::Ticket» && pending",
+            "true",
+        )],
+    },
+    Mutant {
+        name: "renewal-recreates",
+        mistake: "a renewal creates a deleted record again",
+        caught_by: Simulation,
+        edits: &[insert(
+            "src/driver/execute.rs",
+            "if write.closes_ticket &&",
+            "if matches!(&outcome, WriteOutcome::Conflict(read) if read.version.is_none())
+                && write.record.holders.iter().any(|lease| lease.renewals > 0)
+            {
+                return store.compare_and_swap(key, None, &write.record, write.policy).await;
+            }",
+        )],
+    },
+    Mutant {
+        name: "token-reset",
+        mistake: "a new record starts at token 1",
+        caught_by: Simulation,
+        edits: &[replace("src/driver/store_time.rs", "at_most.micros()", "0")],
+    },
+    Mutant {
+        name: "reused-etag",
+        mistake: "equal contents have equal ETags",
+        caught_by: FaultyStore("reused-etag"),
+        edits: &[],
+    },
+    Mutant {
+        name: "ignored-if-match",
+        mistake: "the store ignores If-Match",
+        caught_by: FaultyStore("ignored-if-match"),
+        edits: &[],
+    },
+    Mutant {
+        name: "plain-delete",
+        mistake: "a pruner deletes whatever version a record has by then",
+        caught_by: FaultyStore("plain-delete"),
+        edits: &[],
+    },
+    Mutant {
+        name: "no-store-clock-margin",
+        mistake: "a contender trusts the store's clock to the second",
+        caught_by: Simulation,
+        edits: &[replace("src/storage/clock.rs", "=> «DATE_MARGIN»,", "Duration::ZERO")],
+    },
+    Mutant {
+        name: "hedge-refusal-believed",
+        mistake: "a write counts as failed while its copy may still be applied",
+        caught_by: Rust("it", "faults::hedging::h71_write_has_only_failed_if_its_copy_has_too"),
+        edits: &[replace(
+            "src/storage/transport/hedge.rs",
+            "copy.await.unwrap_or(result)",
+            "drop(copy); result",
+        )],
+    },
+    Mutant {
+        name: "ticket-hedged",
+        mistake: "a slow write of a ticket gets a copy, which can bring the deleted ticket back",
+        caught_by: Rust("it", "faults::hedging::h71_tickets_are_not_written_twice"),
+        edits: &[replace(
+            "src/storage/hedged_write.rs",
+            "return Some(«Hedge::Read»);",
+            "Hedge::Copy",
+        )],
+    },
+    Mutant {
+        name: "throttled-delete-has-lost",
+        mistake: "the check before pruning counts a race in which the delete never got through",
+        caught_by: Rust(
+            "it",
+            "faults::write_limit::\
+             races_whose_deletes_never_get_through_pass_no_store_for_pruning",
+        ),
+        edits: &[replace(
+            "src/storage/check/deletion_check.rs",
+            "Err(_) => Ok(«Race::Unclear»)",
+            "Race::Decided",
+        )],
+    },
+    Mutant {
+        name: "link-is-no-other-place",
+        mistake: "a record says under which name it was written, but not where that name leads",
+        caught_by: Rust("it", "stores::spellings::h56_links_never_give_one_record_two_holders"),
+        edits: &[replace("src/storage/codec.rs", "real.as_os_str() != key.as_ref()", "false")],
+    },
+];

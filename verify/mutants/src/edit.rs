@@ -1,0 +1,140 @@
+//! Puts mistakes into source code, each behind a switch.
+//!
+//! An edit finds its place by a quote, which must occur exactly once in its file. If that takes some
+//! context, `«` and `»` mark the part that is meant. For example,
+//! `replace(file, "renewals: «entry.renewals»", "0")` gives
+//!
+//! ```text
+//! renewals: (if SWITCH { 0 } else { entry.renewals })
+//! ```
+//!
+//! Edits only add text, so the code that runs without a mutant is always the original.
+
+use std::ops::Range;
+
+use crate::Result;
+
+/// The environment variable with the name of the mutant that is switched on.
+///
+/// It does not begin with `LEASELOCK_`, because the tests of the command hide such variables from it.
+/// A test that clears the whole environment of a child cannot catch a mutant in that child.
+pub(crate) const VARIABLE: &str = "MUTANT";
+
+pub(crate) struct Edit {
+    pub(crate) file: &'static str,
+    quote: &'static str,
+    change: Change,
+}
+
+enum Change {
+    Replace(&'static str),
+    Insert(&'static str),
+    Declare(&'static str),
+}
+
+/// The mutant evaluates `wrong` instead of the quoted expression, in Rust, Python or TypeScript.
+pub(crate) const fn replace(file: &'static str, quote: &'static str, wrong: &'static str) -> Edit {
+    Edit { file, quote, change: Change::Replace(wrong) }
+}
+
+/// The mutant leaves out a statement of Rust, which is quoted without its semicolon.
+pub(crate) const fn skip(file: &'static str, quote: &'static str) -> Edit {
+    replace(file, quote, "()")
+}
+
+/// The mutant runs these statements of Rust before the quoted one.
+pub(crate) const fn insert(file: &'static str, quote: &'static str, code: &'static str) -> Edit {
+    Edit { file, quote, change: Change::Insert(code) }
+}
+
+/// Puts something that another edit needs before the quote, such as a field or a `mut`. It has no
+/// switch, so it must not change any behaviour.
+pub(crate) const fn declare(file: &'static str, quote: &'static str, code: &'static str) -> Edit {
+    Edit { file, quote, change: Change::Declare(code) }
+}
+
+/// Applies all edits of one file. Each comes with the name of its mutant.
+pub(crate) fn apply(source: &str, edits: &[(&str, &Edit)]) -> Result<String> {
+    let mut located = Vec::new();
+    for (mutant, edit) in edits {
+        let range = edit.locate(source).map_err(|error| format!("{mutant}: {error}"))?;
+        located.push((range, mutant, edit));
+    }
+    located.sort_by_key(|(range, ..)| range.start);
+
+    let mut edited = String::new();
+    let mut position = 0;
+    for (range, mutant, edit) in located {
+        if range.start < position {
+            return Err(format!("{mutant}: overlaps another edit of {}", edit.file).into());
+        }
+        edited.push_str(&source[position..range.start]);
+        position = range.end;
+        edited.push_str(&edit.rewrite(&source[range], mutant));
+    }
+    edited.push_str(&source[position..]);
+    Ok(edited)
+}
+
+impl Edit {
+    fn locate(&self, source: &str) -> Result<Range<usize>> {
+        let (before, rest) = self.quote.split_once('«').unwrap_or(("", self.quote));
+        let (meant, after) = rest.split_once('»').unwrap_or((rest, ""));
+        let text = format!("{before}{meant}{after}");
+
+        let matches: Vec<_> = source.match_indices(&text).collect();
+        let [(offset, _)] = matches[..] else {
+            let count = matches.len();
+            return Err(format!("{} has this quote {count} times: {text}", self.file).into());
+        };
+        let start = offset + before.len();
+        Ok(start..start + meant.len())
+    }
+
+    fn rewrite(&self, original: &str, mutant: &str) -> String {
+        match self.change {
+            Change::Replace(wrong) if self.file.ends_with(".py") => {
+                let is_on = format!("__import__('os').getenv('{VARIABLE}') == '{mutant}'");
+                format!("(({wrong}) if {is_on} else ({original}))")
+            }
+            Change::Replace(wrong) if self.file.ends_with(".ts") => {
+                format!("(process.env.{VARIABLE} === '{mutant}' ? ({wrong}) : ({original}))")
+            }
+            Change::Replace(wrong) => {
+                format!("(if {} {{ {wrong} }} else {{ {original} }})", rust_switch(mutant))
+            }
+            Change::Insert(code) => format!("if {} {{ {code} }} {original}", rust_switch(mutant)),
+            Change::Declare(code) => format!("{code} {original}"),
+        }
+    }
+}
+
+/// An expression that says whether `mutant` is on. It reads the variable only once, because the
+/// simulation passes some switches millions of times.
+fn rust_switch(mutant: &str) -> String {
+    format!(
+        "{{ static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| \
+         std::env::var({VARIABLE:?}).as_deref() == Ok({mutant:?})); *IS_ON }}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_marked_part_gets_a_switch() {
+        let edited = apply("f(x) + g(x)", &[("m", &replace("a.ts", "g(«x»)", "0"))]).unwrap();
+        assert_eq!(edited, "f(x) + g((process.env.MUTANT === 'm' ? (0) : (x)))");
+    }
+
+    #[test]
+    fn missing_repeated_and_overlapping_quotes_are_refused() {
+        let first = skip("a.rs", "f(x)");
+        for (quote, words) in [("y", "0 times"), ("x", "2 times"), ("f(«x»)", "overlaps")] {
+            let edits = [("first", &first), ("second", &skip("a.rs", quote))];
+            let error = apply("f(x); g(x);", &edits).unwrap_err();
+            assert!(error.to_string().contains(words), "{error}");
+        }
+    }
+}
