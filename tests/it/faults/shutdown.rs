@@ -6,7 +6,6 @@ use std::time::Duration;
 use leaselock_test_support::bucket::{Fate, Verb};
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::world::World;
-use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -25,11 +24,11 @@ async fn h2_creation_that_arrives_after_a_shutdown_is_refused() {
             Fate::Plain
         }
     });
-    timeout(SECOND, store.lock("x").acquire()).await.expect_err("gets no answer");
+    assert!(world.clock.within(SECOND, store.lock("x").acquire()).await.is_none(), "no answer");
     assert_eq!(world.bucket.counts().creates, 1);
 
     store.shutdown().await;
-    sleep(60 * SECOND).await;
+    world.clock.pass(60 * SECOND).await;
 
     let record = record_in(&world.raw, "x.lock").expect("was created");
     assert!(record.holders.is_empty(), "{record:?}");

@@ -38,7 +38,7 @@ type Authorizer = Arc<dyn Fn(&Request, bool) -> bool + Send + Sync>;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) counts: Counts,
-    /// Measures delays. Without one they pass in real time.
+    /// Measures delays. Without one they pass on the server's clock, or else in real time.
     pub(super) clock: Option<Arc<dyn Clock>>,
     pub(super) one_way_delay: Hook<Duration>,
     pub(super) on_request: Hook<Fate>,
@@ -179,7 +179,9 @@ impl Connection {
         let one_way_delay = self.state().one_way_delay.clone();
         let delay = extra + one_way_delay.map_or(Duration::ZERO, |delay| delay(request));
         if !delay.is_zero() {
-            let clock = self.state().clock.clone().unwrap_or_else(|| Arc::new(SystemClock));
+            let own_clock = self.state().clock.clone();
+            let clock = own_clock.or_else(|| self.server.state().clock.clone());
+            let clock = clock.unwrap_or_else(|| Arc::new(SystemClock));
             clock.sleep_until(clock.now().boot.plus(delay)).await;
         }
     }
