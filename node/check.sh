@@ -2,7 +2,8 @@
 # Builds and tests the package. LEASELOCK_ADDON is the native part (default: a new build), and LEASELOCK_COMMAND the
 # command. `python3` must find the Python package. Uses the stores in the variables of localstack/env.sh.
 #
-#   node/check.sh               lints the package, and tests it on the oldest and the current Node.js; needs MinIO
+#   node/check.sh               lints the package, and tests its API and types on the oldest Node.js; needs MinIO
+#   node/check.sh --slow        tests the API on the current Node.js, and the payment service and test/hazards on both
 #   node/check.sh --build       only builds it, so that `require("./node")` works
 #   node/check.sh --javascript  only builds dist/, which needs no Rust
 set -euo pipefail
@@ -12,16 +13,16 @@ cd "$(dirname "$0")"
 
 mode=${1-}
 case $mode in
-    '' | --build | --javascript) ;;
+    '' | --slow | --build | --javascript) ;;
     *)
-        echo "usage: node/check.sh [--build | --javascript]" >&2
+        echo "usage: node/check.sh [--slow | --build | --javascript]" >&2
         exit 64
         ;;
 esac
 
 # Users also build dist/, perhaps on macOS or Windows, where the host's npm has to do.
 if [[ $mode != --javascript ]] || ! command -v npm >/dev/null; then
-    install_current_node
+    install_node
 fi
 
 checksum=$(cksum <package-lock.json)
@@ -43,16 +44,20 @@ rm -f leaselock.node
 cp "$addon" leaselock.node
 [[ $mode != --build ]] || exit 0
 
-npm run --silent lint
-npx tsc --project test
+run_tests() ( # installer-of-Node.js files…
+    "$1"
+    echo "-- Node.js $(node --version)"
+    # The tests mostly wait, so more of them can run at once than there are cores.
+    node --test --test-concurrency=6 --test-reporter=dot "${@:2}"
+)
 
-for install in install_oldest_node install_current_node; do
-    (
-        "$install"
-        echo "-- Node.js $(node --version)"
-        # The tests mostly wait, so more of them can run at once than there are cores.
-        node --test --test-concurrency=6 --test-reporter=dot test/*.test.mjs
-    )
-done
-
-test/hazards/run.sh node runners
+shopt -s extglob
+if [[ $mode == --slow ]]; then
+    run_tests install_oldest_node test/payment-service.test.mjs
+    run_tests install_current_node test/*.test.mjs
+    test/hazards/run.sh node runners
+else
+    npm run --silent lint
+    npx tsc --project test
+    run_tests install_oldest_node test/!(payment-service).test.mjs
+fi

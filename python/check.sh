@@ -2,20 +2,19 @@
 # Tests the package. LEASELOCK_EXTENSION is the native part (default: a new build), and LEASELOCK_COMMAND the command.
 # Uses the stores in the variables of localstack/env.sh.
 #
-#   python/check.sh [--install]                tests the package
+#   python/check.sh [--install]                runs the quick tests, and checks the types
+#   python/check.sh --slow                     runs the other tests, the examples, and the recipes for small tools
 #   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
 #
-# --install only installs the tools. LEASELOCK_TESTS=long adds more tests on Azure and Google, more setups of AWS,
-# a second type checker, the slow examples, and the recipes of docs/tasks/tables.md for small tools.
+# --install only installs the tools.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source-path=SCRIPTDIR source=../scripts/tools.sh
 . ../scripts/tools.sh
 
-only=
-[[ ${1-} != --install ]] || { only=$1; shift; }
+mode=
+[[ ${1-} != --install && ${1-} != --slow ]] || { mode=$1; shift; }
 tools=$repository/target/python-tools
-is_long() { [[ ${LEASELOCK_TESTS-} == long ]]; }
 small="DuckDB polars pyarrow"
 
 # The subshells keep these environments out of PATH.
@@ -35,7 +34,7 @@ for recipe in "$@"; do
     )
 done
 
-[[ -z $only ]] || exit 0
+[[ $mode != --install ]] || exit 0
 
 extension=${LEASELOCK_EXTENSION:-}
 if [[ -z $extension ]]; then
@@ -65,39 +64,51 @@ cp -r tests examples ../docs "$folder"
 cd "$folder"
 fresh=$folder/fresh/bin/python
 
-# The types are checked while the tests wait for leases.
-{
-    "$fresh" -m mypy --strict -p leaselock
-    "$fresh" -m mypy --strict --ignore-missing-imports tests/typed.py examples
-    "$fresh" -m mypy.stubtest leaselock --allowlist tests/types-only.txt
-    if is_long; then
-        "$fresh" -m pyright --pythonpath "$fresh" tests/typed.py examples | tail -1
-    fi
-} &
-types=$!
-pytest=("$fresh" -m pytest -q -p no:cacheprovider)
 # What differs between the stores is in Rust, and has its tests there. So one directory and one bucket are enough for
-# most tests of Python. These three files have the plain use of each store, its options, and its logins.
-is_long || pytest+=(-k 'test_lock.py or test_open.py or test_credentials.py or not (azurite or gcs)')
+# most quick tests. The last three files have the plain use of each store, its options, and its logins.
+slow_tests='test_botocore.py or test_payment_service.py'
+slow_tests+=' or (azurite or gcs) and not (test_lock.py or test_open.py or test_credentials.py)'
+selection="not ($slow_tests)"
+[[ $mode != --slow ]] || selection=$slow_tests
+pytest=("$fresh" -m pytest -q -p no:cacheprovider -k "$selection")
+
+check_types() {
+    if [[ $mode == --slow ]]; then
+        # The examples import large packages, whose types mypy then reads too.
+        "$fresh" -m mypy --strict --ignore-missing-imports examples
+        "$fresh" -m pyright --pythonpath "$fresh" tests/typed.py examples | tail -1
+    else
+        "$fresh" -m mypy --strict -p leaselock
+        "$fresh" -m mypy --strict tests/typed.py
+        "$fresh" -m mypy.stubtest leaselock --allowlist tests/types-only.txt
+    fi
+}
+
+# The types are checked while the tests wait for leases.
+check_types &
+types=$!
 # Tests that fork need a process without the threads of pytest-xdist.
 "${pytest[@]}" -n 6 --dist worksteal --ignore=tests/test_process.py tests &
 others=$!
 failed=
 "${pytest[@]}" tests/test_process.py || failed=1
-if "$fresh" -c 'import test.lock_tests' 2>/dev/null; then
-    "${pytest[@]}" tests/cpython_locks.py || failed=1
-else
-    echo "NOT CHECKED: CPython's tests of locks, because this Python lacks its test suite (Debian: libpython3.N-testsuite)"
-fi
 # An earlier exit would remove the folder in which the others run.
 wait "$others" || failed=1
 wait "$types" || failed=1
 [[ -z $failed ]]
-"$fresh" examples/append_parquet.py
-if is_long; then
+
+if [[ $mode == --slow ]]; then
+    "$fresh" examples/append_parquet.py
     "$fresh" examples/lost_rows.py --rows 3
     # shellcheck disable=SC2086
     "$fresh" tests/recipes.py docs $small
+    exit
+fi
+
+if "$fresh" -c 'import test.lock_tests' 2>/dev/null; then
+    "${pytest[@]}" tests/cpython_locks.py
+else
+    echo "NOT CHECKED: CPython's tests of locks, because this Python lacks its test suite (Debian: libpython3.N-testsuite)"
 fi
 "$fresh" - <<'CHECK'
 import doctest, sys, leaselock.testing

@@ -8,9 +8,7 @@
 
 # --- describing steps --------------------------------------------------------
 
-# The suites that run their steps thoroughly, with slow tests and more random cases.
-long_suites=(verify interop release long)
-suite_names=(short all rest "${long_suites[@]}")
+suite_names=(short gate long verify interop release)
 # The names of all steps, in the order in which a suite runs them.
 step_names=()
 # The descriptions and properties of all steps, by "STEP.KEY".
@@ -23,7 +21,7 @@ step() { # name description [key=value…]
     step_properties[$name.description]=$2
     for setting in "${@:3}"; do
         case ${setting%%=*} in
-            suites | emulators | packages | root_packages | prepare)
+            suite | emulators | packages | root_packages | prepare)
                 step_properties[$name.${setting%%=*}]=${setting#*=}
                 ;;
             *)
@@ -48,32 +46,25 @@ contains() { # word words…
 }
 
 list_steps() {
-    local name format='%-17s %-11s %s\n'
+    local name format='%-18s %-8s %s\n'
     # shellcheck disable=SC2059 # The format is a constant.
     {
-        printf "$format" STEP SUITES DESCRIPTION
+        printf "$format" STEP SUITE DESCRIPTION
         for name in "${step_names[@]}"; do
-            printf "$format" "$name" "$(property "$name" suites)" "$(property "$name" description)"
+            printf "$format" "$name" "$(property "$name" suite)" "$(property "$name" description)"
         done
     }
 }
 
 # --- selecting steps ---------------------------------------------------------
 
-# The suite that runs. It is empty if the command line names only steps.
-suite=
 selected_steps=()
 
 select_suite() { # suite
-    local name parts=$1
-    suite=$1
-    case $suite in
-        # Only the step `tests` differs, which looks at the suite.
-        rest) parts=all ;;
-        long) parts='all|verify|interop|release' ;;
-    esac
+    local name parts=("$1")
+    [[ $1 != long ]] || parts=(verify interop release)
     for name in "${step_names[@]}"; do
-        if [[ " $(property "$name" suites) " =~ \ ($parts)\  ]]; then
+        if contains "$(property "$name" suite)" "${parts[@]}"; then
             selected_steps+=("$name")
         fi
     done
@@ -152,10 +143,28 @@ stop_emulators() {
 # What the steps have not tested. The run ends by printing it.
 left_out=()
 
+# A line for each step that has passed, with its times.
+step_times=()
+
+# Sets `processor_seconds` to the processor time of all children that have ended. The emulators are not among
+# them. `times` has to write to a file, because in a pipe it would count the children of a new shell.
+read_processor_time() {
+    local file
+    file=$(mktemp)
+    times >"$file"
+    processor_seconds=$(awk -F '[ms ]+' 'END { printf "%.0f", 60 * ($1 + $3) + $2 + $4 }' "$file")
+    rm "$file"
+}
+
 run_step() { # step
-    local began=$SECONDS
+    read_processor_time
+    local began=$SECONDS used_before=$processor_seconds
     "$1"
-    printf -- '-- %s: %s s\n' "$1" $((SECONDS - began))
+    read_processor_time
+
+    local elapsed=$((SECONDS - began)) used=$((processor_seconds - used_before))
+    echo "-- $1: $elapsed s, and $used s of processor time"
+    step_times+=("$(printf '%-18s %7d %11d' "$1" "$elapsed" "$used")")
 }
 
 main() { # the arguments of ./test
@@ -163,23 +172,12 @@ main() { # the arguments of ./test
     if [[ $first == --list ]]; then
         list_steps
         return
-    elif [[ $first == long ]] && (($# > 1)); then
-        suite=long
-        select_steps "${@:2}"
     elif contains "$first" "${suite_names[@]}" && (($# < 2)); then
         select_suite "$first"
     else
         select_steps "$@"
     fi
 
-    # With `long`, tests try more random cases, and slow examples run too.
-    export LEASELOCK_TESTS=
-    if contains "$suite" "${long_suites[@]}"; then
-        LEASELOCK_TESTS=long
-    else
-        # The search for new cases is left to the long suites. Here it would fail an unrelated change.
-        export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
-    fi
     export RUST_BACKTRACE="${RUST_BACKTRACE:-0}"
     # Many container images set this. We install Python packages without compiling them, so each of the
     # hundreds of processes that the tests start would compile all that it imports again.
@@ -200,7 +198,10 @@ main() { # the arguments of ./test
         run_step "$name"
     done
     echo
-    echo "everything passed in $SECONDS s"
+    if ((${#step_times[@]} > 1)); then
+        printf '%s\n' 'STEP               SECONDS   PROCESSOR' "${step_times[@]}" ''
+    fi
+    echo "everything passed in $SECONDS s, and $processor_seconds s of processor time"
     if ((${#left_out[@]} > 0)); then
         printf '\nThis run left out:\n'
         printf -- '- %s\n' "${left_out[@]}"

@@ -1,4 +1,4 @@
-# Runs the long suites each week, which are too slow for a push. With test.yml they make up `./test long`.
+# Runs the three parts of `./test long` each week, which are too slow for a push.
 name: long
 on:
   schedule:
@@ -14,7 +14,7 @@ env:
   RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   suite:
-    # GitHub ends a job after six hours, so each suite has its own.
+    # A step that fails ends its job, so each part has its own.
     strategy:
       fail-fast: false
       matrix:

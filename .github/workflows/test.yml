@@ -29,10 +29,9 @@ jobs:
         with:
           python-version: "3.11"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - run: ./test
-      # The runner has the other tools that the rest of `./test all` needs.
+      # The runner has the other tools that the gate needs.
       - run: sudo apt-get update && sudo apt-get install -y strace tmux
-      - run: ./test rest
+      - run: .ci/run
 
   # ./test and the scripts of the emulators need Linux. So the jobs below leave out the tests that need an emulator.
   library:

@@ -30,7 +30,7 @@ from test_credentials import ABSENT, error, export, home, in_seconds, serve, thr
 
 # ruff: noqa: F811 (a test names its fixtures)
 
-SEEDS = range(5000 if os.environ.get("LEASELOCK_TESTS") == "long" else 500)
+SEEDS = range(5000)
 
 #: Where botocore goes on and we refuse: a part of our error, and the words by which the documents list the case.
 REFUSALS = {

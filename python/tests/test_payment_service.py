@@ -245,7 +245,7 @@ def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider
 
 def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, network, minio):
     """Clients send each payment twice, while the services are deployed anew and the store fails."""
-    rounds = 6 if os.environ.get("LEASELOCK_TESTS") == "long" else 1
+    rounds = 6
     running = start(2, ttl=SHORT_TTL)
     receipts = collections.defaultdict(set)
     is_over = threading.Event()

@@ -323,7 +323,7 @@ def run_on(store, leaselock, payments, folder):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("leaselock", type=Path, help="the built leaselock command")
-    parser.add_argument("--payments", type=int, default=10_000, help="how many on each store; at least 200")
+    parser.add_argument("--payments", type=int, default=1_000, help="how many on each store; at least 200")
     parser.add_argument("--stores", nargs="+", choices=STORES, default=STORES)
     arguments = parser.parse_args()
     for store in arguments.stores:

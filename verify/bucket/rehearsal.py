@@ -2,7 +2,8 @@
 """Tests `./test bucket` itself, on servers of this host: rehearsal.py PROXY [SCENARIO…]
 
 PROXY is the program fault-proxy. It counts the requests of each run, and gives a server the latency and
-the profile of a cloud. `./test bucket-rehearsal` starts the emulators, and puts SeaweedFS's `weed` into PATH.
+the profile of a cloud. `./test full-rehearsal` starts the emulators, puts SeaweedFS's `weed` into PATH, and runs
+all scenarios. `./test bucket-rehearsal` runs a few of them.
 """
 
 import contextlib

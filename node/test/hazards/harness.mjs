@@ -27,7 +27,7 @@ export const RUNTIMES = {
 };
 
 export function variable(name) {
-  assert.ok(process.env[name], `${name} is not set; run these tests with ./test node or ./test node-neighbours`);
+  assert.ok(process.env[name], `${name} is not set; run these tests with ./test slow-node or ./test node-neighbours`);
   return process.env[name];
 }
 

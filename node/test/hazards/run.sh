@@ -4,7 +4,7 @@
 #
 #   node/test/hazards/run.sh PART…     the parts are node, runners, bun, deno, bundlers and lambda
 #
-# Without a part, it only installs what `node` and `runners` need. LEASELOCK_PATTERN selects tests by their names.
+# LEASELOCK_PATTERN selects tests by their names.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source-path=SCRIPTDIR source=../../../scripts/tools.sh

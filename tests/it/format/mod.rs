@@ -1,6 +1,5 @@
-//! The format of records, and the pure decisions about them.
+//! The format of records.
 
 mod corpus;
-mod properties;
 mod record_format;
 mod results_as_json;

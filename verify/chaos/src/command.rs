@@ -16,7 +16,9 @@ use crate::process_tracker::ProcessTracker;
 pub(crate) fn build(processes: &ProcessTracker, directory: &Path) -> io::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    command.args(["build", "--package", "leaselock-cli", "--bin", "leaselock", "--all-features"]);
+    // The workspace and one small test select the features of `./test`, so that its build is reused.
+    command.args(["build", "--workspace", "--features", "leaselock-cli/test-clock"]);
+    command.args(["--bin", "leaselock", "--test", "allocation"]);
     command.args(["--message-format", "json-render-diagnostics"]);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     command.stdin(Stdio::null()).stdout(Stdio::piped());

@@ -495,7 +495,7 @@ pub fn resize(current: &Record, limit: u32) -> Record {
 
 #[cfg(test)]
 mod tests {
-    //! These are examples. `tests/it/format/properties/decisions.rs` has the rules for every record.
+    //! These are examples. `tests/properties/decisions.rs` has the rules for every record.
 
     use super::*;
     use crate::protocol::expiry::takeover_delay;

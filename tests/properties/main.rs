@@ -2,6 +2,10 @@
 //!
 //! proptest stores failing cases in `*.regressions` beside the property's file, and tries them first.
 
+#[allow(dead_code, unreachable_pub, reason = "the fuzz targets' own library")]
+#[path = "../../verify/fuzz/src/lib.rs"]
+mod checks;
+
 mod decisions;
 mod generators;
 mod quorum;
@@ -11,10 +15,8 @@ mod timing;
 
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-/// Runs `cases` random cases in `./test verify`, and a quarter of them otherwise.
+/// Runs `cases` random cases, which are new in each run.
 fn cases(cases: u32) -> Config {
-    let all = std::env::var_os("LEASELOCK_TESTS").is_some_and(|tests| tests == "long");
-    let cases = if all { cases } else { cases / 4 };
     let beside = FileFailurePersistence::WithSource("regressions");
     Config { cases, failure_persistence: Some(Box::new(beside)), ..Config::default() }
 }
