@@ -15,7 +15,6 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn h2_creation_that_arrives_after_a_shutdown_is_refused() {
     let world = World::new().ignoring(".leaselock");
     let store = world.builder().without_hedging().open().await.expect("opens");
-    world.bucket.answer_after(&world.clock, Duration::from_millis(10));
     let is_first_write = AtomicBool::new(true);
     world.bucket.on_request(move |request| {
         if request.verb == Verb::Put && is_first_write.swap(false, Ordering::Relaxed) {
@@ -24,7 +23,7 @@ async fn h2_creation_that_arrives_after_a_shutdown_is_refused() {
             Fate::Plain
         }
     });
-    assert!(world.clock.within(SECOND, store.lock("x").acquire()).await.is_none(), "no answer");
+    world.clock.within(SECOND, store.lock("x").acquire()).await.expect_err("gets no answer");
     assert_eq!(world.bucket.counts().creates, 1);
 
     store.shutdown().await;
