@@ -11,7 +11,7 @@ use leaselock::inspect::LockState;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome, Store, TaskRuntime,
 };
-use leaselock_test_support::bucket::FailKind;
+use leaselock_test_support::bucket::{FailKind, Fate};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{HookedClock, ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::loss_of;
@@ -517,4 +517,30 @@ async fn h24_pause_between_two_clock_reads_keeps_the_store_clock_trusted() {
         assert!(info.holders[0].remaining.is_some(), "the store's clock is still trusted");
     }
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+}
+
+/// The holder renews while the read is on its way, so the lease is younger than the request.
+#[tokio::test(start_paused = true)]
+async fn contender_times_a_lease_from_the_response_to_its_read() {
+    let world = World::new();
+    let holder = world.process().await.lock("x").ttl(TTL).auto_renew(false);
+    let guard = holder.acquire().await.expect("acquires");
+    let connection = world.bucket.connect();
+    let store = world.builder_on(&connection).without_hedging().open().await.expect("opens");
+    let contender = store.lock("x").ttl(TTL).store_clock(false);
+
+    connection.on_request(|_| Fate::Late(3 * SECOND));
+    let renewal = async {
+        world.clock.pass(2 * SECOND).await;
+        guard.renew().await.expect("renews");
+        connection.on_request(|_| Fate::Plain);
+        world.clock.elapsed()
+    };
+    let (was_held, renewed_at) = tokio::join!(is_held(&contender), renewal);
+    assert!(was_held);
+
+    world.clock.pass_until(renewed_at + TTL - SECOND).await;
+    assert!(is_held(&contender).await, "the lease was taken over within its TTL");
+    world.clock.pass(3 * SECOND).await;
+    assert!(!is_held(&contender).await, "the slow read has started no timer");
 }

@@ -17,7 +17,7 @@ const TIMED_OUT: i32 = 124;
 /// What has to catch a mutant. No emulator runs meanwhile, so a test must do without.
 #[derive(Clone, Copy)]
 pub(crate) enum Check {
-    /// The simulation. If it needs thousands of seeds for a mutant, rather name a test.
+    /// The simulation. If it needs more than some hundred seeds for a mutant, rather name a test.
     Simulation,
     /// The simulation, with this value for its option `--mutant`. Such a mutant has no edits.
     FaultyStore(&'static str),

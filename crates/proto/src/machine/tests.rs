@@ -412,6 +412,22 @@ fn hand_off_reserves_tokens_once_and_then_needs_no_request() {
 }
 
 #[test]
+fn lost_lease_is_not_handed_off() {
+    let (mut talk, first, _) = Conversation::holding();
+    let second = talk.acquire(2, Wait::Forever);
+    let third = talk.acquire(3, Wait::Forever);
+    talk.machine.release(first, ReleaseKind::Release).unwrap();
+    // This reserves a token for the third task too, so a hand-off would need no request.
+    talk.expect_write_and_apply();
+    talk.expect_grant(second);
+
+    talk.env.has_expired = true;
+
+    talk.expect_read();
+    assert!(talk.reply_to(third).is_none());
+}
+
+#[test]
 fn broken_lease_stays_in_the_record_until_its_guard_ends() {
     let (mut talk, guard, mut record) = Conversation::holding();
     record.add_break(&PendingBreak { id: id(1), by: None, reason: None });

@@ -1,7 +1,7 @@
 //! Mistakes in handing a lock to the next task of the same process.
 
 use super::Mutant;
-use crate::check::Check::{Rust, Simulation};
+use crate::check::Check::{Rust, Simulation, Unit};
 use crate::edit::{declare, insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -62,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "handoff-after-loss",
         mistake: "a process hands off a lost lease",
-        caught_by: Simulation,
+        caught_by: Unit("crates/proto/src/lib.rs", "machine::tests::lost_lease_is_not_handed_off"),
         edits: &[
             insert(
                 "crates/proto/src/machine/leases/mod.rs",

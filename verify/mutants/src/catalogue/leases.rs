@@ -48,7 +48,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "no-contender-margin",
         mistake: "a contender waits no longer than the TTL",
-        caught_by: Simulation,
+        caught_by: Rust(
+            "it",
+            "faults::hazards::waiter_takes_over_as_soon_as_the_unchanged_lease_expires",
+        ),
         edits: &[replace(
             "crates/proto/src/protocol/expiry/mod.rs",
             "ttl + ttl / 50 + Duration::from_millis(50)",
@@ -64,7 +67,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "timer-from-send",
         mistake: "a contender's timer starts when it sends the read",
-        caught_by: Simulation,
+        caught_by: Rust(
+            "it",
+            "faults::hazards::contender_times_a_lease_from_the_response_to_its_read",
+        ),
         edits: &[
             declare(
                 "src/storage/mod.rs",

@@ -1,7 +1,7 @@
 //! Mistakes in work that runs once, or once in each period.
 
 use super::Mutant;
-use crate::check::Check::{Rust, Simulation};
+use crate::check::Check::{Rust, Simulation, Unit};
 use crate::edit::{insert, replace};
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -45,7 +45,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "success-for-a-later-period",
         mistake: "a success that has lost its entry is recorded for whichever period has begun",
-        caught_by: Simulation,
+        caught_by: Rust(
+            "it",
+            "primitives::periods::late_success_is_not_recorded_for_the_next_period",
+        ),
         edits: &[
             replace(
                 "crates/proto/src/protocol/once.rs",
@@ -72,7 +75,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "busy-ends-recording",
         mistake: "a success that has lost its entry is given up if anybody holds the key",
-        caught_by: Simulation,
+        caught_by: Rust(
+            "it",
+            "faults::once_recording::\
+             success_without_its_entry_waits_for_a_holder_that_does_not_work",
+        ),
         edits: &[replace(
             "src/primitives/once/success.rs",
             "if «!self.is_superseded(target)» =>",
@@ -108,7 +115,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "no-retention-margin",
         mistake: "a result expires without a margin for the store's clock",
-        caught_by: Simulation,
+        caught_by: Unit(
+            "crates/proto/src/lib.rs",
+            "protocol::once::tests::result_expires_exactly_after_its_retention_and_the_margin",
+        ),
         edits: &[replace(
             "crates/proto/src/protocol/expiry/mod.rs",
             "when_older_than(«retention»,",

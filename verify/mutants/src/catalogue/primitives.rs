@@ -116,7 +116,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "quorum-lease-needs-one",
         mistake: "a quorum lease lasts while one member has it",
-        caught_by: Simulation,
+        caught_by: Rust(
+            "it",
+            "primitives::quorum::lease_without_a_majority_is_lost_before_the_takeover",
+        ),
         edits: &[
             replace(
                 "src/lease/state/members.rs",

@@ -1,7 +1,7 @@
 //! Mistakes in the queue of waiters and their tickets.
 
 use super::Mutant;
-use crate::check::Check::{Rust, Simulation};
+use crate::check::Check::{Rust, Simulation, Unit};
 use crate::edit::{declare, insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -32,7 +32,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "lease-under-ticket-by-time",
         mistake: "a lease under a ticket expires by the time since its acquisition",
-        caught_by: Simulation,
+        caught_by: Unit(
+            "crates/proto/src/lib.rs",
+            "protocol::admission::tests::\
+             entry_under_a_live_ticket_does_not_expire_by_the_stores_clock",
+        ),
         edits: &[replace(
             "crates/proto/src/protocol/admission/mod.rs",
             "if «entry.own_ttl().is_some()» {",
@@ -42,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "break-without-ticket",
         mistake: "a break of a lease under a ticket does not tell the ticket",
-        caught_by: Simulation,
+        caught_by: Rust("it", "primitives::breaks::h48_other_holders_under_the_ticket_stay_held"),
         edits: &[replace(
             "src/admin/break_lease/breaker.rs",
             "ticket::add_breaks(open, breaks)",

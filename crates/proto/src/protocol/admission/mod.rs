@@ -171,7 +171,7 @@ pub(crate) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::expiry::{TicketStatuses, takeover_delay};
+    use crate::protocol::expiry::{StoreTime, TicketStatuses, takeover_delay};
     use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire, resize};
     use crate::protocol::testing::{
         TTL, acquired, admitted, decide_after, id, intent, reader, released, token, writer,
@@ -238,6 +238,27 @@ mod tests {
         assert_eq!(decide(ALIVE), AcquireDecision::BusyUntil(SOON));
         assert_eq!(decide(TicketStatus::Open(Expiry::Expired(ExpiryRule::Observation))), check);
         assert_eq!(acquired(decide(TicketStatus::Ended)).holders[0].id, id(99));
+    }
+
+    #[test]
+    fn entry_under_a_live_ticket_does_not_expire_by_the_stores_clock() {
+        let record = held_under(&[writer(1)]);
+        let entry = &record.holders[0];
+        let tickets = &[(writer(1).id, ALIVE)].into();
+        let much_later = entry.renewed_at.plus(TTL * 10);
+
+        let liveness = decide_after(Some(&record), Duration::ZERO, |_, evidence| {
+            let store = Some(StoreTime {
+                at_least: much_later,
+                at: evidence.now.boot,
+                wall: much_later,
+                last_modified: entry.renewed_at,
+                margin: Duration::ZERO,
+            });
+            holder_liveness(entry, &Evidence { store, tickets, ..evidence.clone() })
+        });
+
+        assert!(matches!(liveness, HolderLiveness::AliveUntil(until) if until == SOON));
     }
 
     #[test]
