@@ -231,7 +231,11 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
     let gone = world.tickets()[0].id;
     world.clock.within(SECOND, holder.connection.freeze_listings()).await;
     leaving.abort();
-    world.clock.pass(SECOND).await;
+    // A process that tried to close its ticket without end would never let the clock move by itself.
+    // We move it, so that the test then fails instead of hanging.
+    for _ in 0..200 {
+        tokio::time::advance(SECOND / 200).await;
+    }
     assert_eq!(world.tickets().len(), 1);
 
     let token = first.token();
