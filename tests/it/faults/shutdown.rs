@@ -23,7 +23,8 @@ async fn h2_creation_that_arrives_after_a_shutdown_is_refused() {
             Fate::Plain
         }
     });
-    world.clock.within(SECOND, store.lock("x").acquire()).await.expect_err("gets no answer");
+    let acquired = world.clock.timeout(SECOND, store.lock("x").acquire()).await;
+    assert!(acquired.is_none(), "gets no answer");
     assert_eq!(world.bucket.counts().creates, 1);
 
     store.shutdown().await;
