@@ -111,7 +111,7 @@ const WITHOUT_CLOCK: &str = "works works fails fails";
 const WITHOUT_PRUNING: &str = "works works works fails";
 
 #[test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 fn queues_and_pruning_need_listings() {
     assert_features(
         |it| lists(it).then_some(Fault::Status(403)),
@@ -125,7 +125,7 @@ fn queues_and_pruning_need_listings() {
 }
 
 #[test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 fn queues_and_pruning_need_deletions() {
     let denied = |it: &RequestView| deletes(it).then_some(Fault::Status(403));
     assert_features(denied, 77, WITHOUT_QUEUES, "allow deleting");
@@ -154,7 +154,7 @@ fn denial_of_only_the_queues_is_noticed() {
 }
 
 #[test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 fn only_pruning_needs_the_conditional_deletion_of_records() {
     fn is_conditional(request: &RequestView) -> bool {
         deletes(request) && request.header("if-match").is_some()
@@ -183,7 +183,7 @@ fn retention_and_pruning_need_the_headers_with_the_time() {
 }
 
 #[test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 fn retention_and_pruning_need_dates_that_agree() {
     let some = |it: &RequestView| it.seq.is_multiple_of(7).then(|| dated_earlier(60));
     assert_features(some, 78, WITHOUT_CLOCK, "contradict each other");

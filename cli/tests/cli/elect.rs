@@ -269,7 +269,7 @@ fn standby_takes_no_ticket() {
 
 /// `docs/operate/cost.md` prices a standby by its polls alone.
 #[test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 fn standby_only_reads_the_record_and_ever_more_rarely() {
     // The standby's requests time out after 0.5 s, which ministack can take while other tests check it.
     let url = Backend::Minio.fresh_url();

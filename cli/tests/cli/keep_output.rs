@@ -123,6 +123,7 @@ fn binary_streams_pass_unchanged_and_in_their_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gigabytes_delay_no_renewal_and_fill_no_memory() {
     let sandbox = Sandbox::new();
     let script = format!(

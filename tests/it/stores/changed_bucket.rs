@@ -98,7 +98,7 @@ async fn h52_versioning_that_breaks_conditions_stops_running_processes() {
 }
 
 #[tokio::test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
     let bucket = Bucket::new();
     let (first, second) = (bucket.process().await, bucket.process().await);
@@ -114,7 +114,7 @@ async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
 }
 
 #[tokio::test]
-#[ignore = "needs an emulator"]
+#[ignore = "slow, and needs an emulator"]
 async fn versioning_of_only_some_keys_does_not_cause_checks_for_ever() {
     let bucket = Bucket::new();
     let store = bucket.process().await;

@@ -72,7 +72,7 @@ async fn assert_one_record(spellings: &[&str], buckets: &[&str], server: &[&str]
 }
 
 #[tokio::test]
-#[ignore = "needs openssl"]
+#[ignore = "slow, and needs openssl"]
 async fn spellings_of_a_bucket_at_amazon_lead_to_one_record() {
     let spellings = [
         "s3://{b}{p}?region=us-east-1",
@@ -137,7 +137,7 @@ async fn spellings_of_a_bucket_at_cloudflare_lead_to_one_record() {
 }
 
 #[tokio::test]
-#[ignore = "needs openssl"]
+#[ignore = "slow, and needs openssl"]
 async fn spellings_of_a_container_at_azure_lead_to_one_record() {
     let spellings = [
         "az://{b}{p}?account_name=team",

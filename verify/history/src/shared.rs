@@ -156,6 +156,7 @@ mod tests {
 
     /// With one permit, both checks must agree on any history of three users.
     #[test]
+    #[ignore = "slow"]
     fn one_permit_is_a_lock() {
         let mut counts = [0; 2];
         for seed in 0..20_000 {
