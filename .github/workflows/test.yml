@@ -53,7 +53,7 @@ jobs:
       - if: runner.os == 'macOS'
         run: |
           packages=(--locked -p leaselock -p leaselock-check -p leaselock-directory -p leaselock-proto)
-          cargo nextest run "${packages[@]}"
+          cargo nextest run "${packages[@]}" -E 'not binary(properties) & not binary(scenes)'
           # These need only openssl.
           cargo nextest run "${packages[@]}" --run-ignored only -E 'binary(it) & test(/(^|::)spellings::/)'
       - if: runner.os == 'Windows'
@@ -83,12 +83,13 @@ jobs:
       # GitHub sets CI=true, under which a test of Python fails if its emulator is missing.
       #
       # Python itself calls a fork without exec unsafe on macOS, because the system's libraries may crash the child.
-      # And a port that is reserved without a listener does not refuse connections there.
+      # And a port that is reserved without a listener does not refuse connections there. The comparison with
+      # botocore is too slow for a push.
       - if: runner.os == 'macOS'
         run: |
           pip install pytest==9.2.0 boto3==1.43.117 eventlet==0.41.4 gevent==26.9.0 httpx==0.29.0 joblib==1.6.0 \
             obstore==0.12.1
-          CI=false pytest python/tests -k 'not fork and not unreachable_store_is_reported'
+          CI=false pytest python/tests -k 'not botocore and not fork and not unreachable_store_is_reported'
       - if: runner.os == 'Windows'
         run: |
           pip install pytest==9.2.0

@@ -1,4 +1,4 @@
-// tests/it/primitives/each.rs tests how workers divide a list.
+// tests/it/primitives/each/ tests how workers divide a list.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { getEventListeners } from "node:events";

@@ -1,4 +1,4 @@
-"""`Store.each`: workers that share a list. tests/it/primitives/each.rs tests how they divide it."""
+"""`Store.each`: workers that share a list. tests/it/primitives/each/ tests how they divide it."""
 
 import asyncio
 import datetime

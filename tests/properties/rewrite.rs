@@ -23,15 +23,15 @@ use super::generators::owner_with;
 use super::record::pointers;
 
 const GOLDEN: [&str; 9] = [
-    include_str!("../golden/free.json"),
-    include_str!("../golden/held.json"),
-    include_str!("../golden/once_done.json"),
-    include_str!("../golden/once_running.json"),
-    include_str!("../golden/queued.json"),
-    include_str!("../golden/rwlock.json"),
-    include_str!("../golden/semaphore.json"),
-    include_str!("../golden/ticket.json"),
-    include_str!("../golden/unknown_fields.json"),
+    include_str!("../it/format/golden/free.json"),
+    include_str!("../it/format/golden/held.json"),
+    include_str!("../it/format/golden/once_done.json"),
+    include_str!("../it/format/golden/once_running.json"),
+    include_str!("../it/format/golden/queued.json"),
+    include_str!("../it/format/golden/rwlock.json"),
+    include_str!("../it/format/golden/semaphore.json"),
+    include_str!("../it/format/golden/ticket.json"),
+    include_str!("../it/format/golden/unknown_fields.json"),
 ];
 const NOW: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(90)),

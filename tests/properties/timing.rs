@@ -251,7 +251,7 @@ fn scenario() -> impl Strategy<Value = Scenario> {
 
 /// A record with a holder of this TTL.
 fn record(ttl: Duration) -> Record {
-    let held = include_str!("../golden/held.json");
+    let held = include_str!("../it/format/golden/held.json");
     let mut record = Record::decode(held.as_bytes()).expect("is a record");
     record.holders[0].ttl = ttl;
     record

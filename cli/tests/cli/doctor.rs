@@ -154,7 +154,7 @@ fn denial_of_only_the_queues_is_noticed() {
 }
 
 #[test]
-#[ignore = "slow, and needs an emulator"]
+#[ignore = "needs an emulator"]
 fn only_pruning_needs_the_conditional_deletion_of_records() {
     fn is_conditional(request: &RequestView) -> bool {
         deletes(request) && request.header("if-match").is_some()

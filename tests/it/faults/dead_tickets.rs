@@ -338,7 +338,6 @@ async fn dead_holders_do_not_return_when_the_history_has_forgotten_them() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn holders_that_were_found_dead_do_not_return_either() {
     remove_thirty_dead_holders("dead_if").await;
 }

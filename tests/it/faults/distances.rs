@@ -154,7 +154,6 @@ async fn hold_beside_a_neighbour(kind: Kind, round_trip: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_refused() {
     let world = World::new();
     let (store, _) = process_at(&world, FAR[1]).await;
@@ -171,7 +170,6 @@ async fn neighbour_that_does_not_wait_lets_a_distant_holder_renew_and_is_never_r
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
     let world = World::new();
     let (store, _) = process_at(&world, FAR[2]).await;
@@ -189,7 +187,6 @@ async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn distant_operator_can_change_a_busy_record() {
     for round_trip in FAR {
         let world = World::new();

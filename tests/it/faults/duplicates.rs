@@ -27,7 +27,6 @@ async fn keeps_moving(users: &Users, windows: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn late_duplicate_of_a_ticket_costs_at_most_its_ttl() {
     let world = World::new();
     let network = Network::new(&world);
@@ -138,6 +137,13 @@ async fn default_options_survive_faults_of_every_request() {
             assert!(hit.contains(&(Verb::Put, object, fault)), "no fault {fault} of {object:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_options_survive_one_run_of_random_faults() {
+    let hit = Hit::default();
+    random_run(0, &hit).await;
+    assert!(!hit.lock().expect("no panic").is_empty(), "no request met a fault");
 }
 
 /// The kinds of requests that met a fault, with its number.

@@ -203,8 +203,7 @@ async fn failed_renewal_reports_its_reason() {
     world.clock.pass(TTL * 2 / 3).await;
     let trouble = guard.watch().status().last_error.expect("no renewal has succeeded");
     assert!(trouble.contains("a failure before the write"), "{trouble}");
-    world.clock.pass(TTL).await;
-    let reason = guard.lost().await.to_string();
+    let reason = world.clock.within(TTL, guard.lost()).await.to_string();
     assert!(reason.contains("a failure before the write"), "{reason}");
 }
 

@@ -14,7 +14,7 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Entry, Fault};
 use leaselock_test_support::record::{count_writes, record_in, tickets_in};
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::users::{Users, turns_of_each};
+use leaselock_test_support::users::{Users, assert_queue_keeps_pace, turns_of_each};
 use leaselock_test_support::world::World;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -52,16 +52,13 @@ async fn turn_on_a_high_latency_store_costs_one_write_and_few_requests() {
     let turns = turns_of_each(PROCESSES, &users.turns_in(Duration::from_secs(10)).await);
     let requests = world.bucket.counts();
     let all = turns.iter().sum::<usize>() as u64;
-    // No turn can be shorter than a round trip: 200 in this time.
-    assert!(all >= 100, "{turns:?}");
+    assert_queue_keeps_pace(all, writes.load(Ordering::Relaxed), 200);
     assert!(
         turns.iter().min() >= turns.iter().max().map(|most| most * 3 / 4).as_ref(),
         "{turns:?}"
     );
     // A ticket with its deletion, two listings, one write of the record, and a few reads.
     assert!(requests.total() <= all * 12, "{requests:?} for {all}");
-    let writes = writes.load(Ordering::Relaxed);
-    assert!(writes <= all * 5 / 4, "{writes} writes for {all}");
     users.stop();
     world.clock.pass(Duration::from_secs(10)).await;
     assert_eq!(world.tickets(), []);
@@ -241,7 +238,6 @@ async fn lock_is_free_again_after_its_first_renewal_was_never_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn waiters_that_give_up_do_not_stop_the_queue() {
     let world = new_world();
     let users = Users::new(&world.clock);

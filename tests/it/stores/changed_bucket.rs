@@ -114,7 +114,7 @@ async fn h52_each_change_of_a_sound_bucket_costs_one_check() {
 }
 
 #[tokio::test]
-#[ignore = "slow, and needs an emulator"]
+#[ignore = "needs an emulator"]
 async fn versioning_of_only_some_keys_does_not_cause_checks_for_ever() {
     let bucket = Bucket::new();
     let store = bucket.process().await;

@@ -247,8 +247,7 @@ async fn abandoned_refresh_is_taken_up_after_ten_minutes() {
     world.clock.pass(5 * SECOND).await;
     assert_eq!(cache(&world).await, aged);
 
-    world.clock.pass(600 * SECOND).await;
-    world.clock.pass(5 * SECOND).await;
+    world.clock.pass(605 * SECOND).await;
     assert_ne!(cache(&world).await, aged);
 }
 

@@ -109,7 +109,7 @@ async fn unavailable_store_is_unclear_and_not_failed() {
 
 /// The connector sends such a request again, and the store refuses the duplicate (hazard H1).
 #[tokio::test]
-#[ignore = "slow, and needs an emulator"]
+#[ignore = "needs an emulator"]
 async fn writes_whose_responses_were_lost_fail_no_check() {
     let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();

@@ -1,7 +1,8 @@
 //! The setting of a test in virtual time: one bucket, one clock, and processes that share them.
 //!
 //! A *process* is a [`Store`] that shares nothing with the others but the bucket. All of them run on
-//! the test's own thread, so the result does not depend on the load of the host.
+//! the test's own thread, so the result does not depend on the load of the host. They skip the check
+//! of the store, which would take hundreds of requests.
 //!
 //! ```
 //! # use std::time::Duration;
@@ -22,12 +23,15 @@
 //! # }
 //! ```
 //!
-//! In [`World::new`], time jumps to the next timer whenever all tasks wait, so those 30 seconds pass
-//! at once. In [`World::manual`], it stands still until the test moves it. Choose that to freeze a
-//! process, to hold up a request without its timing out, or to show that a call needs no timer.
+//! In [`World::new`], time jumps to the next timer whenever all tasks wait, so the default TTL of 30
+//! seconds passes at once. `clock.pass` waits, and `clock.within` fails a call that takes too long.
 //!
-//! The [`Bucket`] counts, delays and fails requests. What only one file needs is a plain function in
-//! that file, which takes the world.
+//! In [`World::manual`], time stands still until the test moves it: at one jump with `clock.advance`,
+//! or until a call ends with `clock.passing`. Choose that to freeze a process, to hold up a request
+//! without its timing out, or to show that a call needs no timer.
+//!
+//! A [`Bucket`] value is one *connection* to the bucket, and counts, delays and fails the requests that
+//! pass through it. What only one file needs is a plain function in that file, which takes the world.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,7 +87,7 @@ impl<C: Clock + Clone> World<C> {
         Self { clock, bucket, raw, next_seed: Arc::default() }
     }
 
-    /// An empty bucket on the same clock, such as the next member of a quorum.
+    /// A new world with the same clock and an empty, plain bucket, such as the next member of a quorum.
     #[must_use]
     pub fn with_another_bucket(&self) -> Self {
         Self { next_seed: Arc::clone(&self.next_seed), ..Self::with_clock(self.clock.clone()) }
@@ -100,6 +104,7 @@ impl<C: Clock + Clone> World<C> {
     /// Gives the processes other random numbers, for a test that repeats itself with several seeds.
     #[must_use]
     pub fn seeded(self, seed: u64) -> Self {
+        // Each process takes the next number, so this leaves room for a thousand of them.
         self.next_seed.store(seed * 1000, Ordering::Relaxed);
         self
     }
@@ -112,7 +117,8 @@ impl<C: Clock + Clone> World<C> {
     }
 
     /// Leaves the keys that contain `text` out of the counts and faults of the shared connection.
-    /// With `".leaselock"`, these apply only to the records of locks. See [`Bucket::ignoring`].
+    /// Tickets and probes are below `".leaselock"`, so that leaves only the records of locks.
+    /// See [`Bucket::ignoring`].
     #[must_use]
     pub fn ignoring(self, text: &str) -> Self {
         Self { bucket: self.bucket.ignoring(text), ..self }
@@ -124,7 +130,7 @@ impl<C: Clock + Clone> World<C> {
     }
 
     /// A new process, and a connection that counts and fails only its requests. They do not pass
-    /// through the shared connection.
+    /// through the shared connection, so its round trip and its ignored keys do not apply.
     pub async fn process_with_connection(&self) -> (Store, Bucket) {
         let connection = self.bucket.connect();
         (self.process_on(&connection).await, connection)

@@ -1,14 +1,15 @@
 //! Puts mistakes into source code, each behind a switch.
 //!
-//! An edit finds its place by a quote, which must occur exactly once in its file. If that takes some
-//! context, `«` and `»` mark the part that is meant. For example,
+//! An edit finds its place by a quote, which must occur exactly once in its file. If the quote needs
+//! surrounding text to be unique, `«` and `»` mark the part that is meant. For example,
 //! `replace(file, "renewals: «entry.renewals»", "0")` gives
 //!
 //! ```text
 //! renewals: (if SWITCH { 0 } else { entry.renewals })
 //! ```
 //!
-//! Edits only add text, so the code that runs without a mutant is always the original.
+//! Edits only add text, so the code that runs without a mutant is always the original. Both branches
+//! are compiled, so they must have the same type.
 
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use crate::Result;
 
 /// The environment variable with the name of the mutant that is switched on.
 ///
-/// It does not begin with `LEASELOCK_`, because the tests of the command hide such variables from it.
+/// It does not begin with `LEASELOCK_`, because tests remove such variables before they start the command.
 /// A test that clears the whole environment of a child cannot catch a mutant in that child.
 pub(crate) const VARIABLE: &str = "MUTANT";
 

@@ -1,5 +1,5 @@
 //! Tests the simulation itself: runs repeat, mutants are found, and interesting events occur. The
-//! long run is `cargo sim --seeds 100000`.
+//! long run is `./test simulation`.
 
 use std::process::Command;
 

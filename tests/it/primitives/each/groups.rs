@@ -134,7 +134,6 @@ async fn failed_item_keeps_its_attempts_and_can_be_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn broken_worker_moves_few_items_out_of_their_groups() {
     let fleet = Fleet { work_time: SECOND / 10, ..Fleet::new() };
     let items = files(1500);

@@ -417,7 +417,6 @@ async fn attempts_are_spaced_while_other_items_run() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn repetition_after_a_mass_failure_is_shared() {
     let fleet = Fleet::new();
     let items = files(300);
