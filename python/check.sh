@@ -64,10 +64,10 @@ cp -r tests examples ../docs "$folder"
 cd "$folder"
 fresh=$folder/fresh/bin/python
 
-# What differs between the stores is in Rust, and has its tests there. So one directory and one bucket are enough for
-# most quick tests. The last three files have the plain use of each store, its options, and its logins.
+# What differs between the stores is in Rust, and has its tests there. A new prefix in a bucket costs a check of the
+# store, so most quick tests use only a directory. The last three files have each store's plain use, options and logins.
 slow_tests='test_botocore.py or test_payment_service.py'
-slow_tests+=' or (azurite or gcs) and not (test_lock.py or test_open.py or test_credentials.py)'
+slow_tests+=' or (ministack or azurite or gcs) and not (test_lock.py or test_open.py or test_credentials.py)'
 selection="not ($slow_tests)"
 [[ $mode != --slow ]] || selection=$slow_tests
 pytest=("$fresh" -m pytest -q -p no:cacheprovider -k "$selection")

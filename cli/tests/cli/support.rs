@@ -278,12 +278,15 @@ pub(crate) fn report(output: &Output) -> Value {
 #[track_caller]
 pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let end = boot() + PATIENCE;
+    let mut pause = Duration::from_millis(5);
     loop {
         if let Some(found) = look() {
             return found;
         }
         assert!(boot() < end, "waited in vain: {what}");
-        thread::sleep(Duration::from_millis(5));
+        thread::sleep(pause);
+        // A look may start a process. Without longer pauses, waiting for a lease would occupy a core.
+        pause = (pause + pause / 4).min(Duration::from_millis(100));
     }
 }
 
