@@ -7,6 +7,12 @@
 #
 # Without PART, it compiles each part that a release has for TARGET. Rust needs the standard library of that target:
 # `rustup target add TARGET`. Any Linux can compile for any other, because Zig links. packaging/pack.sh comes next.
+#
+# On Linux, the addon reuses the library and the dependencies that were compiled for Python. Cargo allows that only if
+# both builds have the same features, flags and linker, and `./test packages` fails if they stop sharing.
+#
+# The command has a build of its own, because it is static and needs tokio's feature `signal`. That feature keeps a
+# global pair of sockets, so a forked child of Python that closes its inherited files could no longer start a runtime.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -23,16 +29,23 @@ if (($# == 0)); then
     esac
 fi
 
-build_wheel() { # project tags-on-Linux…
-    local options=(--locked --release --target "$target" --out "$built")
-    # maturin also checks that the wheel needs no more of the system than its tags allow.
-    [[ $target != *-linux-* ]] || options+=(--zig --compatibility "${@:2}")
-    (cd "$1" && maturin build -q "${options[@]}")
-}
+build_wheel() ( # project features tags-on-Linux…
+    cd "$1"
+    local options=(-q --locked --release --features "$2" --target "$target" --out "$built")
+    if [[ $target == *-linux-* ]]; then
+        # maturin has its own copy of cargo-zigbuild, which cargo would take for another linker than the addon's.
+        local zigbuild
+        zigbuild=$(realpath "$(command -v cargo-zigbuild)")
+        # maturin also checks that the wheel needs no more of the system than its tags allow.
+        env "CARGO_BIN_EXE_cargo-zigbuild=$zigbuild" maturin build "${options[@]}" --zig --compatibility "${@:3}"
+    else
+        maturin build "${options[@]}"
+    fi
+)
 
 build_command() {
     rm -f "$built"/leaselock_cli-*.whl
-    build_wheel packaging/command manylinux2014 musllinux_1_2
+    build_wheel packaging/command default manylinux2014 musllinux_1_2
     cp "target/$target/release/leaselock" "$built"
 }
 
@@ -40,7 +53,7 @@ build_python() {
     local tag=manylinux2014
     [[ $target != *-musl ]] || tag=musllinux_1_2
     rm -f "$built"/leaselock-*.whl
-    build_wheel python "$tag"
+    build_wheel python shared-build "$tag"
 }
 
 build_node() {
@@ -49,7 +62,7 @@ build_node() {
         # The system's linker would bind the addon to the glibc of this machine, so that older distributions could
         # not load it. 2.17 is that of manylinux2014, and the oldest that Rust supports.
         *-linux-gnu) cargo zigbuild "${options[@]}" --target "$target.2.17" ;;
-        # Rust links musl statically by default, which rules out a shared library.
+        # Rust links musl statically by default, which rules out a shared library. maturin sets the same flag.
         *-linux-musl) RUSTFLAGS='-C target-feature=-crt-static' cargo zigbuild "${options[@]}" --target "$target" ;;
         *) cargo build "${options[@]}" --target "$target" ;;
     esac
