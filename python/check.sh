@@ -65,9 +65,9 @@ cd "$folder"
 fresh=$folder/fresh/bin/python
 
 # What differs between the stores is in Rust, and has its tests there. A new prefix in a bucket costs a check of the
-# store, so most quick tests use only a directory. The last three files have each store's plain use, options and logins.
+# store, so most quick tests use only a directory. The exceptions show each store's plain use, options and logins.
 slow_tests='test_botocore.py or test_payment_service.py'
-slow_tests+=' or (ministack or azurite or gcs) and not (test_lock.py or test_open.py or test_credentials.py)'
+slow_tests+=' or (ministack or azurite or gcs) and not (test_lock_excludes_others or test_open.py or test_credentials.py)'
 selection="not ($slow_tests)"
 [[ $mode != --slow ]] || selection=$slow_tests
 pytest=("$fresh" -m pytest -q -p no:cacheprovider -k "$selection")
