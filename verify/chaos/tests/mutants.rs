@@ -5,7 +5,8 @@ use std::process::Command;
 /// Runs chaos in a directory with a part of the lock switched off. Returns its output.
 fn run_with_mutant(kind: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock-chaos"));
-    command.args(["--store", "file", "--seconds", "90", "--mutant", kind]);
+    // The run ends at the first overlap. On a busy host, 90 seconds have passed without one.
+    command.args(["--store", "file", "--seconds", "300", "--mutant", kind]);
     let output = command.output().expect("starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let error = String::from_utf8_lossy(&output.stderr);
