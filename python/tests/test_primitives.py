@@ -2,6 +2,7 @@
 
 import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -160,11 +161,9 @@ def test_concurrent_updates_all_count(url):
         for _ in range(5):
             store.objects().update(name, lambda old: str(int(old or 0) + 1).encode())
 
-    threads = [threading.Thread(target=count, args=(store,)) for store in stores]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(PATIENCE)
+    # A thread that has failed or is still at work would look like a lost update.
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(count, stores))
     objects = stores[0].objects()
     assert objects.read(name) == b"10"
     assert objects.update(name, lambda old: None) is None
