@@ -97,6 +97,7 @@ impl User {
             match self.acquire_watched(&request, which, (Mode::Forever, false)).await {
                 Some(held) => break held,
                 None if self.permits != permits => {}
+                None if self.may_lack_initial_token(lock) => return,
                 None => {
                     return self.with_world(|world| {
                         let what = || format!("{lock:?} failed");
@@ -108,6 +109,17 @@ impl User {
         // An operator's break may still have been on its way.
         let is_break = |reason: &LossReason| matches!(reason, LossReason::Broken { .. });
         self.release_last(held, lock.name(), is_break).await;
+    }
+
+    /// Whether the lock has no record, and the protocol may forbid creating one. Its first token has to
+    /// come from the date of an answer or of an object. This store does not date its objects, and a
+    /// process stops trusting its answers' dates if their clocks drift apart by more than 0.1 %.
+    fn may_lack_initial_token(&self, lock: QueueLock) -> bool {
+        let store = &self.plan.store;
+        let mut processes = self.plan.processes.iter();
+        let drifts = processes.any(|process| process.rate.abs_diff(store.rate) > store.rate / 1000);
+        let key = format!("{}.lock", lock.name());
+        !store.dates_objects && drifts && self.with_world(|world| world.objects.get(&key).is_none())
     }
 
     pub(super) fn draw_mode(&mut self) -> Mode {
