@@ -176,6 +176,19 @@ impl Shared {
     }
 }
 
+/// Asserts the bounds on a lock whose users always want it and release it at once, however many they are.
+/// It has had `turns` turns and `writes` writes of its record in the time of `round_trips` requests.
+///
+/// # Panics
+/// When a bound is exceeded.
+#[track_caller]
+pub fn assert_queue_keeps_pace(turns: u64, writes: u64, round_trips: u64) {
+    // No turn can be shorter than the round trip of its release, and we allow as much again.
+    assert!(turns * 2 >= round_trips, "{turns} turns in {round_trips} round trips");
+    // A release also admits the next waiter. If the queue ran dry, the waiters would race to write.
+    assert!(writes <= turns * 5 / 4, "{writes} writes for {turns} turns");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,17 +203,4 @@ mod tests {
         users.start(1, world.process().await.lock("another"), Duration::from_secs(2));
         world.clock.pass(Duration::from_secs(1)).await;
     }
-}
-
-/// Asserts the bounds on a lock whose users always want it and release it at once, however many they are.
-/// It has had `turns` turns and `writes` writes of its record in the time of `round_trips` requests.
-///
-/// # Panics
-/// When a bound is exceeded.
-#[track_caller]
-pub fn assert_queue_keeps_pace(turns: u64, writes: u64, round_trips: u64) {
-    // No turn can be shorter than the round trip of its release, and we allow as much again.
-    assert!(turns * 2 >= round_trips, "{turns} turns in {round_trips} round trips");
-    // A release also admits the next waiter. If the queue ran dry, the waiters would race to write.
-    assert!(writes <= turns * 5 / 4, "{writes} writes for {turns} turns");
 }
