@@ -30,7 +30,7 @@ impl Store {
     }
 
     /// A question about how jobs are doing. It covers all work that runs
-    /// [once in each period](Self::once_per) and all [batches](Self::each), or the jobs that you name.
+    /// [once in each period](Self::once_per), or the jobs that you name.
     /// It also notices a job that nobody starts, which no error of a job would tell you.
     ///
     /// ```
@@ -50,11 +50,11 @@ impl Store {
         Status::new(self.clone())
     }
 
-    /// Takes a scheduled job or a batch off the list of [`status`](Self::status), until it runs again.
+    /// Takes a scheduled job off the list of [`status`](Self::status), until it runs again.
     /// Its results and its history stay.
     ///
     /// # Errors
-    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job or batch on the list, or an error
+    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job on the list, or an error
     /// of the store.
     ///
     /// # Cancel safety

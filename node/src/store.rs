@@ -108,7 +108,7 @@ impl Store {
         Call::reporting(async move { status.read().await })
     }
 
-    /// Takes a job or a batch off the list of `status`.
+    /// Takes a job off the list of `status`.
     #[napi(catch_unwind)]
     pub fn retire(&self, name: String) -> Call {
         let store = Rc::clone(&self.inner);

@@ -1,7 +1,6 @@
 // What `Store.status` takes and returns.
 
 import { checkDuration } from "./arguments.js";
-import type { BatchSummary } from "./each.js";
 import type { HolderInfo, LockInfo, PastHolder } from "./info.js";
 
 /** When a job counts as late. */
@@ -21,13 +20,11 @@ export interface Overview {
   ok: boolean;
   /** Those that need attention come first. */
   jobs: Verdict[];
-  /** The names of those that were left out because they are retired, or are batches that are long complete. */
-  omitted: string[];
 }
 
-/** How one job or batch is doing. */
+/** How one job is doing. */
 export interface Verdict {
-  /** The name of the lock or key, or the prefix of the batch. */
+  /** The name of the lock or key. */
   name: string;
   /** Whether it needs no attention. */
   ok: boolean;
@@ -45,8 +42,8 @@ export interface Verdict {
   schedule: string | null;
   /** Up to eight of its latest periods, oldest first. */
   periods: { start: Date; outcome: "succeeded" | "failed" | "running" | "missed" }[];
-  /** How old its last success may become. It is null if time alone never makes it late. */
-  withinMs: number | null;
+  /** How old its last success may become. */
+  withinMs: number;
   /** The end of its last success, by the store's clock. */
   succeededAt: Date | null;
   /** How long ago that was. */
@@ -61,6 +58,4 @@ export interface Verdict {
   holders: HolderInfo[];
   /** A sentence about the host of the last success, if its clock was wrong. */
   warning: string | null;
-  /** How it stands, if it is a batch. */
-  batch?: BatchSummary;
 }

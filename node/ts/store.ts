@@ -167,7 +167,7 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * How all jobs of `oncePer` and all batches of `each` are doing, as `leaselock status` shows it. It only reads.
+   * How all jobs of `oncePer` are doing, as `leaselock status` shows it. It only reads.
    *
    * @param names Only these jobs, or those below a prefix such as "etl/".
    */
@@ -179,7 +179,7 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Takes a scheduled job or a batch off the list of `status`, until it runs again.
+   * Takes a scheduled job off the list of `status`, until it runs again.
    *
    * @throws {LeaselockError} With the code "NotHeld" if it is not on that list.
    */

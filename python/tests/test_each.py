@@ -294,13 +294,12 @@ def test_interruption_keeps_the_progress_of_the_group(store):
     assert len(ran) == len(items) + 1
 
 
-def test_batch_can_be_inspected_checked_and_forgotten(store):
+def test_batch_can_be_inspected_and_forgotten(store):
     each = store.each("job")
     assert each.inspect() is None
     each.run(FILES, str)
 
     assert (each.inspect()["state"], each.inspect()["done"]) == ("complete", 40)
-    assert store.status("job", succeeded_within=3600)
     history = store.history("job/", since=3600)
     assert (history["ended"], history["batches"][0]["succeeded"]) == ([], 40)
 

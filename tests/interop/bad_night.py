@@ -4,13 +4,14 @@
     tests/interop/bad_night.py COMMAND [--period SECONDS] [--store URL] [--page FILE] [--stay PERIODS]
 
 A period of some seconds stands for a day. A host is killed, a job hangs, a disk is full, a job is no longer started,
-another is paused, and a batch has a bad item. Each host is a UTS namespace, so this needs Linux.
+another is paused, and the batch of a third has a bad item. Each host is a UTS namespace, so this needs Linux.
 """
 
 import argparse
 import contextlib
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -20,7 +21,7 @@ from pathlib import Path
 
 HOSTS = ["web-1", "web-2", "web-3"]
 PERIODS = 7
-IMPORT = 'case $LEASELOCK_ITEM in *17*) echo "$LEASELOCK_ITEM, line 3: no price" >&2; exit 1 ;; esac'
+LOAD = 'case $LEASELOCK_ITEM in *17*) echo "$LEASELOCK_ITEM, line 3: no price" >&2; exit 1 ;; esac'
 
 # For each job: its health, and words of its reason and of its output.
 FAULTS = {
@@ -28,7 +29,7 @@ FAULTS = {
     "sync/orders": ("overdue", "on web-3", ""),
     "cleanup": ("late", "not started", ""),
     "billing": ("paused", "new schema", ""),
-    "import/shops": ("failing", "shop 17.csv: exit 1", "no price"),
+    "import": ("failing", "exit 123 on web-", "shop 17.csv"),
 }
 
 
@@ -38,20 +39,18 @@ class Night:
         store = options.store or f"file://{folder}"
         self.environment = {"PATH": os.environ["PATH"], "USER": "ana", "LEASELOCK_CONFIG": "", "LEASELOCK_STORE": store}
 
-    def start(self, host, *arguments, items=None):
+    def start(self, host, *arguments):
         """Starts the command on `host`, in a session of its own."""
         on_host = ["unshare", "--uts", "--map-root-user", "sh", "-c", 'hostname "$0" && exec "$@"', host]
         process = subprocess.Popen(
             [*on_host, self.options.command.resolve(), "-q", *arguments],
             cwd=self.folder,
             env=self.environment,
-            stdin=subprocess.PIPE,
+            stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             start_new_session=True,
         )
-        process.stdin.write("\n".join(items or []).encode())
-        process.stdin.close()
         self.cleanup.callback(stop, process)
         return process
 
@@ -73,11 +72,10 @@ class Night:
             pause = ["acquire", "--ttl=1h", "--note=new schema", "--handle=pause.json", "billing"]
             self.start("laptop", *pause).wait()
         self.cron(second, "billing", work)
-        if number == 5:
-            items = [f"shop {shop}.csv" for shop in range(1, 25)]
-            for host in HOSTS:
-                each = ["each", "--max-attempts=2", "--keep-output", "import/shops"]
-                self.start(host, *each, "--", "sh", "-c", IMPORT, items=items)
+        # A new shop opens each day.
+        shops = f"seq -f 'shop %g.csv' 11 {12 + number}"
+        each = f'{shlex.quote(str(self.options.command.resolve()))} -q each "shops/$LEASELOCK_PERIOD"'
+        self.cron(first, "import", f"{shops} | {each} -- sh -c {shlex.quote(LOAD)}")
 
         if number == 1:
             doomed = self.cron(first, "backup", f"touch begun; sleep {self.options.period}")

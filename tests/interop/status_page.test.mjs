@@ -25,9 +25,9 @@ function newStore(context) {
   const cwd = mkdtempSync(`${tmpdir()}/status-`);
   context.after(() => rmSync(cwd, { recursive: true }));
   const env = { PATH: process.env.PATH, LEASELOCK_CONFIG: "", LEASELOCK_STORE: `file://${cwd}` };
-  return (args, input) => {
-    const { status, stdout, stderr } = spawnSync(process.env.LEASELOCK_COMMAND, args, { cwd, env, input });
-    assert.ok([0, 1, 123].includes(status), `${stderr}`);
+  return (args) => {
+    const { status, stdout, stderr } = spawnSync(process.env.LEASELOCK_COMMAND, args, { cwd, env });
+    assert.ok([0, 1].includes(status), `${stderr}`);
     return `${stdout}`;
   };
 }
@@ -62,23 +62,22 @@ test("the bad night has a bar for each kind of hold, also on a phone", async () 
   }
 });
 
-test("markup in names, notes, items and output stays text", async (context) => {
+test("markup in names, notes and output stays text", async (context) => {
   const leaselock = newStore(context);
   const markup = `"></pre></table><u id="x">&amp;</u><!--`;
   const longWord = "w".repeat(150);
   const name = `a&amp;'b/${longWord}`;
   leaselock([...SCHEDULED, name, "--", "sh", "-c", 'echo "$0"; exit 1', markup + longWord]);
   leaselock(["acquire", "--ttl", "1h", "--owner", markup, "--note", markup, "--handle", "pause", name]);
-  leaselock(["each", "--max-attempts", "1", "batch", "--", "false"], markup);
 
   for (const width of [PHONE, DESKTOP]) {
     const page = await open(leaselock(["status", "--html"]), width);
 
     assert.equal(await page.locator("u").count(), 0);
-    assert.deepEqual(await page.locator(".name").allTextContents(), [name, "batch"]);
+    assert.deepEqual(await page.locator(".name").allTextContents(), [name]);
     assert.equal(await page.locator("pre").textContent(), markup + longWord);
-    const [paused, batch] = await page.locator(".why").allTextContents();
-    assert.ok(paused.includes(`held by ${markup} on `) && batch.startsWith(`${markup}: exit 1`), paused + batch);
+    const why = await page.locator(".why").textContent();
+    assert.ok(why.includes(`held by ${markup} on `), why);
   }
 });
 

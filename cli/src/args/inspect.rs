@@ -98,13 +98,12 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Only these jobs and batches, and those below them
+    /// Only these jobs, and those below them
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<String>,
     /// How long after its time a job may start, or end
     ///
-    /// The default is 1h, or half a period if that is less. A batch that is not finished counts as
-    /// stopped after this time without a write.
+    /// The default is 1h, or half a period if that is less.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
     /// How old the last success of each NAME may be
@@ -123,7 +122,7 @@ pub(crate) struct StatusArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct RetireArgs {
-    /// The key of `run --once-per`, or the prefix of `each`
+    /// The key of `run --once-per`
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 }

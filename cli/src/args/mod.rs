@@ -340,13 +340,13 @@ pub(crate) enum Command {
     History(HistoryArgs),
     /// Show how jobs are doing, and fail if one needs attention
     ///
-    /// It has a row for each job of `run --once-per` and each batch of `each`, and judges a job by
-    /// its schedule. A complete batch is listed for a week. It only reads, so any host can run it.
+    /// It has a row for each job of `run --once-per`, and judges it by its schedule. It only reads,
+    /// so any host can run it. For a batch of `each`, use `show`.
     /// With --quiet it prints only what needs attention, and with --metrics it also writes the time
     /// of each job's last success.
     #[command(after_help = help::short!("status"), after_long_help = help::long!("status"))]
     Status(StatusArgs),
-    /// Take a job or a batch off the list of `status`
+    /// Take a job off the list of `status`
     ///
     /// Its records stay as they are, and it returns to the list if it runs again.
     #[command(after_help = help::short!("retire"), after_long_help = help::long!("retire"))]

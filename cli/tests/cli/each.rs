@@ -593,10 +593,9 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
             assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
             printed
         };
-        let check = ["status", "--succeeded-within", "1h", "job"];
         assert_code(&call(), 123);
 
-        prints(&["status"], 1, "job  failing  2/3      -             in/shop 17.csv: exit 3");
+        prints(&["status", "job"], 64, "leaselock show job");
         prints(&["show", "job"], 0, "2 of 3 succeeded, 1 failed");
         prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
         prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
@@ -611,19 +610,16 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
         schema.check("batch summary", &sandbox.show("job"));
         let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
         schema.check("histories", &json(&["history", "--json", "--since", "1h"]).unwrap());
-        schema.check("verdict", &json(&[&check[..], &["--json"]].concat()).unwrap());
 
         prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
         go(&sandbox);
         assert_code(&call(), 0);
-        prints(&check, 0, "job  ok     3/3");
 
         if !groups.is_empty() {
             prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");
         }
         prints(&["forget", "job"], 64, "would forget all its items");
         prints(&["forget", "--force", "job"], 0, "is forgotten");
-        prints(&check, 1, "has never started");
         assert_eq!(report(&call())["ran_here"], 3);
     }
 }

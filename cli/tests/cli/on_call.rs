@@ -71,7 +71,7 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
     let sandbox = Sandbox::new();
     let empty = sandbox.output(&["status"]);
     assert_code(&empty, 0);
-    assert!(stderr(&empty).contains("no scheduled job or batch"), "{}", stderr(&empty));
+    assert!(stderr(&empty).contains("no scheduled job"), "{}", stderr(&empty));
     run_scheduled(&sandbox, "backup", 0);
     run_scheduled(&sandbox, "report", 3);
     run(&sandbox, &["--once", "payments/42"], 1);
@@ -95,44 +95,8 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
 
     assert_code(&sandbox.output(&["retire", "report"]), 0);
     assert_code(&sandbox.output(&["status", "--metrics", "m.prom"]), 0);
-    assert!(line_of(&sandbox.file("m.prom")).contains(&format!("{limit_of_report} inf\n")));
     assert_code(&sandbox.output(&["retire", "payments/42"]), 1);
     assert!(!stdout(&sandbox.output(&["ls", "--all"])).contains("=job"));
-}
-
-#[test]
-fn status_has_the_latest_reason_of_a_batch_that_fails_again_or_halts() {
-    let sandbox = Sandbox::new();
-    fs::write(sandbox.file("items"), "a\nb\n").unwrap();
-    let each = |options: &[&str], word: &str| {
-        let script = format!("echo {word}; echo {}; exit 1", "long".repeat(30));
-        let arguments =
-            [&["each", "--keep-output"], options, &["--", "sh", "-c", &script]].concat();
-        let items = fs::File::open(sandbox.file("items")).unwrap();
-        assert!(!sandbox.leaselock(&arguments).stdin(items).output().unwrap().status.success());
-    };
-    let assert_failing = |name, word| {
-        let output = sandbox.output(&["status", name]);
-        assert_code(&output, 1);
-        let table = stdout(&output);
-        assert!(table.contains("failing") && table.contains(word), "{table}");
-        assert!(table.lines().all(|line| line.len() <= 80), "{table}");
-    };
-
-    for word in ["first", "second"] {
-        each(&["import"], word);
-        assert_failing("import", word);
-    }
-    assert_code(&sandbox.output(&["retire", "import"]), 0);
-    assert_code(&sandbox.output(&["status"]), 0);
-    each(&["import"], "third");
-    assert_failing("import/", "third");
-
-    assert_code(&sandbox.output(&["forget", "--force", "import"]), 0);
-    assert!(stdout(&sandbox.output(&["status", "import"])).contains("absent"));
-
-    each(&["--max-failures", "1", "halted"], "fourth");
-    assert_failing("halted", "fourth");
 }
 
 #[test]

@@ -388,15 +388,15 @@ impl Store {
         Ok(Items::new(keys.boxed(), values::to_python))
     }
 
-    /// How all jobs of `Store.once_per` and all batches of `Store.each` are
-    /// doing, or only those in `names`, which may be prefixes such as "etl/".
+    /// How all jobs of `Store.once_per` are doing, or only those in `names`,
+    /// which may be prefixes such as "etl/".
     /// The result is false if one of them needs attention:
     ///
     ///     overview = store.status()
     ///     if not overview:
     ///         alert([job["name"] for job in overview["jobs"] if not job["ok"]])
     ///
-    /// It is a dict with "ok", "jobs" and the names of the "omitted". Each job
+    /// It is a dict with "ok" and "jobs". Each job
     /// has the fields of `leaselock status --json`, such as "health" and "why".
     ///
     /// `grace` is how long after its time a job may start or end: by default an
@@ -424,7 +424,7 @@ impl Store {
         }))
     }
 
-    /// Takes a scheduled job or a batch off the list of `Store.status`, until
+    /// Takes a scheduled job off the list of `Store.status`, until
     /// it runs again. Raises `NotHeld` if it is not on that list.
     fn retire(&self, py: Python<'_>, name: String) -> PyResult<Call> {
         let store = self.shared.get_or_reopen(py)?;

@@ -8,11 +8,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::SignedDuration;
 use leaselock::clock::WallTime;
 use leaselock::inspect::{
-    EndReason, HolderInfo, Kind, LockInfo, LockState, Owner, PastHolder, PeriodInfo,
+    EndReason, HolderInfo, LockInfo, LockState, Owner, PastHolder, PeriodInfo,
 };
 use leaselock::{Error, ErrorKind, Result};
 
-use crate::recipes::each::{BatchState, Standing};
 use crate::recipes::status::periods::Periods;
 use crate::recipes::status::verdict::{Health, Verdict};
 
@@ -38,7 +37,7 @@ pub(super) fn absent(name: &str, within: Option<Duration>) -> Verdict {
     Verdict {
         name: name.to_owned(),
         why: Some("has never started".to_owned()),
-        within: Some(within.unwrap_or_default()),
+        within: within.unwrap_or_default(),
         ..Verdict::default()
     }
 }
@@ -57,7 +56,7 @@ pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
 /// because such a job may be tried often, and fail now and then.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verdict {
     let mut verdict = facts(info, now);
-    verdict.within = Some(within);
+    verdict.within = within;
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
 
     let activity = Activity::of(info);
@@ -85,7 +84,6 @@ pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemT
         return Verdict {
             health: Health::Late,
             why: Some("its period was forgotten, and no host has started it since".to_owned()),
-            within: Some(Duration::ZERO),
             ..facts(info, now)
         };
     };
@@ -135,7 +133,7 @@ fn by_periods(
     };
     // An alert compares the age of the last success with this, so we express the deadline as an age.
     let allowed_until = if verdict.is_ok { deadline } else { UNIX_EPOCH };
-    verdict.within = Some(between(verdict.succeeded_at.unwrap_or(UNIX_EPOCH), allowed_until));
+    verdict.within = between(verdict.succeeded_at.unwrap_or(UNIX_EPOCH), allowed_until);
 
     let lateness = format!("not started, {} late", describe_duration(between(due, now)));
     verdict.why = join([
@@ -154,49 +152,6 @@ fn by_periods(
             Some(format!("recovered after a run {ago} ago: {}", describe_failure(failure)));
     }
     Ok(verdict)
-}
-
-/// Judges a batch. `is_active` says whether its workers have written recently.
-pub(super) fn batch(standing: &Standing, is_active: bool, within: Option<Duration>) -> Verdict {
-    let summary = &standing.summary;
-    let age = summary.completed_at.map(|at| between(at, standing.now));
-    let exceeded = within.filter(|&within| age.is_none_or(|age| age > within));
-    let failure = standing.first_failure.as_ref().map(|first| match summary.failed {
-        0 | 1 => format!("{}: {}", first.item, first.reason),
-        count => format!("{}: {} (and {} more)", first.item, first.reason, count - 1),
-    });
-
-    let (health, why) = match (summary.state, exceeded) {
-        // An unfinished batch only has failures if a worker has stopped at its limit on them.
-        _ if summary.failed > 0 => (Health::Failing, failure),
-        (BatchState::Unfinished, _) if !is_active => {
-            (Health::Late, Some("its workers have stopped before the end".to_owned()))
-        }
-        (_, Some(within)) => {
-            (Health::Late, Some(format!("has not succeeded within {}", describe_duration(within))))
-        }
-        (BatchState::Unfinished, None) => (Health::Running, None),
-        (_, None) => (Health::Ok, None),
-    };
-    let is_ok = matches!(health, Health::Ok | Health::Running);
-
-    Verdict {
-        name: summary.prefix.clone(),
-        is_ok,
-        health,
-        why,
-        kind: Some(Kind::Once),
-        state: match summary.state {
-            BatchState::Complete => LockState::Done,
-            BatchState::Failed => LockState::Failed,
-            BatchState::Unfinished => LockState::Free,
-        },
-        within: if is_ok { within } else { Some(Duration::ZERO) },
-        succeeded_at: summary.completed_at,
-        age,
-        batch: Some(summary.clone()),
-        ..Verdict::default()
-    }
 }
 
 /// The last hold that went wrong, unless the job has succeeded since.

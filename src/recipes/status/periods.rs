@@ -9,7 +9,7 @@ use leaselock::schedule::{Period, Schedule};
 use crate::recipes::status::verdict::{PeriodOutcome, PeriodVerdict};
 
 /// It covers a scheduler that starts the job late, and is also the default of healthchecks.io.
-pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
+const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
 
 /// A record remembers 16 holds, which is enough for this many periods with two attempts in each.
 const SHOWN_PERIODS: usize = 8;

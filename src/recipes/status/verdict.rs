@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 use leaselock::inspect::{HolderInfo, Kind, LockState, PastHolder};
 use serde::Serialize;
 
-use crate::recipes::each::Summary;
 use crate::recipes::json::{ms, rfc3339_or_null};
 
 /// The verdicts on some jobs.
@@ -20,16 +19,13 @@ pub struct Overview {
     /// First the jobs that need attention, then those that are running or paused, and then the rest.
     /// Each of these is sorted by name.
     pub jobs: Vec<Verdict>,
-    /// The names of those that were left out, sorted: [retired](crate::Store::retire) jobs and batches, and
-    /// batches that were forgotten or have been complete for a week.
-    pub omitted: Vec<String>,
 }
 
-/// How one job or batch is doing.
+/// How one job is doing.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The name of the lock or key, or the prefix of the batch.
+    /// The name of the lock or key.
     pub name: String,
     /// Whether it needs no attention.
     #[serde(rename = "ok")]
@@ -50,10 +46,9 @@ pub struct Verdict {
     /// Up to eight of the latest periods of that schedule, oldest first.
     pub periods: Vec<PeriodVerdict>,
     /// How old the last success may become before the job needs attention, or without a success, the
-    /// time since 1970. It is zero if a scheduled job or a batch needs attention now, and `None` if
-    /// time alone never makes it so.
+    /// time since 1970. It is zero if a scheduled job needs attention now.
     #[serde(rename = "within_ms", serialize_with = "ms")]
-    pub within: Option<Duration>,
+    pub within: Duration,
     /// The end of the last success that counts, by the store's clock if it dates its objects.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub succeeded_at: Option<SystemTime>,
@@ -70,10 +65,6 @@ pub struct Verdict {
     pub holders: Vec<HolderInfo>,
     /// A sentence about the host of the last success, if its clock was wrong.
     pub warning: Option<String>,
-    /// How the job stands, if it is a batch of [`each`](crate::each). It succeeds when its list becomes
-    /// complete, and has neither holders nor a history.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub batch: Option<Summary>,
 }
 
 /// How a job is doing. All but the first three always need attention.
@@ -87,9 +78,9 @@ pub enum Health {
     Running,
     /// Somebody holds its name as a plain lock. It needs attention if it is also late or failing.
     Paused,
-    /// It should have run by now, and has not. A batch has stopped before its end.
+    /// It should have run by now, and has not.
     Late,
-    /// Its last run went wrong, or items of the batch have been given up.
+    /// Its last run went wrong.
     Failing,
     /// It is still running after the end of its period.
     Overdue,

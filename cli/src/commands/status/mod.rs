@@ -1,4 +1,4 @@
-//! `leaselock status`: shows how jobs and batches are doing, and fails if one needs attention. The
+//! `leaselock status`: shows how jobs are doing, and fails if one needs attention. The
 //! library judges them. `leaselock retire` takes one off that list.
 
 mod page;
@@ -83,13 +83,7 @@ fn set_gauges(overview: &Overview) {
     for job in &overview.jobs {
         let timestamp = job.succeeded_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         metrics::set(metrics::LAST_SUCCESS, &job.name, timestamp.unwrap_or_default().as_secs_f64());
-        let limit = job.within.map_or(f64::INFINITY, |within| within.as_secs_f64());
-        metrics::set(metrics::SUCCESS_LIMIT, &job.name, limit);
-    }
-    // A series stays in the file, so the alert of a job that has left the list would go on firing.
-    for name in &overview.omitted {
-        metrics::set(metrics::LAST_SUCCESS, name, 0.0);
-        metrics::set(metrics::SUCCESS_LIMIT, name, f64::INFINITY);
+        metrics::set(metrics::SUCCESS_LIMIT, &job.name, job.within.as_secs_f64());
     }
 }
 
@@ -101,7 +95,7 @@ fn print_remarks(overview: &Overview, store: &Store, is_quiet: bool) {
     }
     // A wrong store looks just like one in which nothing has started, so we name it.
     if overview.jobs.is_empty() && !is_quiet {
-        format::print_status(&format!("no scheduled job or batch is listed in {}", store.url()));
+        format::print_status(&format!("no scheduled job is listed in {}", store.url()));
     } else if overview.jobs.iter().any(|job| job.health == Health::Absent) {
         format::print_status(&format!("the store is {}", store.url()));
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::inspect::{EndReason, Kind, LockState};
-use leaselock::status::{Health, Overview, Verdict};
+use leaselock::status::{Overview, Verdict};
 
 use crate::commands::status::table;
 use crate::output::format;
@@ -16,7 +16,7 @@ const STYLE: &str = include_str!("page.css");
 /// The timeline has a line at each quarter, as in the style sheet.
 const TICKS: u32 = 4;
 
-/// A hold, or the moment at which a batch was last counted.
+/// A hold on the timeline.
 struct Bar {
     from: SystemTime,
     to: SystemTime,
@@ -137,16 +137,6 @@ fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
         };
         let bar = Bar { from: holder.acquired_at, to, class, description: class.to_owned() };
         hosts.entry(holder.owner.host.clone()).or_default().push(bar);
-    }
-
-    if let Some(batch) = &job.batch {
-        let (class, to) = match job.health {
-            Health::Running => ("running", now),
-            _ if job.state == LockState::Done => ("succeeded", batch.updated_at),
-            _ => ("failed", batch.updated_at),
-        };
-        let bar = Bar { from: batch.updated_at, to, class, description: batch.to_string() };
-        hosts.insert("all hosts".to_owned(), vec![bar]);
     }
     hosts
 }

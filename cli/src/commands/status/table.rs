@@ -1,6 +1,5 @@
 //! The table of `status`.
 
-use leaselock::each::BatchState;
 use leaselock::status::{PeriodOutcome, Verdict};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -51,15 +50,12 @@ pub(super) fn tally(needing_attention: usize, total: usize) -> String {
     }
 }
 
-/// A sign for each of the latest periods, or for a batch, how many of its items are done.
+/// A sign for each of the latest periods.
 fn strip(job: &Verdict) -> String {
-    match &job.batch {
-        // Its workers only count when they end.
-        Some(batch) if batch.state == BatchState::Unfinished => format!("?/{}", batch.total),
-        Some(batch) => format!("{}/{}", batch.done, batch.total),
-        None if job.periods.is_empty() => "-".to_owned(),
-        None => job.periods.iter().map(|period| sign(period.outcome)).collect(),
+    if job.periods.is_empty() {
+        return "-".to_owned();
     }
+    job.periods.iter().map(|period| sign(period.outcome)).collect()
 }
 
 fn sign(outcome: PeriodOutcome) -> char {

@@ -1,7 +1,6 @@
-//! A batch is a job: what its own record tells `inspect`, `status` and `history`, and `forget`.
+//! What the own record of a batch tells `inspect` and `history`, and `forget`.
 
 use leaselock::each::{Items, Summary};
-use leaselock::status::Health;
 
 use super::*;
 
@@ -9,13 +8,6 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 async fn summary(fleet: &Fleet) -> Option<Summary> {
     fleet.process().await.store.each("job").inspect().await.expect("reads")
-}
-
-async fn has_succeeded_within_an_hour(fleet: &Fleet) -> bool {
-    let status = fleet.process().await.store.status().of(["job"]).succeeded_within(HOUR);
-    let verdict = status.read().await.expect("reads").jobs.remove(0);
-    assert_eq!(verdict.batch, summary(fleet).await);
-    verdict.is_ok
 }
 
 #[tokio::test(start_paused = true)]
@@ -37,43 +29,10 @@ async fn record_follows_the_batch_from_its_start_to_its_repair() {
             (failed.state, failed.to_string()),
             (BatchState::Failed, "23 of 24 succeeded, 1 failed".into())
         );
-        assert!(!has_succeeded_within_an_hour(&fleet).await);
 
         fleet.workers(3, options, &items, |_| End::Succeeds).await;
         assert_eq!(summary(&fleet).await.expect("has begun").state, BatchState::Complete);
-        assert!(has_succeeded_within_an_hour(&fleet).await);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_call_that_has_something_to_do_is_a_new_success() {
-    let fleet = Fleet::new();
-    let items = files(5);
-    fleet.complete(2, &items).await;
-
-    fleet.world.clock.pass(2 * HOUR).await;
-    for list in [&items[..], &items[..3], &[], &items[..]] {
-        fleet.complete(2, list).await;
-        assert!(!has_succeeded_within_an_hour(&fleet).await);
-        assert_ne!(summary(&fleet).await.expect("has begun").total, 0);
-    }
-
-    fleet.forget("f0001").await;
-    fleet.complete(2, &items).await;
-    assert!(has_succeeded_within_an_hour(&fleet).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn last_success_counts_while_the_next_run_is_unfinished() {
-    let fleet = Fleet::new();
-    let options = |each: Each| each.retention(SECOND * 600);
-    fleet.workers(1, options, &files(3), |_| End::Succeeds).await;
-    fleet.world.clock.pass(SECOND * 700).await;
-
-    fleet.workers(1, options, &files(3), |_| End::Crashes).await;
-
-    assert_eq!(summary(&fleet).await.expect("has begun").state, BatchState::Unfinished);
-    assert!(has_succeeded_within_an_hour(&fleet).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,7 +83,7 @@ async fn forget_erases_the_items_of_this_batch_alone_and_none_while_it_runs() {
     claim.run.finish().await.expect("records");
 
     each.forget(Forget::force()).await.expect("forgets");
-    assert!(!has_succeeded_within_an_hour(&fleet).await && summary(&fleet).await.is_none());
+    assert!(summary(&fleet).await.is_none());
     fleet.take_attempts();
     fleet.workers(1, limited, &items, |_| End::Succeeds).await;
     assert_eq!(fleet.take_attempts(), items);
@@ -160,35 +119,4 @@ async fn unreadable_record_of_the_batch_stops_it() {
     let mut batch = fleet.process().await.store.each("job").start(["a"]).expect("is valid");
     let error = batch.next().await.expect_err("cannot know about groups");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-}
-
-async fn listed(fleet: &Fleet) -> Vec<(Health, Option<String>)> {
-    let overview = fleet.process().await.store.status().read().await.expect("reads");
-    overview.jobs.into_iter().map(|job| (job.health, job.why)).collect()
-}
-
-#[tokio::test(start_paused = true)]
-async fn status_follows_a_batch_until_it_has_been_complete_for_a_week() {
-    for is_in_groups in [false, true] {
-        let fleet = Fleet::new();
-        let items = files(24);
-        let options = |each: Each| each.groups(is_in_groups);
-
-        fleet.workers(1, options, &items, |_| End::Crashes).await;
-        assert_eq!(listed(&fleet).await, [(Health::Running, None)]);
-        fleet.world.clock.pass(2 * HOUR).await;
-        assert_eq!(listed(&fleet).await[0].0, Health::Late);
-
-        fleet.workers(3, options, &items, ends_if("f0017", End::Fails)).await;
-        fleet.world.clock.pass(30 * 24 * HOUR).await;
-        assert_eq!(listed(&fleet).await, [(Health::Failing, Some("f0017: &str".to_owned()))]);
-
-        fleet.process().await.store.retire("job").await.expect("retires");
-        assert_eq!(listed(&fleet).await, []);
-
-        assert_eq!(fleet.workers(1, options, &items, |_| End::Succeeds).await[0].ran_here, 1);
-        assert_eq!(listed(&fleet).await, [(Health::Ok, None)]);
-        fleet.world.clock.pass(8 * 24 * HOUR).await;
-        assert_eq!(listed(&fleet).await, []);
-    }
 }

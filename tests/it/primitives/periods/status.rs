@@ -80,12 +80,12 @@ async fn limit_for_the_alert_ends_when_the_job_becomes_late() {
     succeed(&new_process(&world).await.store.once_per("job", berlin)).await;
 
     let job = verdict(&world).await;
-    let deadline = job.succeeded_at.expect("has succeeded") + job.within.expect("can be late");
+    let deadline = job.succeeded_at.expect("has succeeded") + job.within;
     assert_eq!(Timestamp::try_from(deadline).expect("is a time"), time("2026-10-05T07:00:00Z"));
 
     pass_until(&world, time("2026-10-05T07:00:30Z")).await;
     let job = verdict(&world).await;
-    assert_eq!((job.health, job.within), (Health::Late, Some(Duration::ZERO)));
+    assert_eq!((job.health, job.within), (Health::Late, Duration::ZERO));
     let patient = new_process(&world).await.store.status().grace(2 * HOUR);
     assert!(patient.read().await.expect("reads").is_ok);
 }
@@ -162,7 +162,7 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 
     store.retire("job").await.expect("retires");
     let list = overview(&world).await;
-    assert!(list.is_ok && list.jobs.is_empty() && list.omitted == ["job"], "{list:?}");
+    assert!(list.is_ok && list.jobs.is_empty(), "{list:?}");
     assert_eq!(store.retire("job").await.expect_err("is retired").kind(), ErrorKind::NotHeld);
 
     succeed(&job).await;
@@ -170,7 +170,7 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 }
 
 #[tokio::test(start_paused = true)]
-async fn named_job_hides_neither_an_age_nor_its_batch_nor_the_jobs_below_it() {
+async fn named_job_hides_neither_an_age_nor_the_jobs_below_it() {
     let world = world_at("2026-10-01T00:00:05Z");
     let store = new_process(&world).await.store;
     let is_ok = async |status: Status| status.of(["job"]).read().await.expect("reads").is_ok;
@@ -183,10 +183,31 @@ async fn named_job_hides_neither_an_age_nor_its_batch_nor_the_jobs_below_it() {
 
     fail(&store.once_per("job/part", Schedule::parse("@hourly", None).expect("is valid"))).await;
     assert!(!is_ok(store.status()).await);
+}
 
+#[tokio::test(start_paused = true)]
+async fn batch_is_left_to_show_unless_a_scheduled_job_has_its_name() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let store = new_process(&world).await.store;
+    let assert_refused = async |status: Status| {
+        let error = status.read().await.expect_err("is a batch");
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(error.hint().expect("has a hint").contains("`leaselock show job`"), "{error:#}");
+    };
     let failing = async |_: &str, _: &_| Err::<(), _>("bad");
     drop(store.each("job").max_attempts(1).run(["a"], failing).await.expect("runs"));
-    assert!(!is_ok(store.status().succeeded_within(3 * HOUR)).await);
+
+    assert!(overview(&world).await.jobs.is_empty());
+    assert_eq!(store.retire("job").await.expect_err("is no job").kind(), ErrorKind::NotHeld);
+    assert_refused(store.status().of(["job"])).await;
+    assert_refused(store.status().of(["job/"])).await;
+    assert_refused(store.status().of(["job"]).succeeded_within(HOUR)).await;
+
+    store.lock("job").acquire().await.expect("is free").release().await.expect("releases");
+    assert_refused(store.status().of(["job"])).await;
+
+    succeed(&new_job(&world, "@daily").await).await;
+    assert!(store.status().of(["job"]).read().await.expect("is a job").is_ok);
 }
 
 #[tokio::test(start_paused = true)]
@@ -215,7 +236,7 @@ async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_jobs_and_batches_are_read_and_one_bad_record_hides_none() {
+async fn only_jobs_are_read_and_one_bad_record_hides_none() {
     let world = world_at("2026-10-01T00:00:05Z");
     let process = new_process(&world).await;
     let (store, hourly) = (&process.store, Schedule::parse("@hourly", None).expect("is valid"));
@@ -240,7 +261,7 @@ async fn only_jobs_and_batches_are_read_and_one_bad_record_hides_none() {
         overview.jobs.iter().map(|job| format!("{} {}", job.name, job.health)).collect::<Vec<_>>()
     };
 
-    let all = ["etl/spoilt unreadable", "import failing", "etl/good ok", "etl2 ok"];
+    let all = ["etl/spoilt unreadable", "etl/good ok", "etl2 ok"];
     assert_eq!(names_of(&[]).await, all);
     assert_eq!(names_of(&["etl", "etl/good"]).await, ["etl/spoilt unreadable", "etl/good ok"]);
     assert_eq!(names_of(&["et", "other/"]).await, ["et absent", "other/ absent"]);
