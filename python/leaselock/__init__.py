@@ -44,7 +44,7 @@ from . import _leaselock
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
-from . import _methods  # noqa: F401 (adds methods to the native classes)
+from . import _asyncio, _decorators, _methods, _overview  # noqa: F401 (they add methods to the native classes)
 from ._each import Each as Each
 from ._leaselock import (
     Claimed as Claimed,

@@ -2,8 +2,7 @@
 
 A native `Call` runs on another thread. Its method `start` returns an `asyncio.Future`, and
 cancelling that future cancels the call. The coroutines here add what has to happen in the task
-itself: keeping a guard, and cancelling work whose lease has ended. `_methods.py` attaches them to
-the native classes.
+itself: keeping a guard, and cancelling work whose lease has ended.
 
 A task can be cancelled at every `await`. That must neither leave a lock held that nobody will
 release, nor release a lock while work is still running under it.
@@ -13,15 +12,15 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
-from ._leaselock import Acquirer, Caller, Run, ScheduledRun
+from . import _leaselock
+from ._attach import method_of
+from ._leaselock import Acquirer, Caller
 from .errors import Lost
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import asyncio
     from typing import Any, Awaitable, Callable, TypeVar
-
-    from . import _leaselock
 
     T = TypeVar("T")
     L = TypeVar("L", _leaselock.Guard, _leaselock.Run)
@@ -42,11 +41,12 @@ async def await_call(call: _leaselock.Call) -> Any:
     return await call.start()
 
 
-async def next_item(items: Any) -> Any:
+@method_of(_leaselock.Items, "__anext__")
+async def next_item(self: Any) -> Any:
     """Await the next item of a native iterator. If this is cancelled, the item stays there."""
     while True:
-        await items._fetch().start()
-        if taken := items._take():
+        await self._fetch().start()
+        if taken := self._take():
             return taken[0]
 
 
@@ -68,14 +68,6 @@ async def await_turn(waiter: _leaselock.Lock | _leaselock.NativeOnce, call: _lea
         await _wait_until(deadline, call.ended())
         await _wait_until(deadline, waiter._flush())
         raise
-
-
-async def await_start(once: _leaselock.NativeOnce, call: _leaselock.Call) -> Any:
-    """Await the answer of `Once.start`. A run counts as an attempt only if it reaches the task."""
-    started = await await_turn(once, call)
-    if started.__class__ in (Run, ScheduledRun):
-        started._has_begun = True
-    return started
 
 
 async def _wait_until(deadline: float, call: _leaselock.Call) -> None:
@@ -159,16 +151,19 @@ async def await_acquisition(
         raise
 
 
+@method_of(_leaselock.Lock, "__aenter__")
 async def enter_lock(self: _leaselock.Lock) -> Any:
     return await await_acquisition(self, self._acquire(), owner=None)
 
 
+@method_of(_leaselock.Leased, "__aenter__")
 async def enter_leased(self: L) -> L:
     self.check()  # A block must not begin without its lease.
     self._enter_block()
     return self
 
 
+@method_of(_leaselock.Leased, "__aexit__")
 def exit_leased(self: Any, *exception: object) -> Awaitable[None]:
     self._note_exception(exception[0] if exception[1] is None else exception[1])
     return await_call(self._exit_block(raised=exception[0] is not None))
@@ -200,6 +195,7 @@ def _requests_to_cancel(task: Any) -> int:
     return task.cancelling() if hasattr(task, "cancelling") else 0
 
 
+@method_of(_leaselock.Guard)
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
@@ -287,6 +283,7 @@ async def _cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellat
         raise cancelled
 
 
+@method_of(_leaselock.Election)
 async def lead_async(
     self: _leaselock.Election, work: Callable[[_leaselock.Guard], Awaitable[T]], *, stop: asyncio.Event | None = None
 ) -> T | None:

@@ -7,6 +7,8 @@ awaits. We refuse those, both when we decorate and when we see the result.
 
 from __future__ import annotations
 
+from . import _leaselock
+from ._attach import method_of
 from ._names import Template
 
 TYPE_CHECKING = False
@@ -14,8 +16,6 @@ if TYPE_CHECKING:
     from typing import Any, Callable, Protocol, TypeVar
 
     from typing_extensions import ParamSpec
-
-    from . import _leaselock
 
     P = ParamSpec("P")
     T = TypeVar("T")
@@ -124,6 +124,7 @@ def refuse_unfinished(result: T) -> T:
     return result
 
 
+@method_of(_leaselock.Lock, "__call__")
 def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a function or a coroutine function: it runs under the lock.
 

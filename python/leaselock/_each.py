@@ -1,4 +1,4 @@
-"""The class `Each`: a list of items that several workers share.
+"""`Store.each` and its class `Each`: a list of items that several workers share.
 
 The library chooses the items, counts the attempts and knows when the batch is over. This module only
 calls the program's work for each `Run` that it gets, by the rules of `_once.py`.
@@ -6,8 +6,9 @@ calls the program's work for each `Run` that it gets, by the rules of `_once.py`
 
 from __future__ import annotations
 
+from ._attach import method_of
 from ._decorators import Decorated, refuse_generator
-from ._leaselock import Caller, NativeEach
+from ._leaselock import Caller, NativeEach, Store
 from ._names import check_key, escape, has_fixed_form
 from ._once import ENCLOSING_RUNS, Once
 from ._reload import keep_first_classes
@@ -18,10 +19,34 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Awaitable, Callable, Iterable
 
-    from ._leaselock import BatchReport, NativeBatch, Run, Store
+    from ._leaselock import BatchReport, NativeBatch, Run
 
 #: How many failures the message of `ItemsFailed` names. Its report has all.
 NAMED_FAILURES = 10
+
+
+@method_of(Store)
+def each(self: Store, prefix: str, **options: Any) -> Each:
+    """Returns an `Each`, with which any number of workers share a list of
+    items: `store.each("import/2026-12-29").run(files, load)`. Each item
+    runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
+
+    - max_attempts: give an item up after this many attempts of all workers
+      together, crashes included. Later calls leave it alone too, unless
+      they have a higher limit or you `forget` its key. A worker whose
+      attempts fail leaves the last one to others. Without a limit, a failed
+      item gets one more attempt from another worker, and then waits for a
+      later call.
+    - max_failures: begin no further item once this many attempts of one
+      call have gone wrong. The call then raises `ItemsFailed`.
+    - groups: claim some hundreds of items with one lease, which is much
+      cheaper and faster for a long list of short items. A crash then
+      repeats some seconds of finished items. Every call of a batch has to
+      pass it, or none.
+    - `Store.once` and `Store.lock` explain the other options. `trust_key`
+      concerns only the prefix, because items may have any words.
+    """
+    return Each(self, prefix, **options)
 
 
 class Each(NativeEach):

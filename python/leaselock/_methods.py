@@ -1,4 +1,4 @@
-"""Completes the native classes with the methods that are written in Python.
+"""Gives each native method that waits its blocking form, and its form for asyncio.
 
 Each method that waits is written once in Rust, where it checks its arguments and returns a `Call`
 that has not begun. Importing this module replaces that method with two *forms*: a blocking method
@@ -11,7 +11,7 @@ we cannot rely on a guard being dropped. `tests/test_cancel.py` tries each of th
 
 from __future__ import annotations
 
-from . import _asyncio, _decorators
+from . import _asyncio
 from . import _leaselock as native
 
 TYPE_CHECKING = False
@@ -32,7 +32,7 @@ CALLS = {
     native.NativeOnce: "inspect break_lease forget",
     native.Objects: "read put_new",
     native.Run: "finish fail abandon",
-    native.Store: "status retire history waiters prune diagnose shutdown",
+    native.Store: "retire history waiters prune diagnose shutdown",
 }
 
 #: The methods of `Lock` whose `Call` returns a guard, which the lock then has to keep.
@@ -47,20 +47,6 @@ def forms_of_call(begin: Callable[..., native.Call]) -> Forms:
 
     def coroutine(self: Any, *arguments: Any, **options: Any) -> Any:
         return _asyncio.await_call(begin(self, *arguments, **options))
-
-    return blocking, coroutine
-
-
-def forms_of_start(begin: Callable[..., native.Call]) -> Forms:
-    def blocking(self: native.NativeOnce, *arguments: Any, **options: Any) -> Any:
-        started = begin(self, *arguments, **options).wait()
-        # We call no function here, so that no cancellation can come before the program has the run.
-        if started.__class__ in (native.Run, native.ScheduledRun):
-            started._has_begun = True
-        return started
-
-    def coroutine(self: native.NativeOnce, *arguments: Any, **options: Any) -> Any:
-        return _asyncio.await_start(self, begin(self, *arguments, **options))
 
     return blocking, coroutine
 
@@ -112,21 +98,5 @@ for kind, names in CALLS.items():
         add_two_forms(kind, name, forms_of_call)
 for name in ACQUISITIONS.split():
     add_two_forms(native.Lock, name, forms_of_acquisition)
-add_two_forms(native.NativeOnce, "start", forms_of_start)
 # `async with` and `lead_async` need the native method, because they await its `Call` themselves.
 native.Lock._acquire = vars(native.Lock.acquire)["__wrapped__"]  # type: ignore[method-assign]
-# So does `Once.run`, whose attempt begins only when it calls the work.
-native.NativeOnce._start = vars(native.NativeOnce.start)["__wrapped__"]  # type: ignore[method-assign]
-
-# These methods have no native counterpart.
-for kind, name, method in [
-    (native.Guard, "run_async", _asyncio.run_async),
-    (native.Election, "lead_async", _asyncio.lead_async),
-    (native.Lock, "__aenter__", _asyncio.enter_lock),
-    (native.Lock, "__call__", _decorators.locked),
-    (native.Leased, "__aenter__", _asyncio.enter_leased),
-    (native.Leased, "__aexit__", _asyncio.exit_leased),
-]:
-    method.__name__, method.__qualname__ = name, f"{kind.__name__}.{name}"
-    method.__annotations__ = {}  # help() would show them as quoted texts.
-    setattr(kind, name, method)

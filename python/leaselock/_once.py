@@ -1,6 +1,6 @@
-"""The class `Once`: work that runs once for each key.
+"""`Store.once`, `Store.once_per` and their class `Once`: work that runs once for each key.
 
-The native base class talks to the store. Its `start` returns either the recorded result, or a `Run`
+The native base class talks to the store. Its `_claim` returns either the recorded result, or a `Run`
 that holds the lease of the key. This module calls the program's work in between, by three rules:
 
 - Work that has returned is recorded as done, even if the caller is cancelled at that moment.
@@ -16,9 +16,11 @@ from __future__ import annotations
 from contextvars import ContextVar
 
 from ._annotations import refuse_unstorable
+from ._asyncio import Cancellation, await_turn, run_under
+from ._attach import method_of
 from ._decorators import Decorated
-from ._leaselock import Caller, NativeOnce, refuse_missing_value
-from ._names import check_key
+from ._leaselock import Caller, NativeOnce, Store, refuse_missing_value
+from ._names import check_key, fingerprint_json
 from ._reload import keep_first_classes
 from ._unfinished import finished_result, refuse_pending, run_to_end
 from .errors import Deadlock
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     from typing_extensions import ParamSpec
 
     from ._decorators import TakesGuardFirst
-    from ._leaselock import Run, Store
+    from ._leaselock import Call, Run
 
     P = ParamSpec("P")
     T = TypeVar("T")
@@ -38,6 +40,77 @@ if TYPE_CHECKING:
 #: The runs whose work has called the current code, each with the thread or task that does the work.
 #: We use them to notice work that calls its own key, and so would wait for itself forever.
 ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, Caller], ...]] = ContextVar("leaselock runs", default=())
+
+
+@method_of(Store)
+def once(self: Store, key: str, **options: Any) -> Once:
+    """Returns a `Once`, which runs some work only once for `key`, even if many
+    processes on many hosts try to run it. The key is a name that you give
+    to that piece of work. For example, `store.once("pay/42").run(pay)`
+    calls `pay` unless it has already succeeded under that key.
+
+    You can also use it as a decorator. With `@store.once("pay/{order}")`, a
+    call with `order=42` has the key "pay/42".
+
+    Commit inside the work. If a transaction around the call is rolled back,
+    the work's writes are gone, but the key stays done.
+
+    - fingerprint: a value that describes the request, such as the amount of
+      a payment. If the key has already succeeded with a different
+      fingerprint, the call raises `FingerprintMismatch`. You can also pass
+      a function that computes the value from the work's arguments. Values
+      that are equal as JSON match, also between languages.
+    - encode, decode: two functions for results that JSON cannot hold.
+      `encode` turns the result into a JSON value, and `decode` turns that
+      back into a value of the result's class.
+    - trust_key: accept a key with a word such as "None", "null" or
+      "undefined". By default it raises `InvalidName`, because it was
+      probably made from a missing value, so that unrelated calls share it.
+    - retention: for how many seconds after a success the work counts as
+      done. After that time, the next caller runs the work again. With None,
+      the default, the work counts as done forever. An expired result stays
+      in the store until `Store.prune` deletes it.
+    - max_attempts: after this many attempts have failed, crashed or been
+      stopped, a call raises `GaveUp` instead of running the work, until
+      `Once.forget`. With None, the default, there is no limit. Only the
+      count is stored, so a higher limit lets the work run again.
+    - retry_after: the least seconds between the end of a failed attempt and
+      the next one. Until then a call waits, or raises `Timeout`.
+    - record_timeout: if the store fails when the work has returned, its
+      success is tried again for one `ttl` and this many seconds more.
+      The default is 300.
+    - keep_output: if the work raises an exception, store its message, which
+      `leaselock show` then prints on any host. By default only its class is
+      stored, because a message can contain secrets.
+    - `Store.lock` explains the other options.
+    """
+    return Once(self, key, **options)
+
+
+@method_of(Store)
+def once_per(self: Store, key: str, schedule: object, *, zone: object = None, **options: Any) -> Once:
+    """Returns a `Once` whose work succeeds once in each period of `schedule`.
+    A period lasts from one firing time to the next. leaselock starts
+    nothing: let your scheduler call `run`, on as many hosts as you like.
+    Runs never overlap, and each finds its period in `ScheduledRun.period`.
+    If your scheduler makes up for missed runs, use `once` with the time of
+    the run in the key, because all those calls would fall into one period.
+
+    A call up to 30 seconds before a firing time, and within a tenth of the
+    period, waits for that time beyond its `timeout`. A call that is still
+    waiting when its period ends raises `Timeout`. If the clocks of the host
+    and the store are far apart and name different periods, the call raises
+    `UnfitStore`.
+
+    - schedule: a cron expression such as "30 1 * * *", a word such as
+      "@daily", or a duration such as "10m" or a `timedelta`.
+    - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
+      `ZoneInfo`. Every schedule needs one, unless it has even intervals of
+      at most an hour, as "10m" has.
+    - `Store.once` explains the other options. Attempts count within a
+      period, and there is no `retention`.
+    """
+    return Once(self, key, schedule_as_texts(schedule, zone), **options)
 
 
 class EarlierSuccess(dict):  # type: ignore[type-arg]
@@ -146,6 +219,43 @@ class Once(NativeOnce):
         call = functools.partial(work, *arguments, **named)
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: call)
 
+    def start(self) -> Run | dict[str, Any]:
+        """Begins an attempt at the work. Use it instead of `run` if your work is
+        not a single function.
+
+        If the work is still to be done, this returns a `Run`: do the work, and
+        then call `Run.finish`. If the work has already succeeded, this returns
+        a dict about the run that succeeded: `result` is what that run returned,
+        `token` is the number that identifies that run (its fencing token), and
+        `at` is the time of the success, as text in RFC 3339.
+
+        Raises:
+        - `Timeout`: another process is running the work, and has not finished
+          after you have waited for `timeout` seconds.
+        - `FingerprintMismatch`: the key has already succeeded with a different
+          value of the option `fingerprint`.
+        - `GaveUp`: the work has gone wrong `max_attempts` times.
+        - `ResultMissing`: the work is done, but its result was not stored.
+        - `Deadlock`: the code around this call holds the key, or a lock with
+          its name, and there is no `timeout`.
+        """
+        started: Any = self._start().wait()
+        # We call no function for a run, so that no cancellation can come before the program has it.
+        if started.__class__ is dict:
+            return EarlierSuccess(started)
+        run: Run = started
+        run._has_begun = True
+        return run
+
+    async def start_async(self) -> Run | dict[str, Any]:
+        """`start` as a coroutine."""
+        started: Any = await await_turn(self, self._start())
+        if started.__class__ is dict:
+            return EarlierSuccess(started)
+        run: Run = started
+        run._has_begun = True
+        return run
+
     if TYPE_CHECKING:
 
         @overload
@@ -217,12 +327,17 @@ class Once(NativeOnce):
             options["fingerprint"] = "null" if request is None else request
         return Once(self._store, key, self._schedule, **options)
 
-    def _check_key(self) -> None:
-        """Refuse a key that identifies nothing. The native `start` calls this."""
+    def _start(self) -> Call:
+        """Check the key and the fingerprint, and return the call that claims the work."""
         # The decorator has checked the values themselves, which is more exact. It allows an escaped
         # user name "None", for example.
-        if not self._is_filled_in:
+        if not (self._is_filled_in or self._options.get("trust_key")):
             check_key(self.key)
+
+        request = self._options.get("fingerprint")
+        if request is None or isinstance(request, bytes):
+            return self._claim(request)
+        return self._claim(fingerprint_json(request))
 
     def _check_result_type(self, work: Callable[..., Any]) -> None:
         if self._options.get("encode") is None:
@@ -253,11 +368,11 @@ class Once(NativeOnce):
     def _run(self, prepare: Callable[[Run], Callable[[], T]]) -> T:
         self._check_for_self_wait()
 
-        # Between `start` and the `with` block we call no function, not even `isinstance`. Python
+        # Between the wait and the `with` block we call no function, not even `isinstance`. Python
         # raises the exception that cancels a thread after a call, and its traceback would keep the
         # run alive with nobody to end it.
         started: Any = self._start().wait()
-        if started.__class__ is EarlierSuccess:
+        if started.__class__ is dict:
             recorded: T = started["result"]
             return recorded
 
@@ -273,8 +388,6 @@ class Once(NativeOnce):
         return result
 
     async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
-        from ._asyncio import await_turn
-
         self._check_for_self_wait()
         started = await await_turn(self, self._start())
         if isinstance(started, dict):
@@ -284,8 +397,6 @@ class Once(NativeOnce):
 
     async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
         """Await the work that `prepare` returns under `run`, and end that in any case."""
-        from ._asyncio import Cancellation, run_under
-
         # The result goes here, and is not returned, because `run_async` can raise after the work
         # has returned. We still need the result then.
         results: list[T] = []
@@ -337,7 +448,7 @@ def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:
     return schedule, zone
 
 
-for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):
+for _method in (Once.__init__, Once.run, Once.run_async, Once.start, Once.start_async, Once.__call__, Once.__reduce__):
     _method.__annotations__ = {}  # help() would show them as quoted texts.
 
 keep_first_classes(globals())

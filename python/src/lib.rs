@@ -23,7 +23,7 @@
 //! | `state` | the library's stores and guards behind those classes |
 //! | `calls` | runs a future of the library for a thread, a greenlet or an asyncio task |
 //! | `convert` | arguments, results and exceptions |
-//! | `interpreter` | the GIL, forks, greenlets, threads and logging |
+//! | `interpreter` | the GIL, forks, greenlets, threads, logging, and the callbacks into our Python files |
 //!
 //! The crate has no unit tests, because they could not link without an interpreter. Its tests are
 //! in `python/tests`.

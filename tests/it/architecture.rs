@@ -112,6 +112,25 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("python/src")).upward(&layers), [""; 0]);
 }
 
+/// Rust reaches Python by names in strings, which neither the compiler nor the test above sees.
+#[test]
+fn only_one_file_of_the_python_binding_names_the_python_files() {
+    let mut names = vec![r#"import("leaselock"#.to_owned()];
+    for (path, text) in files("python/leaselock", &[".py"]) {
+        let module = path.file_stem().expect("has a name").to_string_lossy();
+        names.push(format!(r#""leaselock.{module}""#));
+
+        // A native base class could also call a private method of its subclass, without an import.
+        let functions = text.split("def ").skip(1).map(word);
+        let private = functions.filter(|name| name.starts_with('_') && !name.ends_with("__"));
+        names.extend(private.map(|name| format!(r#""{name}""#)));
+    }
+
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    assert_eq!(offenders("python/src", &names, &["interpreter/callbacks.rs"]), [""; 0]);
+    assert_ne!(offenders("python/src", &names, &[]), [""; 0], "the search finds the callbacks");
+}
+
 /// The crate's root says what each layer is for. For the model, `locks/mod.rs` does.
 #[test]
 fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers() {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use crate::calls::wait::{self, Waited};
 use crate::convert::errors;
 use crate::interpreter::caller::Caller;
-use crate::interpreter::{gil, threads};
+use crate::interpreter::{callbacks, gil, threads};
 
 /// The output of a future, together with the function that converts it for Python.
 pub(super) type Reply = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
@@ -84,7 +84,7 @@ impl Call {
 
     /// A Python coroutine that begins the call when it is awaited.
     pub(crate) fn into_coroutine(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        Ok(py.import("leaselock._asyncio")?.call_method1("await_call", (self,))?.unbind())
+        Ok(callbacks::await_call(py)?.call1((self,))?.unbind())
     }
 
     /// Runs the call on this thread for at most `timeout`, and returns whether it has finished.
@@ -192,7 +192,7 @@ fn deliver(
     let has_failed = result.is_err();
     let value = result.unwrap_or_else(|error| error.into_value(py).into_any());
 
-    let complete = py.import("leaselock._asyncio")?.getattr("complete_future")?;
+    let complete = callbacks::complete_future(py)?;
     event_loop
         .call_method1("call_soon_threadsafe", (complete, python_future, has_failed, value))?;
     Ok(())

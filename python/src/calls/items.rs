@@ -88,12 +88,7 @@ impl Items {
         slf
     }
 
-    fn __anext__(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
-        slf.get().source()?;
-        Ok(slf.py().import("leaselock._asyncio")?.call_method1("next_item", (slf,))?.unbind())
-    }
-
-    /// The call with which a step of `async for` begins.
+    /// The call with which `__anext__` in `leaselock/_asyncio.py` begins.
     fn _fetch(&self) -> PyResult<Call> {
         self.fetch(|| PyStopAsyncIteration::new_err(()))
     }

@@ -17,8 +17,7 @@ use pyo3::types::PyTuple;
 use crate::calls::call::Call;
 use crate::convert::errors;
 use crate::interpreter::caller::{Caller, Place};
-use crate::interpreter::greenlets::get_if_imported;
-use crate::interpreter::{gil, threads};
+use crate::interpreter::{callbacks, gil, threads};
 use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
 
@@ -54,7 +53,7 @@ pub(super) fn holding_at(
     let generators = place.generators_around(py)?;
     let mut holding = held_locks::holding_of(place.caller, &generators, is_wanted);
 
-    let Some(runs) = get_if_imported(py, "leaselock._once", "ENCLOSING_RUNS")? else {
+    let Some(runs) = callbacks::enclosing_runs(py)? else {
         return Ok(holding);
     };
     for enclosing in runs.call_method0("get")?.try_iter()? {

@@ -8,7 +8,8 @@
 //!   replaces it with a blocking method and a coroutine.
 //! - A method whose name begins with one underscore serves the package's own Python code.
 //!
-//! `leaselock/_leaselock.pyi` repeats the signatures for type checkers.
+//! A method that is missing here is written in Python, under `@method_of`.
+//! `leaselock/_leaselock.pyi` has the signatures of both kinds for type checkers.
 
 pub(crate) mod declarations;
 pub(crate) mod each;

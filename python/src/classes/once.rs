@@ -1,6 +1,6 @@
 //! The native base of the class `Once`: work that runs once for each key.
 //!
-//! This part talks to the store. `start` either returns the recorded result, or takes the key's
+//! This part talks to the store. `_claim` either returns the recorded result, or takes the key's
 //! lease and returns a [`Run`]. The subclass in `leaselock/_once.py` calls the program's work in
 //! between, and provides the decorator.
 
@@ -21,7 +21,7 @@ use crate::classes::declarations::Store;
 use crate::classes::leased::holding_at;
 use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
-use crate::convert::{breaks, errors, once_result, values};
+use crate::convert::{breaks, errors, names, once_result, values};
 use crate::interpreter::caller::Place;
 use crate::state::shared_store::SharedStore;
 
@@ -89,7 +89,7 @@ impl NativeOnce {
     fn new(
         py: Python<'_>,
         store: &Store,
-        key: String,
+        #[pyo3(from_py_with = names::extract)] key: String,
         schedule: Option<(String, Option<String>)>,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Self> {
@@ -109,43 +109,19 @@ impl NativeOnce {
         Ok(Self { store: Arc::clone(&store.shared), key, schedule, options })
     }
 
-    /// Begins an attempt at the work. Use it instead of `run` if your work is
-    /// not a single function.
-    ///
-    /// If the work is still to be done, this returns a `Run`: do the work, and
-    /// then call `Run.finish`. If the work has already succeeded, this returns
-    /// a dict about the run that succeeded: `result` is what that run returned,
-    /// `token` is the number that identifies that run (its fencing token), and
-    /// `at` is the time of the success, as text in RFC 3339.
-    ///
-    /// Raises:
-    /// - `Timeout`: another process is running the work, and has not finished
-    ///   after you have waited for `timeout` seconds.
-    /// - `FingerprintMismatch`: the key has already succeeded with a different
-    ///   value of the option `fingerprint`.
-    /// - `GaveUp`: the work has gone wrong `max_attempts` times.
-    /// - `ResultMissing`: the work is done, but its result was not stored.
-    /// - `Deadlock`: the code around this call holds the key, or a lock with
-    ///   its name, and there is no `timeout`.
-    fn start(slf: &Bound<'_, Self>) -> PyResult<Call> {
-        let py = slf.py();
-        let this = slf.get();
-
-        // The subclass refuses a key such as "pay/None", under which unrelated calls would share
-        // one result. It applies the library's check itself, because it adds Python's words, and
-        // knows which parts the decorator has escaped.
-        if this.options.trust_key != Some(true) {
-            slf.call_method0("_check_key")?;
-        }
-        let mut once = this.build(py)?.trust_key(true);
-        if let Some(request) = this.options.python_object(py, "fingerprint")? {
-            once = with_fingerprint(once, &request)?;
+    /// A call that returns a `Run`, or a dict about the run that has succeeded.
+    fn _claim(&self, py: Python<'_>, fingerprint: Option<&Bound<'_, PyAny>>) -> PyResult<Call> {
+        // The subclass has checked the key. It adds Python's words for a missing value, and knows
+        // which parts the decorator has escaped.
+        let mut once = self.build(py)?.trust_key(true);
+        if let Some(request) = fingerprint {
+            once = with_fingerprint(once, request)?;
         }
 
-        let key = this.key.clone();
-        let options = this.options.clone();
+        let key = self.key.clone();
+        let options = self.options.clone();
         let timeout = options.timeout;
-        let store = Arc::clone(&this.store);
+        let store = Arc::clone(&self.store);
         let place = Place::current(py)?;
         let holding = holding_at(py, place, |name| name == key)?;
         let work = async move {
@@ -220,7 +196,7 @@ impl NativeOnce {
         format!("<leaselock.Once {:?}>", self.key)
     }
 
-    /// Waits until cancelled calls of `start` have undone their writes.
+    /// Waits until cancelled calls of `_claim` have undone their writes.
     fn _flush(&self, py: Python<'_>) -> PyResult<Call> {
         let once = self.store.get_or_reopen(py)?.once(&self.key);
         Ok(Call::returning_none(async move {
@@ -235,7 +211,7 @@ impl NativeOnce {
     }
 }
 
-/// Ties `once` to `request`, which is text, bytes, or a value that `_names.py` can write as JSON.
+/// Ties `once` to `request`, which is either bytes or a text in JSON.
 fn with_fingerprint(
     once: leaselock::once::Once,
     request: &Bound<'_, PyAny>,
@@ -243,9 +219,7 @@ fn with_fingerprint(
     if let Ok(bytes) = request.cast::<PyBytes>() {
         return Ok(once.fingerprint(bytes.as_bytes()));
     }
-    let names = request.py().import("leaselock._names")?;
-    let json = names.call_method1("fingerprint_json", (request,))?.extract()?;
-    let json =
-        RawValue::from_string(json).map_err(|error| PyValueError::new_err(error.to_string()))?;
+    let json = RawValue::from_string(request.extract()?)
+        .map_err(|error| PyValueError::new_err(error.to_string()))?;
     once.fingerprint_json(&json).map_err(errors::from_library)
 }

@@ -4,6 +4,9 @@
 //! The struct is in `declarations.rs`, and has only the field `shared`. Most methods merely parse
 //! their options and send no request. They take the same `**options`, which only the
 //! `text_signature` of `lock` spells out for `help()`. A test compares that with the parser.
+//!
+//! `once`, `once_per`, `each` and `status` return classes that are written in Python, and are defined
+//! beside those: in `leaselock/_once.py`, `_each.py` and `_overview.py`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +33,7 @@ use crate::convert::options::{Keywords, Options};
 use crate::convert::pickle::{self, Recipe};
 use crate::convert::values::{self, Seconds};
 use crate::interpreter::caller::Caller;
-use crate::interpreter::gil;
+use crate::interpreter::{callbacks, gil};
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_store::{SharedStore, StoreConfig};
 use crate::state::{held_locks, lease_view, recordings};
@@ -223,131 +226,6 @@ impl Store {
         Py::new(py, PyClassInitializer::from(lock).add_subclass(Election))
     }
 
-    /// Returns a `Once`, which runs some work only once for `key`, even if many
-    /// processes on many hosts try to run it. The key is a name that you give
-    /// to that piece of work. For example, `store.once("pay/42").run(pay)`
-    /// calls `pay` unless it has already succeeded under that key.
-    ///
-    /// You can also use it as a decorator. With `@store.once("pay/{order}")`, a
-    /// call with `order=42` has the key "pay/42".
-    ///
-    /// Commit inside the work. If a transaction around the call is rolled back,
-    /// the work's writes are gone, but the key stays done.
-    ///
-    /// - fingerprint: a value that describes the request, such as the amount of
-    ///   a payment. If the key has already succeeded with a different
-    ///   fingerprint, the call raises `FingerprintMismatch`. You can also pass
-    ///   a function that computes the value from the work's arguments. Values
-    ///   that are equal as JSON match, also between languages.
-    /// - encode, decode: two functions for results that JSON cannot hold.
-    ///   `encode` turns the result into a JSON value, and `decode` turns that
-    ///   back into a value of the result's class.
-    /// - trust_key: accept a key with a word such as "None", "null" or
-    ///   "undefined". By default it raises `InvalidName`, because it was
-    ///   probably made from a missing value, so that unrelated calls share it.
-    /// - retention: for how many seconds after a success the work counts as
-    ///   done. After that time, the next caller runs the work again. With None,
-    ///   the default, the work counts as done forever. An expired result stays
-    ///   in the store until `Store.prune` deletes it.
-    /// - max_attempts: after this many attempts have failed, crashed or been
-    ///   stopped, a call raises `GaveUp` instead of running the work, until
-    ///   `Once.forget`. With None, the default, there is no limit. Only the
-    ///   count is stored, so a higher limit lets the work run again.
-    /// - retry_after: the least seconds between the end of a failed attempt and
-    ///   the next one. Until then a call waits, or raises `Timeout`.
-    /// - record_timeout: if the store fails when the work has returned, its
-    ///   success is tried again for one `ttl` and this many seconds more.
-    ///   The default is 300.
-    /// - keep_output: if the work raises an exception, store its message, which
-    ///   `leaselock show` then prints on any host. By default only its class is
-    ///   stored, because a message can contain secrets.
-    /// - `Store.lock` explains the other options.
-    #[pyo3(
-        signature = (key, **options),
-        text_signature = "($self, key, *, fingerprint=None, encode=None, decode=None, \
-            trust_key=False, retention=None, max_attempts=None, retry_after=None, \
-            record_timeout=None, keep_output=False, **options)",
-    )]
-    fn once(
-        slf: &Bound<'_, Self>,
-        #[pyo3(from_py_with = names::extract)] key: String,
-        options: Option<&Keywords<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        // `Once` is written in Python. Its native base class parses the options.
-        let class = slf.py().import("leaselock._once")?.getattr("Once")?;
-        Ok(class.call((slf, key), options)?.unbind())
-    }
-
-    /// Returns a `Once` whose work succeeds once in each period of `schedule`.
-    /// A period lasts from one firing time to the next. leaselock starts
-    /// nothing: let your scheduler call `run`, on as many hosts as you like.
-    /// Runs never overlap, and each finds its period in `ScheduledRun.period`.
-    /// If your scheduler makes up for missed runs, use `once` with the time of
-    /// the run in the key, because all those calls would fall into one period.
-    ///
-    /// A call up to 30 seconds before a firing time, and within a tenth of the
-    /// period, waits for that time beyond its `timeout`. A call that is still
-    /// waiting when its period ends raises `Timeout`. If the clocks of the host
-    /// and the store are far apart and name different periods, the call raises
-    /// `UnfitStore`.
-    ///
-    /// - schedule: a cron expression such as "30 1 * * *", a word such as
-    ///   "@daily", or a duration such as "10m" or a `timedelta`.
-    /// - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
-    ///   `ZoneInfo`. Every schedule needs one, unless it has even intervals of
-    ///   at most an hour, as "10m" has.
-    /// - `Store.once` explains the other options. Attempts count within a
-    ///   period, and there is no `retention`.
-    #[pyo3(
-        signature = (key, schedule, *, zone = None, **options),
-        text_signature = "($self, key, schedule, *, zone=None, **options)",
-    )]
-    fn once_per(
-        slf: &Bound<'_, Self>,
-        key: &str,
-        schedule: &Bound<'_, PyAny>,
-        zone: Option<&Bound<'_, PyAny>>,
-        options: Option<&Keywords<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        let module = slf.py().import("leaselock._once")?;
-        let texts = module.call_method1("schedule_as_texts", (schedule, zone))?;
-        Ok(module.getattr("Once")?.call((slf, key, texts), options)?.unbind())
-    }
-
-    /// Returns an `Each`, with which any number of workers share a list of
-    /// items: `store.each("import/2026-12-29").run(files, load)`. Each item
-    /// runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
-    ///
-    /// - max_attempts: give an item up after this many attempts of all workers
-    ///   together, crashes included. Later calls leave it alone too, unless
-    ///   they have a higher limit or you `forget` its key. A worker whose
-    ///   attempts fail leaves the last one to others. Without a limit, a failed
-    ///   item gets one more attempt from another worker, and then waits for a
-    ///   later call.
-    /// - max_failures: begin no further item once this many attempts of one
-    ///   call have gone wrong. The call then raises `ItemsFailed`.
-    /// - groups: claim some hundreds of items with one lease, which is much
-    ///   cheaper and faster for a long list of short items. A crash then
-    ///   repeats some seconds of finished items. Every call of a batch has to
-    ///   pass it, or none.
-    /// - `Store.once` and `Store.lock` explain the other options. `trust_key`
-    ///   concerns only the prefix, because items may have any words.
-    #[pyo3(
-        signature = (prefix, **options),
-        text_signature = "($self, prefix, *, max_attempts=None, max_failures=None, groups=False, \
-            retry_after=None, retention=None, trust_key=False, record_timeout=None, \
-            keep_output=False, **options)",
-    )]
-    fn each(
-        slf: &Bound<'_, Self>,
-        prefix: &str,
-        options: Option<&Keywords<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        // `Each` is written in Python. Its native base class parses the options.
-        let class = slf.py().import("leaselock._each")?.getattr("Each")?;
-        Ok(class.call((slf, prefix), options)?.unbind())
-    }
-
     /// Returns `Objects`, with which you read and write your own data files
     /// (objects) in this store. That includes those of `Guard.fence`.
     fn objects(&self) -> Objects {
@@ -388,23 +266,8 @@ impl Store {
         Ok(Items::new(keys.boxed(), values::to_python))
     }
 
-    /// How all jobs of `Store.once_per` are doing, or only those in `names`,
-    /// which may be prefixes such as "etl/".
-    /// The result is false if one of them needs attention:
-    ///
-    ///     overview = store.status()
-    ///     if not overview:
-    ///         alert([job["name"] for job in overview["jobs"] if not job["ok"]])
-    ///
-    /// It is a dict with "ok" and "jobs". Each job
-    /// has the fields of `leaselock status --json`, such as "health" and "why".
-    ///
-    /// `grace` is how long after its time a job may start or end: by default an
-    /// hour, or half a period. A named job without a schedule needs
-    /// `succeeded_within`, the greatest age of its last success. Both are a
-    /// number of seconds or a `timedelta`.
-    #[pyo3(signature = (*names, grace = None, succeeded_within = None))]
-    fn status(
+    /// Reads the dict of which `Store.status` makes its `Overview`.
+    fn _status(
         &self,
         py: Python<'_>,
         names: Vec<String>,
@@ -418,10 +281,7 @@ impl Store {
         if let Some(age) = succeeded_within {
             status = status.succeeded_within(age.into());
         }
-        Ok(Call::new(async move { status.read().await }, |py, overview| {
-            let class = py.import("leaselock._overview")?.getattr("Overview")?;
-            Ok(class.call1((values::to_python(py, overview)?,))?.unbind())
-        }))
+        Ok(Call::new(async move { status.read().await }, values::to_python))
     }
 
     /// Takes a scheduled job off the list of `Store.status`, until
@@ -560,11 +420,10 @@ impl Store {
         }
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
         if let Some(provider) = provider {
-            py.import("leaselock._credentials")?.call_method1("check_picklable", (provider,))?;
+            callbacks::check_picklable(py)?.call1((provider,))?;
         }
 
-        let open = py.import("leaselock._leaselock")?.getattr("open")?;
-        pickle::recipe(open, (url, options, prefix, check, provider), None)
+        pickle::recipe(callbacks::open(py)?, (url, options, prefix, check, provider), None)
     }
 
     fn __repr__(&self) -> String {

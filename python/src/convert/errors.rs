@@ -9,6 +9,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
 use crate::convert::values;
+use crate::interpreter::callbacks;
 
 /// The exception for an error of the library. Its message includes the causes and the hint.
 pub(crate) fn from_library(error: Error) -> PyErr {
@@ -42,10 +43,8 @@ pub(crate) fn forked(what: &str) -> PyErr {
 /// An exception of the class with this name.
 pub(crate) fn named(class: &str, message: &str) -> PyErr {
     Python::attach(|py| {
-        let instance = py
-            .import("leaselock.errors")
-            .and_then(|errors| errors.getattr(class))
-            .and_then(|class| class.call1((message,)));
+        let instance =
+            callbacks::exception_class(py, class).and_then(|class| class.call1((message,)));
         match instance {
             Ok(instance) => PyErr::from_value(instance),
             Err(error) => error,

@@ -85,8 +85,7 @@ pub(crate) fn completed_to_dict(
 
     let dict = values::to_python(py, completed)?;
     dict.bind(py).set_item("result", decode(py, &result.to_json(), options)?)?;
-    let class = py.import("leaselock._once")?.getattr("EarlierSuccess")?;
-    Ok(class.call1((dict,))?.unbind())
+    Ok(dict)
 }
 
 /// The value that a later caller gets if the record holds `json`.

@@ -20,7 +20,7 @@ use crate::convert::errors;
 use crate::convert::polling::Polling;
 use crate::convert::timeout::Timeout;
 use crate::convert::values::{self, Json, Seconds};
-use crate::interpreter::{gil, threads};
+use crate::interpreter::{callbacks, gil, threads};
 
 /// The keyword arguments of a call.
 pub(crate) type Keywords<'py> = Bound<'py, PyDict>;
@@ -55,7 +55,6 @@ pub(crate) struct Options {
     pub(crate) max_failures: Option<u32>,
     pub(crate) is_in_groups: bool,
     pub(crate) retry_after: Option<Duration>,
-    pub(crate) trust_key: Option<bool>,
     pub(crate) record_timeout: Option<Duration>,
     pub(crate) keeps_output: bool,
 
@@ -121,13 +120,15 @@ impl Options {
             "max_failures" => self.max_failures = Some(limit(name, value)?),
             "groups" => self.is_in_groups = value.extract()?,
             "retry_after" => self.retry_after = Some(duration()?),
-            "trust_key" => self.trust_key = value.extract()?,
             "keep_output" => self.keeps_output = value.extract()?,
             "record_timeout" => self.record_timeout = Some(duration()?),
 
-            // The others stay Python objects in `keywords`. The functions are called much later,
-            // so we check now that they are functions, while the program can still be told.
+            // The others stay Python objects in `keywords`. They are used much later, so we check
+            // their types now, while the program can still be told.
             "fingerprint" => {}
+            "trust_key" => {
+                value.extract::<bool>()?;
+            }
             "dead_if" | "encode" | "decode" => {
                 if !value.is_callable() {
                     return Err(PyTypeError::new_err("expected a function"));
@@ -166,8 +167,7 @@ impl Options {
         }
         let Some(function) = self.python_object(py, "dead_if")? else { return Ok(options) };
 
-        let asyncio_support = py.import("leaselock._asyncio")?;
-        let check = asyncio_support.call_method1("blocking_check", (function,))?;
+        let check = callbacks::blocking_check(py)?.call1((function,))?;
         let check = Arc::new(check.unbind());
         Ok(options.dead_if(move |holder| is_dead(Arc::clone(&check), holder)))
     }

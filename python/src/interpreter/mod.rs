@@ -1,6 +1,8 @@
 //! What native code has to know about the Python process around it: the GIL, the exit of the
-//! interpreter, forks, greenlets and repeated imports. Nothing here knows about locks.
+//! interpreter, forks, greenlets, repeated imports and the package's own Python files. Nothing here
+//! knows about locks.
 
+pub(crate) mod callbacks;
 pub(crate) mod caller;
 pub(crate) mod forks;
 pub(crate) mod gil;

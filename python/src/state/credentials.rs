@@ -12,7 +12,7 @@ use leaselock::credentials::{CallbackError, Credentials, Occasion};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::interpreter::{gil, threads};
+use crate::interpreter::{callbacks, gil, threads};
 
 type Callback =
     dyn Fn(Occasion) -> BoxFuture<'static, Result<Credentials, CallbackError>> + Send + Sync;
@@ -73,7 +73,7 @@ async fn fetch_on_own_thread(function: Arc<Py<PyAny>>) -> Result<Credentials, Ca
 }
 
 fn fetch(py: Python<'_>, function: &Py<PyAny>) -> PyResult<Credentials> {
-    let fetched = py.import("leaselock._credentials")?.call_method1("fetch", (function,))?;
+    let fetched = callbacks::fetch_credentials(py)?.call1((function,))?;
     let (mut values, expires): (BTreeMap<String, String>, Option<f64>) = fetched.extract()?;
 
     let token = values.remove("token");
