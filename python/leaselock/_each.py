@@ -46,6 +46,9 @@ def each(self: Store, prefix: str, **options: Any) -> Each:
     - `Store.once` and `Store.lock` explain the other options. `trust_key`
       concerns only the prefix, because items may have any words.
     """
+    for name in ("items", "work", "concurrency"):
+        if name in options:
+            raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
     return Each(self, prefix, **options)
 
 

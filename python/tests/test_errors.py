@@ -30,12 +30,24 @@ def test_exceptions_have_one_hierarchy():
         (lambda store: store.lock("x").break_lease(force=True), leaselock.NotHeld, "nobody holds it"),
         (lambda store: store.lock("x").break_lease(), ValueError, "force"),
         (lambda store: store.lock("x", payload=object()), TypeError, "JSON"),
+        (lambda store: store.each("x", concurrency=4), TypeError, "concurrency belongs to run"),
+        (lambda store: store.each("x", items=[1]), TypeError, "items belongs to run"),
+        (lambda store: store.once("x", trust_key="no"), TypeError, "bool"),
     ],
 )
 def test_errors_name_the_cause(store, call, error, said):
     store.lock("x").acquire().release()
     with pytest.raises(error, match=said):
         call(store)
+
+
+def test_decorator_without_a_key_or_name_says_that_it_needs_one(store):
+    quorum = leaselock.Quorum([store])
+    for decorator in [store.once, store.lock, store.read_lock, store.write_lock, store.election, quorum.lock]:
+        with pytest.raises(TypeError, match="needs a key or a name"):
+
+            @decorator
+            def work(): ...
 
 
 def test_help_fits_into_a_terminal():

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 
 use crate::classes::declarations::{Quorum, Store};
 use crate::classes::lock::Lock;
+use crate::convert::names;
 use crate::convert::options::{Keywords, Options};
 use crate::convert::pickle::{self, Recipe};
 use crate::state::lock_spec::{LockKind, LockSpec};
@@ -22,7 +23,12 @@ impl Quorum {
 
     /// The lock `name` on all stores. The options are those of `Store.lock`.
     #[pyo3(signature = (name, **options))]
-    fn lock(&self, py: Python<'_>, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+    fn lock(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = names::extract)] name: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Lock> {
         let options = Options::parse(options, &["timeout"])?;
 
         // Every lock has one store of its own, which is where `guard.fence()` writes by default.

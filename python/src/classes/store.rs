@@ -171,7 +171,11 @@ impl Store {
     /// hold it at the same time, but not while a writer (`write_lock`) holds
     /// it. `Store.lock` explains the options.
     #[pyo3(signature = (name, **options))]
-    fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+    fn read_lock(
+        &self,
+        #[pyo3(from_py_with = names::extract)] name: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Lock> {
         Ok(self.new_lock(name, LockKind::Read, Options::parse(options, &["timeout"])?))
     }
 
@@ -179,7 +183,11 @@ impl Store {
     /// no other writer and no reader (`read_lock`) can get it. `Store.lock`
     /// explains the options.
     #[pyo3(signature = (name, **options))]
-    fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+    fn write_lock(
+        &self,
+        #[pyo3(from_py_with = names::extract)] name: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Lock> {
         Ok(self.new_lock(name, LockKind::Write, Options::parse(options, &["timeout"])?))
     }
 
@@ -195,7 +203,7 @@ impl Store {
     )]
     fn semaphore(
         &self,
-        name: String,
+        #[pyo3(from_py_with = names::extract)] name: String,
         limit: u32,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
@@ -218,7 +226,7 @@ impl Store {
     fn election(
         &self,
         py: Python<'_>,
-        name: String,
+        #[pyo3(from_py_with = names::extract)] name: String,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<Election>> {
         let options = Options::parse(options, &["timeout"])?;

@@ -15,9 +15,18 @@ pub(crate) fn escape(text: &[u8]) -> PyResult<String> {
     leaselock::escape(text).map_err(errors::from_library)
 }
 
-/// Extracts a name or a key. The path of a file is a natural choice for one, so its error has advice.
+/// Extracts a name or a key, with advice for the two things that people pass by mistake.
 pub(crate) fn extract(name: &Bound<'_, PyAny>) -> PyResult<String> {
-    if !name.is_instance_of::<PyString>() && name.hasattr("__fspath__")? {
+    if name.is_instance_of::<PyString>() {
+        return name.extract();
+    }
+    if name.is_callable() {
+        return Err(PyTypeError::new_err(
+            "this needs a key or a name, but got a function: as a decorator, write \
+             @store.once(\"pay/{order}\") or @store.lock(\"etl/nightly\")",
+        ));
+    }
+    if name.hasattr("__fspath__")? {
         let message =
             "a name is text, and not the path of a file: pass leaselock.escape(str(path))";
         return Err(PyTypeError::new_err(message));
