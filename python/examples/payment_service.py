@@ -64,7 +64,7 @@ class Receipt(BaseModel):
     ttl=TTL,
     timeout=10,
 )
-async def charge(key: str, payment: Payment, *, guard: leaselock.Run) -> Receipt:
+async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
     answer = await provider.post(
         "/charges",
         json=payment.model_dump(mode="json"),
@@ -96,6 +96,8 @@ def refuse(status: int, detail: str, *, retry: bool = False) -> JSONResponse:
 @app.exception_handler(leaselock.LeaselockError)
 @app.exception_handler(httpx.HTTPError)
 async def answer_to_error(request: Request, error: Exception) -> JSONResponse:
+    if isinstance(error, leaselock.InvalidName):
+        return refuse(400, "the user or the key looks like a missing value")
     if isinstance(error, leaselock.FingerprintMismatch):
         return refuse(422, "this key was already used for another payment")
     if isinstance(error, leaselock.ResultMissing):
