@@ -113,7 +113,7 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
         required = getattr(cls, "__required_keys__", ())
         fields = [field for key, field in cls.__annotations__.items() if key in required]
         return first_of(fields, dict(getattr(sys.modules.get(cls.__module__), "__dict__", {})))
-    if not _may_be_instance_of(cls, JSON_CLASSES):
+    if not (_may_be_instance_of(cls, JSON_CLASSES) or _is_number_of_numpy(cls)):
         return f"a value of the type {cls.__name__}"
 
     # The arguments of another generic class need not be the types of its items.
@@ -125,6 +125,16 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
             return f"a dict with keys of the type {key.__name__}"
         return first_of(arguments[1:])
     return first_of(arguments[:1])
+
+
+def _is_number_of_numpy(cls: type) -> bool:
+    """Whether it is one of NumPy's scalars that are stored as a plain bool, int or float."""
+    import sys
+
+    numpy = sys.modules.get("numpy")
+    if numpy is None or issubclass(cls, numpy.timedelta64):
+        return False
+    return issubclass(cls, (numpy.bool_, numpy.integer, numpy.floating))
 
 
 def _may_be_instance_of(cls: type, classes: tuple[type, ...]) -> bool:

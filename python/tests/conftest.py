@@ -44,6 +44,7 @@ if sys.platform == "win32":
         "test_greenlets.py",
         "test_machine.py",
         "test_minimal_client.py",
+        "test_numpy.py",
         "test_payment_service.py",
         "test_pickle.py",
     ]

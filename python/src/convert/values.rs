@@ -10,8 +10,10 @@ use bytes::Bytes;
 use leaselock::Payload;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyBytes, PyDict};
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat};
 use serde::Serialize;
+
+use crate::interpreter::greenlets::get_if_imported;
 
 /// About 31,000 years. It is a round number that fits into a `u64`.
 const MAX_MICROSECONDS: f64 = 1e18;
@@ -86,9 +88,29 @@ pub(crate) fn to_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
     keywords.set_item("allow_nan", false)?;
     // The text is stored as it is, and escapes would make it up to three times as long.
     keywords.set_item("ensure_ascii", false)?;
+    keywords.set_item("default", wrap_pyfunction!(plain_scalar, value.py())?)?;
 
     let dumps = value.py().import("json")?.getattr("dumps")?;
     dumps.call((value,), Some(&keywords))?.extract()
+}
+
+/// Turns a bool or a number of NumPy, such as the sum of a column, into that of Python.
+/// `json.dumps` calls this for each value that it does not know.
+#[pyfunction]
+fn plain_scalar<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    if let Some(scalar_class) = get_if_imported(value.py(), "numpy", "generic")?
+        && value.is_instance(&scalar_class)?
+    {
+        // By its class, a `timedelta64` is an integer too, but it would lose its unit.
+        match value.getattr("dtype")?.getattr("kind")?.extract()? {
+            'b' | 'i' | 'u' => return value.call_method0("item"),
+            // `item` would leave a `longdouble` as it is.
+            'f' => return Ok(PyFloat::new(value.py(), value.extract()?).into_any()),
+            _ => {}
+        }
+    }
+    let class = value.get_type().name()?;
+    Err(PyTypeError::new_err(format!("Object of type {class} is not JSON serializable")))
 }
 
 /// Calls `json.loads`.
