@@ -52,8 +52,7 @@ def once(self: Store, key: str, **options: Any) -> Once:
     You can also use it as a decorator. With `@store.once("pay/{order}")`, a
     call with `order=42` has the key "pay/42".
 
-    Commit inside the work. If a transaction around the call is rolled back,
-    the work's writes are gone, but the key stays done.
+    Commit inside the work, as `Once.run` explains.
 
     - fingerprint: a value that describes the request, such as the amount of
       a payment. If the key has already succeeded with a different
@@ -101,6 +100,10 @@ def once_per(self: Store, key: str, schedule: object, *, zone: object = None, **
     waiting when its period ends raises `Timeout`. If the clocks of the host
     and the store are far apart and name different periods, the call raises
     `UnfitStore`.
+
+    A result that cannot be stored is no error here, whatever the work's
+    annotation says. Its caller gets it, and later calls of that period get
+    None.
 
     - schedule: a cron expression such as "30 1 * * *", a word such as
       "@daily", or a duration such as "10m" or a `timedelta`.
@@ -229,15 +232,8 @@ class Once(NativeOnce):
         `token` is the number that identifies that run (its fencing token), and
         `at` is the time of the success, as text in RFC 3339.
 
-        Raises:
-        - `Timeout`: another process is running the work, and has not finished
-          after you have waited for `timeout` seconds.
-        - `FingerprintMismatch`: the key has already succeeded with a different
-          value of the option `fingerprint`.
-        - `GaveUp`: the work has gone wrong `max_attempts` times.
-        - `ResultMissing`: the work is done, but its result was not stored.
-        - `Deadlock`: the code around this call holds the key, or a lock with
-          its name, and there is no `timeout`.
+        Raises `Timeout`, `FingerprintMismatch`, `GaveUp`, `ResultMissing` and
+        `Deadlock` as `run` does.
         """
         started: Any = self._start().wait()
         # We call no function for a run, so that no cancellation can come before the program has it.
@@ -340,7 +336,8 @@ class Once(NativeOnce):
         return self._claim(fingerprint_json(request))
 
     def _check_result_type(self, work: Callable[..., Any]) -> None:
-        if self._options.get("encode") is None:
+        # A scheduled job succeeds even if its result cannot be stored.
+        if self._schedule is None and self._options.get("encode") is None:
             refuse_unstorable(work)
 
     def _check_for_self_wait(self) -> None:

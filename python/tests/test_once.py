@@ -40,6 +40,13 @@ def circle():
     return loop
 
 
+def nested(depth):
+    value = []
+    for _ in range(depth):
+        value = [value]
+    return value
+
+
 UNSTORABLE = {
     "Decimal": {"amount": Decimal("9.99")},
     "datetime": datetime.datetime(2026, 11, 22),
@@ -53,6 +60,8 @@ UNSTORABLE = {
     "numbers as keys": {1: "a"},
     "half a character": "\ud800",
     "contains itself": circle(),
+    "too deep for the record": nested(200),
+    "too deep for Python": nested(20_000),
 }
 
 
@@ -69,6 +78,61 @@ def test_work_is_done_even_if_its_result_cannot_be_stored(store, kind, in_asynci
     assert first.value.has_result and first.value.result is value
     assert not later.value.has_result
     assert once.inspect()["state"] == "done" and once.inspect()["done"]["result_missing"]
+
+
+def scheduled_job(**options):
+    return leaselock.open("memory:///").once_per("report", "3650d", zone="UTC", **options)
+
+
+@pytest.mark.parametrize("kind", UNSTORABLE)
+def test_scheduled_job_succeeds_although_its_result_cannot_be_stored(kind):
+    value = UNSTORABLE[kind]
+
+    def work() -> type(value):
+        return value
+
+    async def work_async() -> type(value):
+        return value
+
+    forms = [
+        lambda job: job.run(work),
+        lambda job: job(work)(),
+        lambda job: asyncio.run(job.run_async(work_async)),
+        lambda job: asyncio.run(job(work_async)()),
+    ]
+    for call in forms:
+        job = scheduled_job()
+        assert call(job) is value
+        assert call(job) is None
+
+    job = scheduled_job()
+    job.start().finish(value)
+    assert job.start()["result"] is None
+
+
+@pytest.mark.parametrize("encode", [lambda _: 1 / 0, lambda number: str(number).zfill(70_000)], ids=["fails", "too large"])
+def test_missing_result_of_a_scheduled_job_is_not_decoded(encode):
+    job = scheduled_job(encode=encode, decode=Decimal)
+    assert job.run(Decimal, 7) == 7
+    assert job.run(never) is None
+
+
+def test_scheduled_job_does_not_take_a_cancellation_for_a_result_that_cannot_be_stored():
+    class Cancelled(Exception):
+        pass
+
+    class Interrupting(dict):
+        def items(self):
+            raise self["exception"]
+
+    for job in [scheduled_job(), scheduled_job(encode=Interrupting.items, decode=dict)]:
+        with pytest.raises(KeyboardInterrupt):
+            job.run(Interrupting, exception=KeyboardInterrupt)
+        assert job.run(never) is None
+
+    with pytest.raises(leaselock.ResultMissing) as raised:
+        scheduled_job().run(Interrupting, exception=Cancelled)
+    assert isinstance(raised.value.__cause__, Cancelled)
 
 
 STORABLE = [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 5e-324, 2**64 - 1, -(2**63), 2**70 + 1, "x" * 60_000, "ä" * 30_000]

@@ -121,6 +121,7 @@ impl NativeOnce {
         let key = self.key.clone();
         let options = self.options.clone();
         let timeout = options.timeout;
+        let is_scheduled = self.schedule.is_some();
         let store = Arc::clone(&self.store);
         let place = Place::current(py)?;
         let holding = holding_at(py, place, |name| name == key)?;
@@ -132,6 +133,10 @@ impl NativeOnce {
         };
         let call = Call::new(work, move |py, started| match started {
             Started::Run(run) => Run::new(py, key, options, store, run)?.into_py_any(py),
+            // The result is `None` then, and does not pass through the program's `decode`.
+            Started::Done(completed) if is_scheduled && completed.result.is_none() => {
+                values::to_python(py, completed)
+            }
             Started::Done(completed) => {
                 once_result::completed_to_dict(py, &key, &completed, &options)
             }

@@ -219,7 +219,7 @@ impl Run {
     ///
     /// Raises:
     /// - `ResultMissing`: the success was recorded, but `result` could not be
-    ///   stored with it.
+    ///   stored with it. A `ScheduledRun` does not raise this.
     /// - `Lost`: this run lost its lease, and another run has taken its place.
     /// - `Unconfirmed`: the store has not confirmed the success within
     ///   `record_timeout`. Call `Once.start` again to record it.
@@ -256,6 +256,12 @@ impl Run {
         // unrecorded, and the next caller would do the work again.
         let _ = py.detach(|| recording.clone().now_or_never());
 
+        // A scheduled job succeeds without its result.
+        let mut may_lack_result = self.period.is_some();
+        if may_lack_result && let Some(error) = &encoding_error {
+            may_lack_result = once_result::is_about_result(py, error, &self.options)?;
+        }
+
         let result = result.clone().unbind();
         Ok(Call::map_output(recording, move |py, outcome| {
             if let Some(number) = listed {
@@ -263,6 +269,9 @@ impl Run {
             }
             match outcome {
                 Ok(()) => Ok(py.None()),
+                Err(error) if may_lack_result && error.kind() == ErrorKind::ResultMissing => {
+                    Ok(py.None())
+                }
                 Err(error) => Err(finish_exception(py, error, result, encoding_error)?),
             }
         }))

@@ -4,9 +4,12 @@
 //! from the record. If the two differed, a program would behave differently on a retry. So we store
 //! a result only after we have tried the way back, and found it the same. The options `encode`
 //! and `decode` are the program's own conversions for types that JSON lacks.
+//!
+//! Few programs need the result of a scheduled job. So if that cannot be stored, the job succeeds all
+//! the same, and the later callers of its period get `None`.
 
 use leaselock::inspect::Completed;
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyException, PyRecursionError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict;
 
@@ -37,6 +40,18 @@ pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<S
         }
     }
     Ok(written)
+}
+
+/// Whether this error of [`encode`] only says that the result cannot be stored. Any other may be
+/// Ctrl-C, or the exception with which another thread cancels this one, and must reach the program.
+pub(crate) fn is_about_result(py: Python<'_>, error: &PyErr, options: &Options) -> PyResult<bool> {
+    // The program's own conversions can refuse a result with any exception.
+    if options.python_object(py, "encode")?.is_some() {
+        return Ok(error.is_instance_of::<PyException>(py));
+    }
+    Ok(error.is_instance_of::<PyTypeError>(py)
+        || error.is_instance_of::<PyValueError>(py)
+        || error.is_instance_of::<PyRecursionError>(py))
 }
 
 /// Checks that the program's `decode` has undone its `encode`, which made `written` of `result`.
