@@ -117,6 +117,16 @@ def test_missing_result_of_a_scheduled_job_is_not_decoded(encode):
     assert job.run(never) is None
 
 
+def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
+    store.once_per("quiet-job", "3650d", zone="UTC").run(object)
+    with pytest.raises(leaselock.ResultMissing):
+        store.once("loud-payment").run(object)
+
+    # The messages arrive in order.
+    eventually("the warning has arrived", lambda: "loud-payment" in caplog.text)
+    assert "quiet-job" not in caplog.text
+
+
 def test_scheduled_job_does_not_take_a_cancellation_for_a_result_that_cannot_be_stored():
     class Cancelled(Exception):
         pass

@@ -113,6 +113,7 @@ impl Run {
 
         let RunSettings { target, period, options, record_timeout, unrecorded, .. } = *settings;
         let client = Arc::clone(&target.client);
+        let is_scheduled = period.is_some();
         let recording =
             unrecorded.record(target, guard, completion, period, options, record_timeout);
         // In a task of the library, so that it continues if the caller drops this future.
@@ -125,7 +126,12 @@ impl Run {
         if outcome.is_ok()
             && let Some(missing) = missing
         {
-            tracing::warn!(error = %missing, "a result was not stored");
+            // Few need the result of a scheduled job, and cron would mail the warning every night.
+            if is_scheduled {
+                tracing::info!(error = %missing, "a result was not stored");
+            } else {
+                tracing::warn!(error = %missing, "a result was not stored");
+            }
             outcome = Err(missing);
         }
         Recording { outcome, loss }
