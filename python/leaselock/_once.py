@@ -173,9 +173,8 @@ class Once(NativeOnce):
         runs if its annotation shows such a result.
 
         If this process dies after the work but before its success is recorded,
-        the next caller runs the work again. So if the work is a payment, for
-        example, also pass the key to the payment provider as the idempotency
-        key. The provider then recognises a repeated request.
+        the next caller runs the work again. So pass the key to a payment
+        provider, for example, as the idempotency key.
 
         Raises:
         - `ResultMissing`: the work is done, but its result was not stored.
@@ -192,8 +191,7 @@ class Once(NativeOnce):
         - `Deadlock`: the call comes from the work of the same key, or would
           wait forever for a lock with that name which is held around it.
 
-        If `run` raises one of these exceptions after `work` has returned, you
-        can still get the return value. The exception's `has_result` is then
+        If one of these comes after `work` has returned, its `has_result` is
         True, and its `result` is the value that `work` returned.
         """
         import functools
