@@ -20,7 +20,7 @@ use clap::error::ErrorKind;
 
 use crate::args::Command;
 use crate::commands::{
-    break_lock, doctor, escape, forget, handle, history, hold, init, ls, manual, prune, resize,
+    break_lock, detached, doctor, escape, forget, history, hold, init, ls, manual, prune, resize,
     show, status,
 };
 #[cfg(unix)]
@@ -74,9 +74,9 @@ fn main() -> ExitCode {
         #[cfg(windows)]
         Command::Run(_) | Command::Elect(_) | Command::Each(_) => Err(needs_unix()),
         Command::Hold(args) => block_on(hold::hold(global, args)),
-        Command::Acquire(args) => block_on(handle::acquire(global, &args)),
-        Command::Renew(args) => block_on(handle::renew(global, &args)),
-        Command::Release(args) => block_on(handle::release(global, &args)),
+        Command::Acquire(args) => block_on(detached::acquire(global, &args)),
+        Command::Renew(args) => block_on(detached::renew(global, &args)),
+        Command::Release(args) => block_on(detached::release(global, &args)),
         Command::Ls(args) => block_on(ls::ls(global, &args)),
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use super::acquire::{OwnerArgs, StopArgs};
+use super::shared::{OwnerArgs, StopArgs};
 use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug)]

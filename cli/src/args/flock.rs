@@ -3,7 +3,7 @@
 //! Many users come with a line from a crontab, and only replace the word `flock`. Such a line fails,
 //! because a lock is no file here, and we tell them where to find the translation.
 
-use crate::args::acquire::RunArgs;
+use crate::args::run::RunArgs;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 

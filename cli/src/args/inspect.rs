@@ -1,14 +1,12 @@
-//! Options of the commands that hold no lock, such as `ls`, `break` and `doctor`.
+//! Options of `ls`, `show`, `history` and `status`, which only read.
 //!
 //! The doc comments of fields are the text of `--help`.
 
-use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args};
-use leaselock::FencingToken;
+use clap::Args;
 
-use super::values::{duration, interval, token};
+use super::values::{duration, interval};
 
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
@@ -118,108 +116,4 @@ pub(crate) struct StatusArgs {
     /// Print a web page, with a timeline of the runs
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct RetireArgs {
-    /// The key of `run --once-per`
-    #[arg(value_name = "NAME")]
-    pub(crate) name: String,
-}
-
-#[derive(Args, Debug)]
-#[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
-pub(crate) struct BreakArgs {
-    /// The name of the lock or key
-    #[arg(value_name = "LOCK")]
-    pub(crate) lock: String,
-    /// Break only the holder with this token, from `show`
-    ///
-    /// Threads of one process can pass a lease on without telling the store, so this can still hit
-    /// a later holder in that process. Where that is possible, --now is refused with this option.
-    #[arg(long, value_name = "T", value_parser = token)]
-    pub(crate) expect_token: Option<FencingToken>,
-    /// Break whoever holds the lock, without asking
-    ///
-    /// If the lock's record is unreadable, this replaces it, and the lock is free at once. If
-    /// nobody holds the lock, it empties the queue, where a dead job can block others for up to a
-    /// minute. Living jobs join the queue again.
-    #[arg(long)]
-    pub(crate) force: bool,
-    /// Free the lock at once; only if the holder is dead
-    ///
-    /// A living holder would go on working beside the next one.
-    #[arg(long)]
-    pub(crate) now: bool,
-    /// Why you do this, for the history
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) reason: Option<String>,
-}
-
-#[derive(Args, Debug)]
-#[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
-pub(crate) struct ForgetArgs {
-    /// A key of `run --once` or `hold --once`, or a batch of `each`
-    #[arg(value_name = "KEY")]
-    pub(crate) key: String,
-    /// Erase only the run with this token, from `show`
-    ///
-    /// If a later run has succeeded by now, nothing changes. For a key that has failed, pass the
-    /// token of its last failure.
-    #[arg(long, value_name = "T", value_parser = token)]
-    pub(crate) expect_token: Option<FencingToken>,
-    /// Erase whatever is recorded, without asking
-    #[arg(long)]
-    pub(crate) force: bool,
-    /// Why you do this, for the history
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) reason: Option<String>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct ResizeArgs {
-    /// The name of a semaphore, as in `run --limit`
-    #[arg(value_name = "LOCK")]
-    pub(crate) lock: String,
-    /// The new number of permits, 1 to 65536
-    #[arg(value_name = "M")]
-    pub(crate) limit: u32,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct EscapeArgs {
-    /// The text, not empty; put -- before it if it may begin with a dash
-    #[arg(value_name = "TEXT")]
-    pub(crate) text: OsString,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct DoctorArgs {
-    /// Race against a second `doctor` with this NAME elsewhere
-    ///
-    /// Some stores are safe only if all writers use the same host, mount, endpoint or region, which
-    /// a single `doctor` cannot detect. So start this in two places that will share locks, within
-    /// two minutes.
-    #[arg(long, value_name = "NAME")]
-    pub(crate) meet: Option<String>,
-    /// Print one JSON object
-    ///
-    /// `fit` is true if the store can hold plain locks, `features` says what works, and `findings`
-    /// has the result of each test.
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct CompletionsArgs {
-    /// The shell
-    #[arg(value_name = "SHELL")]
-    pub(crate) shell: clap_complete::Shell,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct ManualArgs {
-    /// Such as `run` [default: leaselock itself]
-    #[arg(value_name = "COMMAND")]
-    pub(crate) command: Option<String>,
 }

@@ -12,29 +12,33 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::args::store::StoreSettings;
+use crate::args::store_options::StoreSettings;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
-mod acquire;
+mod detached;
 mod each;
 pub(crate) mod flock;
 mod help;
+mod hold;
 mod inspect;
 mod prune;
-pub(crate) mod store;
+mod repair;
+mod run;
+mod shared;
+pub(crate) mod store_options;
+mod tools;
 mod values;
 
-pub(crate) use acquire::{
-    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, OwnerArgs, ReleaseArgs,
-    RenewArgs, RunArgs, StopArgs,
-};
+pub(crate) use detached::{AcquireArgs, HandleArgs, ReleaseArgs, RenewArgs};
 pub(crate) use each::EachArgs;
-pub(crate) use inspect::{
-    BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
-    ManualArgs, ResizeArgs, RetireArgs, ShowArgs, StatusArgs,
-};
+pub(crate) use hold::HoldArgs;
+pub(crate) use inspect::{HistoryArgs, LsArgs, ShowArgs, StatusArgs};
 pub(crate) use prune::{Also, PruneArgs};
+pub(crate) use repair::{BreakArgs, ForgetArgs, ResizeArgs, RetireArgs};
+pub(crate) use run::{ElectArgs, RunArgs};
+pub(crate) use shared::{BusyArgs, OnLost, OwnerArgs, StopArgs};
+pub(crate) use tools::{CompletionsArgs, DoctorArgs, EscapeArgs, ManualArgs};
 #[cfg(unix)]
 pub(crate) use values::quoted;
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};

@@ -7,12 +7,12 @@
 mod batches;
 pub(crate) mod break_lock;
 pub(crate) mod config;
+pub(crate) mod detached;
 pub(crate) mod doctor;
 #[cfg(unix)]
 pub(crate) mod each;
 pub(crate) mod escape;
 pub(crate) mod forget;
-pub(crate) mod handle;
 pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod init;

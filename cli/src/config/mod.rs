@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use crate::args::store::StoreOption;
+use crate::args::store_options::StoreOption;
 use crate::args::{self, BusyArgs, Cli, Command, GlobalArgs, OnLost, StopArgs};
 use crate::config::keys::{KEYS, Origin, STORE, STORE_OPTIONS, Setting};
 use crate::output::exit::{self, CliError};

@@ -70,8 +70,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "the password of a proxy reaches the environment of the child",
         caught_by: Unit(
             "cli/src/main.rs",
-            "args::store::tests::address_has_the_endpoint_but_no_secret",
+            "args::store_options::tests::address_has_the_endpoint_but_no_secret",
         ),
-        edits: &[replace("cli/src/args/store.rs", "if «has_password» ||", "false")],
+        edits: &[replace("cli/src/args/store_options.rs", "if «has_password» ||", "false")],
     },
 ];

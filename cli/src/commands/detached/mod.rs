@@ -18,7 +18,7 @@ use crate::acquire::nested;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest, Share, owner_options};
 use crate::acquire::wait;
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
-use crate::commands::handle::file::{Handle, TempHandleFile};
+use crate::commands::detached::file::{Handle, TempHandleFile};
 use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};

@@ -1,0 +1,183 @@
+//! Options of `run` and `elect`.
+//!
+//! `elect`, `each` and `hold` convert their options into [`RunArgs`], so that the code behind them
+//! knows only that type. The doc comments of fields are the text of `--help`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::builder::ArgPredicate;
+use clap::{ArgGroup, Args};
+
+use super::help;
+use super::shared::{BusyArgs, OnLost, OwnerArgs, ScheduleArgs, StopArgs};
+use super::values::{DEFAULT_TTL, duration, not_empty};
+
+#[derive(Args, Debug, Default)]
+#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
+pub(crate) struct RunArgs {
+    #[command(flatten)]
+    pub(crate) busy: BusyArgs,
+
+    /// Exit with 0 at once, and do not run CMD
+    #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
+    #[arg(help_heading = help::BUSY)]
+    pub(crate) skip_if_busy: bool,
+
+    /// Wait in order of arrival
+    ///
+    /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
+    /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
+    /// always queue. The queue needs the permissions to list and to delete.
+    #[arg(long, help_heading = help::BUSY)]
+    pub(crate) fair: bool,
+
+    /// About how long a crash blocks the lock
+    ///
+    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
+    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
+    #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
+    pub(crate) ttl: Duration,
+
+    /// Stop CMD after this long, in case it hangs
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) max_hold: Option<Duration>,
+
+    /// If CMD fails or is stopped, store the end of its output
+    ///
+    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. CMD writes to
+    /// pipes. At a terminal, nothing is kept [env: LEASELOCK_KEEP_OUTPUT]
+    #[arg(long, hide_short_help = true)]
+    pub(crate) keep_output: bool,
+
+    /// Hold LOCK as a reader, together with other readers
+    #[arg(long, help_heading = help::KINDS)]
+    pub(crate) shared: bool,
+
+    /// Hold LOCK as the writer, while readers and other writers wait
+    #[arg(long, help_heading = help::KINDS)]
+    pub(crate) exclusive: bool,
+
+    /// Let up to M commands hold LOCK at a time (a semaphore)
+    ///
+    /// All must give the same M, 1 to 65536, which `leaselock resize` changes.
+    #[arg(long, value_name = "M", help_heading = help::KINDS)]
+    pub(crate) limit: Option<u32>,
+
+    /// With --limit: how many of the M permits CMD needs [default: 1]
+    #[arg(long, value_name = "N")]
+    #[arg(help_heading = help::KINDS, hide_short_help = true)]
+    pub(crate) permits: Option<u32>,
+
+    /// Skip CMD if it has succeeded before, on any host
+    ///
+    /// LOCK is then a key, which names one piece of work, such as payments/42. A plain `run` or
+    /// `acquire` of the same name waits for that work and holds it back, but is no success.
+    // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
+    #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
+    #[arg(help_heading = help::ONCE)]
+    pub(crate) once: bool,
+
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleArgs,
+
+    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
+    ///
+    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) retention: Option<Duration>,
+
+    /// Give up after N attempts [default: no limit]
+    ///
+    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
+    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = help::ONCE)]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// After a failed attempt, treat the key as busy for this long
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) retry_after: Option<Duration>,
+
+    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
+    ///
+    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
+    /// matter.
+    #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) fingerprint: Option<String>,
+
+    /// Accept a key with a word such as null or None, which usually is a missing value
+    #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) trust_key: bool,
+
+    #[command(flatten)]
+    pub(crate) owner: OwnerArgs,
+
+    #[command(flatten)]
+    pub(crate) stop: StopArgs,
+
+    /// At the end, print a report in JSON to stderr
+    ///
+    /// Its field `outcome` tells CMD's exit codes from leaselock's: it is `completed` if CMD ran to
+    /// its end under the lock. Other fields are token, exit_code, waited_ms and held_ms.
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// The name of the lock, such as etl/nightly
+    ///
+    /// If you name several, you get all or none. They must be plain locks in one store, and are
+    /// taken in sorted order, so two commands cannot deadlock.
+    #[arg(value_name = "LOCK", required = true)]
+    pub(crate) locks: Vec<String>,
+
+    /// The command and its arguments; for pipes or &&, use sh -c '…'
+    #[arg(last = true, required = true, value_name = "CMD")]
+    pub(crate) command: Vec<OsString>,
+
+    // Not an option: `elect` sets it.
+    #[arg(skip)]
+    pub(crate) is_election: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ElectArgs {
+    /// About how long a crash leaves no leader
+    ///
+    /// This is the lease's time to live, 1s to 24h [env: LEASELOCK_TTL]
+    #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
+    pub(crate) ttl: Duration,
+
+    #[command(flatten)]
+    pub(crate) owner: OwnerArgs,
+
+    /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
+    #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
+    pub(crate) on_lost: OnLost,
+
+    /// CMD's time to shut down, between SIGTERM and SIGKILL
+    ///
+    /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s
+    /// [env: LEASELOCK_KILL_GRACE]
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::STOP, hide_short_help = true)]
+    pub(crate) kill_grace: Option<Duration>,
+
+    /// At the end, print a report in JSON to stderr
+    ///
+    /// It has the fields of `run`: `token` is the last term, and `waited_ms` and `held_ms` are
+    /// totals.
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// The name of the election and of its lock, such as etl/scheduler
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+
+    /// The command and its arguments; for pipes or &&, use sh -c '…'
+    #[arg(last = true, required = true, value_name = "CMD")]
+    pub(crate) command: Vec<OsString>,
+}
