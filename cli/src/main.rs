@@ -6,8 +6,8 @@
 //! `each` has these three for each of its jobs.
 //!
 //! Each folder imports only those that come after it in this list, which a test checks:
-//! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`metrics`], [`args`],
-//! [`sys`], [`output`], [`clock`].
+//! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`],
+//! [`output`], [`clock`].
 //!
 //! Supervising a child takes Unix's forks, process groups and signals. The build for Windows
 //! therefore lacks `run`, `elect`, `each` and `--dead-if`.
@@ -34,7 +34,6 @@ mod args;
 mod clock;
 mod commands;
 mod config;
-mod metrics;
 mod output;
 #[cfg(unix)]
 mod supervisor;
@@ -93,17 +92,9 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };
-    let exit_code = match result {
-        Ok(exit_code) => exit_code,
-        Err(error) => {
-            metrics::count_failure(&error);
-            error.print()
-        }
-    };
+    let exit_code = result.unwrap_or_else(|error| error.print());
 
-    // Other threads write the metrics and the messages, and the exit would cut them off. Messages
-    // come last, because the metrics may add one.
-    metrics::finish();
+    // Another thread writes the messages, and the exit would cut them off.
     stderr::flush();
     ExitCode::from(exit_code)
 }

@@ -94,27 +94,31 @@ groups:
           summary: "{{ $labels.job }}: a late write was refused by the store"
           description: The fence has done its work. A writer was paused for longer than its lease.
 
-      - alert: LeaselockCommandLost
-        expr: |
-          sum by (instance, lock) (
-              (leaselock_command_lost_total unless leaselock_command_lost_total offset 15m)
-            or
-              increase(leaselock_command_lost_total[15m])
-          ) > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }}: a command lost the lock {{ $labels.lock }}"
-          description: Its work may be incomplete.
-
-      # This also fires if `leaselock status` no longer runs, or has never reached the store.
+  # Delete this group if you do not run `leaselock status --prometheus`.
+  - name: leaselock-status
+    rules:
       - alert: LeaselockJobLate
-        expr: |
-          leaselock_check_succeeded_within_seconds
-            unless time() - leaselock_check_last_success_timestamp_seconds <= leaselock_check_succeeded_within_seconds
+        expr: time() - leaselock_check_last_success_timestamp_seconds > leaselock_check_succeeded_within_seconds
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.lock }} has not succeeded in time"
           description: It fails, hangs or is not started, or its check has stopped.
+
+      - alert: LeaselockStatusStale
+        expr: time() - leaselock_check_timestamp_seconds > 20 * 60
+        labels:
+          severity: warning
+        annotations:
+          summary: "The status of the jobs in {{ $labels.store }} is out of date"
+          description: The check no longer runs, or cannot read the store.
+
+      - alert: LeaselockNoJobs
+        expr: leaselock_check_jobs == 0 or absent(leaselock_check_jobs)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A check watches no job
+          description: Its store or its prefix is wrong, or its file is not published.

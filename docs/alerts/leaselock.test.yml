@@ -11,8 +11,6 @@ tests:
         values: "0x40 1x60"
       - series: leaselock_lost_total{job="etl", reason="max_hold"}
         values: "0x40 5x60"
-      - series: leaselock_command_lost_total{instance="a", lock="nightly"}
-        values: "1x30 2x60"
       - series: leaselock_at_risk_total{job="etl"}
         values: "0+1x60"
       - series: leaselock_store_requests_total{job="etl", kind="update", outcome="ok"}
@@ -94,15 +92,6 @@ tests:
             exp_annotations:
               summary: "etl: a late write was refused by the store"
               description: The fence has done its work. A writer was paused for longer than its lease.
-      - alertname: LeaselockCommandLost
-        eval_time: 33m
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: a, lock: nightly }
-            exp_annotations:
-              summary: "a: a command lost the lock nightly"
-              description: Its work may be incomplete.
-      - alertname: LeaselockCommandLost
-        eval_time: 50m
 
   - interval: 1m
     input_series:
@@ -115,9 +104,6 @@ tests:
         values: "1800x60"
       - series: leaselock_check_last_success_timestamp_seconds{lock="stopped"}
         values: "0x9 600x50"
-      # No check of this one has ever reached the store.
-      - series: leaselock_check_succeeded_within_seconds{lock="unknown"}
-        values: "_x40 1800x20"
     alert_rule_test:
       - alertname: LeaselockJobLate
         eval_time: 39m
@@ -129,7 +115,39 @@ tests:
             exp_annotations:
               summary: stopped has not succeeded in time
               description: It fails, hangs or is not started, or its check has stopped.
-          - exp_labels: { severity: warning, lock: unknown }
+
+  # The file appears after 10 minutes without a job, gets one after 20, and is last written after 30.
+  - interval: 1m
+    input_series:
+      - series: leaselock_check_jobs{store="s3://locks"}
+        values: "_x10 0x9 1x40"
+      - series: leaselock_check_timestamp_seconds{store="s3://locks"}
+        values: "_x10 600+60x20 1800x30"
+    alert_rule_test:
+      - alertname: LeaselockNoJobs
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning }
             exp_annotations:
-              summary: unknown has not succeeded in time
-              description: It fails, hangs or is not started, or its check has stopped.
+              summary: A check watches no job
+              description: Its store or its prefix is wrong, or its file is not published.
+      - alertname: LeaselockNoJobs
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: { severity: warning, store: "s3://locks" }
+            exp_annotations:
+              summary: A check watches no job
+              description: Its store or its prefix is wrong, or its file is not published.
+      - alertname: LeaselockNoJobs
+        eval_time: 28m
+        exp_alerts: []
+      - alertname: LeaselockStatusStale
+        eval_time: 49m
+        exp_alerts: []
+      - alertname: LeaselockStatusStale
+        eval_time: 52m
+        exp_alerts:
+          - exp_labels: { severity: warning, store: "s3://locks" }
+            exp_annotations:
+              summary: The status of the jobs in s3://locks is out of date
+              description: The check no longer runs, or cannot read the store.

@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Follows --metrics through the node exporter and Prometheus to an alert: tests/interop/metrics.py LEASELOCK
+"""Follows `status --prometheus` through the node exporter to the alerts: tests/interop/metrics.py LEASELOCK
 
-`./test metrics` installs the programs and psutil.
+`./test metrics` installs the programs and psutil. LEASELOCK needs the feature test-clock.
 """
 
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -17,7 +18,9 @@ from urllib.request import ProxyHandler, build_opener
 
 import psutil
 
-RULES = Path(__file__).resolve().parents[2] / "docs/alerts/leaselock.rules.yml"
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+RULES = DOCS / "alerts/leaselock.rules.yml"
+CRON_LINE = re.search(r"cd \S+ && (leaselock .*--prometheus.*)", (DOCS / "operate/monitoring.md").read_text())[1]
 LEASELOCK = Path(sys.argv[1]).resolve()
 #: Seconds.
 PATIENCE = 120
@@ -32,10 +35,15 @@ def wait_for(what, condition):
     return found
 
 
-def start(*command, **options):
-    process = stack.enter_context(subprocess.Popen(command, env=env, **options))
+def start(*command):
+    process = stack.enter_context(subprocess.Popen(command, env=env))
     stack.callback(process.kill)
     return process
+
+
+def shell(line, code=0, **variables):
+    ended = subprocess.run(line, shell=True, env=env | variables, timeout=PATIENCE, check=False)
+    assert ended.returncode == code, ended
 
 
 def serve(*command):
@@ -46,7 +54,7 @@ def serve(*command):
 
 
 def query(expression):
-    """The locks of the result; None while Prometheus starts."""
+    """The label `lock` of each series of the result, or None if it has none. Nothing while Prometheus starts."""
     url = f"http://{prometheus}/api/v1/query?query={quote(expression)}"
     with contextlib.suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE) as answer:
         return {series["metric"].get("lock") for series in json.load(answer)["data"]["result"]}
@@ -61,11 +69,9 @@ with contextlib.ExitStack() as stack:
     os.chdir(folder)
     os.mkdir("store")
     env = {
-        "PATH": os.environ["PATH"],
-        "XDG_RUNTIME_DIR": folder,
+        "PATH": f"{LEASELOCK.parent}:{os.environ['PATH']}",
         "LEASELOCK_CONFIG": "",
         "LEASELOCK_STORE": f"file://{folder}/store",
-        "LEASELOCK_METRICS": "leaselock.prom",
     }
     collectors = ["--collector.disable-defaults", "--collector.textfile", f"--collector.textfile.directory={folder}"]
     exporter = serve("prometheus-node-exporter", *collectors)
@@ -77,30 +83,31 @@ with contextlib.ExitStack() as stack:
     Path("prometheus.yml").write_text(json.dumps(configuration))
     prometheus = serve("prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data")
 
-    leader = start(LEASELOCK, "elect", "web", "--", "sleep", "1000")
-    start(LEASELOCK, "hold", "etl/nightly", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
-    expect("leaselock_command_hold_seconds_total > 0", "web", "etl/nightly")
+    # An alert is in ALERTS as soon as it is pending. leaselock.test.yml tests the minutes until it fires.
+    expect('ALERTS{alertname="LeaselockNoJobs", store=""}', None)
+    shell(CRON_LINE)
+    expect('ALERTS{alertname="LeaselockNoJobs", store=~"file:.*"}', None)
 
-    runs = [start(LEASELOCK, "run", "-q", "backup", "--", "true") for _ in range(20)]
-    assert [run.wait(PATIENCE) for run in runs] == [0] * 20
-    expect("leaselock_command_acquired_total == 20", "backup")
-
-    assert start(LEASELOCK, "run", "--metrics", "second.prom", "other", "--", "true").wait(PATIENCE) == 0
-    expect("leaselock_store_requests_total > 0", "web", "etl/nightly", "backup", "other")
-
-    invalid = 'a "name"\\ with\ntwo lines'
-    assert start(LEASELOCK, "run", invalid, "--", "true").wait(PATIENCE) == 64
-    expect("leaselock_command_errors_total == 1", invalid)
-
-    expect("ALERTS")
-    for lock in ("web", "etl/nightly"):
-        assert start(LEASELOCK, "break", "--force", lock).wait(PATIENCE) == 0
-    expect('ALERTS{alertname="LeaselockCommandLost", alertstate="firing"}', "web", "etl/nightly")
-    for lock, code in ("backup", 0), ("never", 1):
-        assert start(LEASELOCK, "status", lock, "--succeeded-within", "1h").wait(PATIENCE) == code
+    scheduled = "leaselock run --once-per 3650d --zone UTC"
+    shell(f"{scheduled} backup -- true && {CRON_LINE}")
     expect("time() - leaselock_check_last_success_timestamp_seconds < 3600", "backup")
+    expect("ALERTS")
+
+    shell(f"{scheduled} report -- false; {CRON_LINE}")
+    expect('ALERTS{alertname="LeaselockJobLate"}', "report")
+    shell(f"leaselock retire report && {CRON_LINE}")
+    expect("ALERTS")
+
+    shell("leaselock run deploy -- true")
+    shell(CRON_LINE.replace("jobs.", "others.").replace("status", "status deploy never --succeeded-within 1h"))
     expect('ALERTS{alertname="LeaselockJobLate"}', "never")
+    expect("sum(leaselock_check_jobs) == 3", None)
+
+    # The last call that has reached the store was half an hour ago.
+    expect('ALERTS{alertname="LeaselockStatusStale"}')
+    shell(CRON_LINE, LEASELOCK_TEST_CLOCK="-1800000 0")
+    shell(CRON_LINE, code=78, LEASELOCK_STORE=f"file://{folder}/missing")
+    expect('ALERTS{alertname="LeaselockStatusStale", alertstate="firing"}', None)
+
     expect("max_over_time(node_textfile_scrape_error[1h]) == 0", None)
-    subprocess.run(["promtool", "check", "metrics"], input=Path("leaselock.prom").read_bytes(), check=True)
-    leader.terminate()
-    leader.wait(PATIENCE)
+    shell("promtool check metrics <jobs.prom && promtool check metrics <others.prom")

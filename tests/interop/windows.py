@@ -218,13 +218,6 @@ class Command(Sandbox, unittest.TestCase):
         self.assertIn("succeeded", self.leaselock(WINDOWS, "history a").stdout)
         self.assertEqual(list(self.folder.iterdir()), [])
 
-    def test_processes_add_to_one_file_of_metrics(self):
-        for _ in range(2):
-            self.leaselock(WINDOWS, "--metrics locks.prom acquire --ttl 1h --handle a.json a")
-            self.leaselock(WINDOWS, "release --handle a.json")
-
-        self.assertRegex((self.folder / "locks.prom").read_text(), r"(?m)^leaselock_command_acquired_total\S* 2$")
-
     def test_doctor_accepts_the_store(self):
         self.leaselock(WINDOWS, "doctor")
 

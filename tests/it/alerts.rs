@@ -20,7 +20,7 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 fn every_alert_uses_metrics_that_exist() {
     let library: String =
         crate::architecture::sources("src").into_iter().map(|(_, code)| code).collect();
-    let source = library + &text("cli/src/metrics/mod.rs");
+    let source = library + &text("cli/src/commands/status/prometheus.rs");
     let existing = metrics(&source);
     for file in ["docs/alerts/leaselock.rules.yml", "docs/alerts/leaselock.test.yml"] {
         let file = text(file);

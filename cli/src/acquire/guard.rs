@@ -128,7 +128,6 @@ impl AnyGuard {
     /// Releases the lock, and notes in its history how the work has ended. A run of `--once` never
     /// counts as a success here, so the next caller does the work again.
     pub(crate) async fn release(self, end: WorkEnd) -> leaselock::Result<ReleaseOutcome> {
-        end.count();
         match (self, end) {
             (Self::Lock(guard), end) => {
                 end.mark(&guard);

@@ -18,7 +18,6 @@ use leaselock::{Holding, Store};
 use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::clock::{self, Timestamp};
-use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::redact::redact;
@@ -56,7 +55,6 @@ pub(crate) async fn acquire(
     quiet: bool,
 ) -> Result<AcquireOutcome, CliError> {
     let started = Timestamp::now();
-    let _waiting = Stopwatch::start(metrics::WAIT_SECONDS);
     // With `quiet` this never completes either, because that would end the `select!` below.
     let show_holder = async {
         if quiet { std::future::pending().await } else { show_holder(stores, request).await }
@@ -70,9 +68,7 @@ pub(crate) async fn acquire(
     };
 
     match &outcome {
-        AcquireOutcome::Acquired(_) => metrics::count(metrics::ACQUIRED),
         AcquireOutcome::Busy(info) => {
-            metrics::count(metrics::BUSY);
             // A period without a run is a missed job and no ordinary "busy", so even `-q` reports it.
             if let Some(period) = &info.ended_period {
                 print_period_over(period, info);
@@ -85,8 +81,7 @@ pub(crate) async fn acquire(
         // We have dropped the acquisition, but it may have a ticket, or a write in flight. If we
         // exited now, either could take the lock for nobody, until the lease expires (hazard H2).
         AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
-        // The work of `--once` has succeeded before, so we neither got a lock nor found it busy.
-        AcquireOutcome::Done(_) => {}
+        AcquireOutcome::Acquired(_) | AcquireOutcome::Done(_) => {}
     }
     Ok(outcome)
 }

@@ -3,8 +3,6 @@
 use leaselock::LockGuard;
 use leaselock::inspect::EndReason;
 
-use crate::metrics;
-
 /// The texts are reasons for people, such as `exit 3`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum WorkEnd {
@@ -31,15 +29,6 @@ impl WorkEnd {
             Self::Succeeded => {}
             Self::Failed(reason) => guard.mark_failed(reason),
             Self::Interrupted(reason) => guard.mark_interrupted(reason),
-        }
-    }
-
-    /// Counts work that has not succeeded, for `--metrics`.
-    pub(crate) fn count(&self) {
-        match self {
-            Self::Succeeded => {}
-            Self::Failed(_) => metrics::count(metrics::FAILED),
-            Self::Interrupted(_) => metrics::count(metrics::INTERRUPTED),
         }
     }
 }

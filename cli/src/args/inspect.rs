@@ -116,4 +116,9 @@ pub(crate) struct StatusArgs {
     /// Print a web page, with a timeline of the runs
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
+    /// Print gauges for Prometheus
+    ///
+    /// The exit code is then 0 whenever the store could be read.
+    #[arg(long, conflicts_with_all = ["json", "html"])]
+    pub(crate) prometheus: bool,
 }

@@ -129,7 +129,7 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
 }
 
 /// Removes clap's guesses about an unknown option, unless they are very likely right. It would offer any
-/// option with similar letters, such as `--metrics` for `--retries`.
+/// option with similar letters, such as `--once` for `--force`.
 pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
     if error.kind() != ErrorKind::UnknownArgument {
         return;
@@ -254,10 +254,6 @@ pub(crate) struct GlobalArgs {
     #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) profile: Option<String>,
 
-    /// Keep metrics in FILE, for Prometheus's node exporter [env: LEASELOCK_METRICS]
-    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
-    pub(crate) metrics: Option<String>,
-
     // Not an option: the configuration fills it in.
     #[arg(skip)]
     pub(crate) store_settings: StoreSettings,
@@ -346,8 +342,7 @@ pub(crate) enum Command {
     ///
     /// It has a row for each job of `run --once-per`, and judges it by its schedule. It only reads,
     /// so any host can run it. For a batch of `each`, use `show`.
-    /// With --quiet it prints only what needs attention, and with --metrics it also writes the time
-    /// of each job's last success.
+    /// With --quiet it prints only what needs attention.
     #[command(after_help = help::short!("status"), after_long_help = help::long!("status"))]
     Status(StatusArgs),
     /// Take a job off the list of `status`

@@ -18,7 +18,7 @@ pub(crate) const STORE_OPTIONS: &str = "store-options";
 
 /// Only what makes sense for all runs has a key. Options that describe one lock (`--limit`) or one
 /// invocation (`-n`, `--json`) stay on the command line.
-pub(crate) const KEYS: [Key; 11] = [
+pub(crate) const KEYS: [Key; 10] = [
     Key { name: STORE, default: "none", check: |_| Ok(()) },
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
     Key { name: "no-check", default: "false", check: |text| parse_switch(text).map(drop) },
@@ -29,7 +29,6 @@ pub(crate) const KEYS: [Key; 11] = [
     Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },
     Key { name: "keep-output", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "require-store", default: "false", check: |text| parse_switch(text).map(drop) },
-    Key { name: "metrics", default: "none", check: |_| Ok(()) },
 ];
 
 #[derive(Debug)]

@@ -135,9 +135,8 @@ impl Settings {
         self.apply_to_command(&mut cli.command);
     }
 
-    /// Sets the options that all commands have: the stores and their options, the switches and the
-    /// file of metrics. Without a setting, the list of stores is empty, which means the default
-    /// store.
+    /// Sets the options that all commands have: the stores and their options, and the switches.
+    /// Without a setting, the list of stores is empty, which means the default store.
     fn apply_to_global(&self, global: &mut GlobalArgs) {
         global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
         // Errors name the source of the URL, unless the user has just typed it. They may not know
@@ -162,8 +161,6 @@ impl Settings {
 
         global.no_check = self.is_on("no-check");
         global.require_store = self.is_on("require-store");
-        // An empty path is no file, so `--metrics ''` turns configured metrics off.
-        global.metrics = self.text("metrics").filter(|path| !path.is_empty()).map(str::to_owned);
     }
 
     /// Gives each subcommand the settings that it has options for. Without a setting, the TTL keeps

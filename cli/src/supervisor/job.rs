@@ -15,7 +15,6 @@ use crate::acquire::nested;
 use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::config::open;
-use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::environment::ChildEnvironment;
@@ -101,12 +100,11 @@ impl Job<'_> {
         guard.tokens(&self.locks.join(", "))
     }
 
-    /// The first step of a supervisor: it begins to handle signals, to count, and to pass output on.
+    /// The first step of a supervisor: it begins to handle signals, and to pass output on.
     pub(crate) fn listen(&self, watchdog: &WatchdogHandle) -> Result<Signals, CliError> {
-        // We listen before the metrics start their thread, in which an early signal could be lost.
+        // We listen before any thread starts, in which an early signal could be lost.
         let mut signals = Signals::listen()?;
         signals.reap_children(watchdog.pid());
-        metrics::start(self.global, &self.name);
         if let Some(capture) = watchdog.capture() {
             capture.start().map_err(|error| {
                 CliError::new(exit::INTERNAL, format!("cannot capture the output: {error}"))

@@ -12,7 +12,6 @@ use crate::acquire::guard::AnyGuard;
 use crate::acquire::recording;
 use crate::acquire::work_end::WorkEnd;
 use crate::clock::Timestamp;
-use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::Job;
@@ -84,7 +83,6 @@ impl Term<'_> {
     /// Runs the child under `guard`, gives the lock up afterwards, and notes both in the summary.
     pub(crate) async fn run(mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
         let started = Timestamp::now();
-        let holding = Stopwatch::start(metrics::HOLD_SECONDS);
         let tokens = self.job.tokens(&guard);
         self.summary.report.set_tokens(&tokens);
 
@@ -100,14 +98,7 @@ impl Term<'_> {
             run.keep_output(text);
         }
         let end = self.give_up(guard, outcome).await;
-
-        // `give_up` has set the outcome. Both of these mean that we lost the lock while the child ran,
-        // whether or not we stopped it.
-        if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
-            metrics::count(metrics::LOST);
-        }
         self.summary.report.add_hold(started.elapsed());
-        drop(holding);
 
         let has_gone_wrong = self.summary.report.work_end().trouble().is_some()
             || (matches!(end, Ok(TermEnd::WatchdogDied)) && !self.summary.report.is_recorded());

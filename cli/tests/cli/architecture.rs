@@ -5,18 +5,8 @@ use std::path::Path;
 use leaselock_test_support::imports::Imports;
 
 /// The folders of `src/`, from the top. Each imports only itself and folders further down.
-const LAYERS: &[&str] = &[
-    "commands",
-    "supervisor",
-    "watchdog",
-    "acquire",
-    "config",
-    "metrics",
-    "args",
-    "sys",
-    "output",
-    "clock",
-];
+const LAYERS: &[&str] =
+    &["commands", "supervisor", "watchdog", "acquire", "config", "args", "sys", "output", "clock"];
 
 fn imports() -> Imports {
     Imports::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"))

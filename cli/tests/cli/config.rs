@@ -226,7 +226,6 @@ owner          me\u{fffd}[2J                          LEASELOCK_OWNER
 on-lost        term                            default
 keep-output    false                           default
 require-store  false                           default
-metrics        none                            default
 ";
     assert_eq!(stdout(&output), expected);
 }

@@ -47,7 +47,6 @@ fn timeout_is_refused_because_it_has_two_meanings() {
 fn unknown_option_gets_a_tip_only_for_a_slip() {
     let sandbox = Sandbox::new();
     for (line, wrong_guess) in [
-        ("run --retries 3 a -- true", "--metrics"),
         ("run --force a -- true", "--once"),
         ("each --once-per @daily a -- true", "--owner"),
         ("elect --no-wait a -- true", "-- --no-wait"),

@@ -76,7 +76,7 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
     run_scheduled(&sandbox, "report", 3);
     run(&sandbox, &["--once", "payments/42"], 1);
 
-    let output = sandbox.output(&["status", "--metrics", "m.prom"]);
+    let output = sandbox.output(&["status"]);
 
     assert_code(&output, 1);
     let table = stdout(&output);
@@ -90,11 +90,9 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
     for line in stdout(&sandbox.output(&["status", "--json"])).lines() {
         Schema::read().check("verdict", &serde_json::from_str(line).unwrap());
     }
-    let limit_of_report = "leaselock_check_succeeded_within_seconds{lock=\"report\"}";
-    assert!(line_of(&sandbox.file("m.prom")).contains(&format!("{limit_of_report} 0\n")));
 
     assert_code(&sandbox.output(&["retire", "report"]), 0);
-    assert_code(&sandbox.output(&["status", "--metrics", "m.prom"]), 0);
+    assert_code(&sandbox.output(&["status"]), 0);
     assert_code(&sandbox.output(&["retire", "payments/42"]), 1);
     assert!(!stdout(&sandbox.output(&["ls", "--all"])).contains("=job"));
 }
@@ -113,35 +111,6 @@ fn status_fits_80_columns_and_passes_no_escape_sequence() {
     assert!(table.contains(name) && table.contains("paused") && table.contains("end"), "{table}");
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
     assert!(!table.contains('\u{1b}'), "{table}");
-}
-
-#[test]
-fn status_replaces_its_gauges_beside_the_counters_of_runs() {
-    let sandbox = Sandbox::new();
-    let gauges = || {
-        sandbox.output(&["status", "job", "--succeeded-within", "1h", "--metrics", "m.prom"]);
-        let text = line_of(&sandbox.file("m.prom"));
-        ["succeeded_within_seconds", "last_success_timestamp_seconds"].map(|name| {
-            assert!(text.contains(&format!("# TYPE leaselock_check_{name} gauge")), "{text}");
-            let series = format!("leaselock_check_{name}{{lock=\"job\"}} ");
-            text.lines()
-                .find_map(|line| line.strip_prefix(&series))
-                .unwrap()
-                .parse::<f64>()
-                .unwrap()
-        })
-    };
-    assert_eq!(gauges(), [3600.0, 0.0]);
-
-    run(&sandbox, &["--metrics", "m.prom", "job"], 0);
-    let ended = sandbox.show("job")["history"][0]["to"].as_str().unwrap().to_owned();
-    let ended = humantime::parse_rfc3339(&ended).unwrap().duration_since(std::time::UNIX_EPOCH);
-    let ended = ended.unwrap().as_secs_f64();
-    for _ in 0..2 {
-        let [within, last] = gauges();
-        assert!(within == 3600.0 && (last - ended).abs() < 1.0, "{within} {last} {ended}");
-    }
-    assert!(line_of(&sandbox.file("m.prom")).contains("acquired_total{lock=\"job\"} 1\n"));
 }
 
 #[test]

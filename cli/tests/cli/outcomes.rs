@@ -1,7 +1,5 @@
 //! A job that fails or is stopped: what the history says, and what the next job is told.
 
-use std::fs;
-
 use nix::sys::signal::Signal;
 
 use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout, unfolded};
@@ -77,17 +75,15 @@ fn job_that_cannot_start_has_failed() {
 }
 
 #[test]
-fn failure_shows_in_the_history_and_in_the_metrics() {
+fn failure_shows_in_the_history() {
     let sandbox = Sandbox::new();
-    let job = ["run", "--metrics=m.prom", "a", "--", "sh", "-c", "exit 3"];
+    let job = ["run", "a", "--", "sh", "-c", "exit 3"];
     assert_code(&sandbox.output(&job), 3);
 
     let history = unfolded(&sandbox.output(&["history", "a"]));
     assert!(history.contains(" failed ") && history.contains("(exit 3)"), "{history}");
     let shown = stdout(&sandbox.output(&["show", "a"]));
     assert!(shown.contains("failed") && shown.contains("exit 3"), "{shown}");
-    let metrics = fs::read_to_string(sandbox.file("m.prom")).unwrap();
-    assert!(metrics.contains("leaselock_command_failed_total{lock=\"a\"} 1"), "{metrics}");
 }
 
 #[test]

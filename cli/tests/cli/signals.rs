@@ -102,12 +102,7 @@ fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["acquire", "--ttl=1h", "a"]), 0);
 
-    for line in [
-        "run --metrics=metrics.prom a -- true",
-        "elect a -- true",
-        "hold --metrics=metrics.prom a",
-        "acquire --metrics=metrics.prom --ttl=1h a",
-    ] {
+    for line in ["run a -- true", "elect a -- true", "hold a", "acquire --ttl=1h a"] {
         let arguments: Vec<_> = line.split(' ').collect();
 
         // A first run shows which call installs the handler. Its store is invalid, so that it ends.

@@ -20,7 +20,6 @@ use crate::acquire::wait;
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::detached::file::{Handle, TempHandleFile};
 use crate::config::open;
-use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout::{self, Delivery};
@@ -30,9 +29,8 @@ mod file;
 
 /// Waits for the lock, passes its handle to the caller, and leaves the lease in the record.
 pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u8, CliError> {
-    // We listen before the metrics start their thread, in which an early signal could be lost.
+    // We listen before the store starts its thread, in which an early signal could be lost.
     let mut signals = Signals::listen()?;
-    metrics::start(global, &args.lock);
 
     // We check the path first, so that we do not wait for a lock that we would have to give back.
     let handle_file = args.handle.as_deref().map(TempHandleFile::prepare).transpose()?;
@@ -141,7 +139,6 @@ fn deliver_handle(
 pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, CliError> {
     let RenewArgs { lease: args, owner, note } = args;
     let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
-    metrics::start(global, &name);
 
     // The record names whoever has renewed last. Another job may have taken the handle over, and a
     // `--dead-if` that saw the first job ended would otherwise free the lock (hazard H54).
@@ -176,14 +173,11 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
 pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u8, CliError> {
     let ReleaseArgs { lease: args, failed, interrupted } = args;
     let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
-    metrics::start(global, &name);
 
     let lock = store.lock(&name);
     let released = if let Some(reason) = failed {
-        metrics::count(metrics::FAILED);
         lock.release_detached_as_failed(holder, reason).await
     } else if let Some(reason) = interrupted {
-        metrics::count(metrics::INTERRUPTED);
         lock.release_detached_as_interrupted(holder, reason).await
     } else {
         lock.release_detached(holder).await

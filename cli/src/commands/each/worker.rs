@@ -17,7 +17,6 @@ use crate::acquire::{nested, request, wait};
 use crate::commands::each::team::Board;
 use crate::commands::each::template;
 use crate::commands::run;
-use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stdout};
 use crate::supervisor::job::Job;
@@ -95,15 +94,11 @@ pub(super) fn run(
         Err(error) => Err(run::watchdog_error(error)),
     };
 
-    parent.send(&end.unwrap_or_else(|error| {
-        metrics::count_failure(&error);
-        FromWorker::Error(error)
-    }));
+    parent.send(&end.unwrap_or_else(FromWorker::Error));
 
     // A child that asks for a password gets the terminal, and then a ^C reaches that child alone.
     // The user means the parent and the other workers too.
     if let Some(CtrlC::ToChild) = ctrl_c {
-        metrics::finish();
         terminal::die_of(CtrlC::ToChild);
     }
     Ok(0)
@@ -191,7 +186,6 @@ impl Worker<'_> {
                 return Ok(FromWorker::Interrupted(signal));
             }
 
-            let waiting = Stopwatch::start(metrics::WAIT_SECONDS);
             let claim = tokio::select! {
                 biased;
                 signal = self.signals.termination_signal() => {
@@ -199,7 +193,6 @@ impl Worker<'_> {
                 }
                 claim = self.batch.next() => claim?,
             };
-            drop(waiting);
 
             let Some(claim) = claim else { break };
             runs += 1;
@@ -226,7 +219,6 @@ impl Worker<'_> {
     /// # Errors
     /// This worker should not go on to other items. A failure of the child is no such reason.
     async fn run_item(&mut self, claim: Claim, number: u64) -> Result<(), CliError> {
-        metrics::count(metrics::ACQUIRED);
         let Claim { item, key, run, .. } = claim;
         let attempt = run.attempt();
         let item = Item {

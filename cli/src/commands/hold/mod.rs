@@ -30,7 +30,6 @@ use crate::clock::{self, Timestamp};
 use crate::commands::hold::line::{Line, WorkResult};
 use crate::commands::hold::pipes::Pipes;
 use crate::config::open;
-use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::redact;
@@ -77,7 +76,6 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         CliError::new(exit::INTERNAL, format!("cannot start a thread: {error}"))
     })?;
     let name = locks.join(", ");
-    metrics::start(global, &name);
 
     let mut holder =
         Holder { global, name, reports_deadlines, signals, pipes, has_reported_loss: false };
@@ -179,7 +177,6 @@ impl Holder<'_> {
     /// Returns `None` if we stop waiting for that line. The program has then been sent `lost`, and
     /// the caller must not release the lock.
     async fn serve(&mut self, guard: &AnyGuard) -> Option<LastLine> {
-        let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
         let mut watch = guard.watch();
 
         // `reported` is the status as the program knows it. The program must not start its work
@@ -440,14 +437,12 @@ impl Holder<'_> {
         }
     }
 
-    /// Sends the event `lost`, and counts it for `--metrics`. It also prints a line, even with
-    /// `-q`, to explain the exit code. The message may quote an error of the store, so we hide its
-    /// secrets.
+    /// Sends the event `lost`. It also prints a line, even with `-q`, to explain the exit code. The
+    /// message may quote an error of the store, so we hide its secrets.
     fn send_lost(&mut self, reason: &str, message: &str) {
         let message = redact::redact(message);
         self.has_reported_loss = true;
         self.pipes.send(json!({ "event": "lost", "reason": reason, "message": message }));
-        metrics::count(metrics::LOST);
         format::print_status(&format!("{}: {}", self.name, format::printable(&message)));
     }
 

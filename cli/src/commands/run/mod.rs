@@ -15,7 +15,6 @@ use std::time::Duration;
 use crate::acquire::request;
 use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
-use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::{Job, JobKind};
 use crate::supervisor::status_file::StatusDirectory;
@@ -110,15 +109,8 @@ fn run_supervisor(job: &Job<'_>, watchdog: &WatchdogHandle) -> u8 {
     watchdog.kill_and_reap();
 
     // We do here what `main` does for other commands. The report has to be the last line, after
-    // any message about an error or the metrics, and after a ^C we never return to `main`.
-    let exit_code = match result {
-        Ok(exit_code) => exit_code,
-        Err(error) => {
-            metrics::count_failure(&error);
-            error.print()
-        }
-    };
-    metrics::finish();
+    // any message about an error, and after a ^C we never return to `main`.
+    let exit_code = result.unwrap_or_else(|error| error.print());
     if job.args.json {
         summary.report.print(exit_code);
     }
@@ -137,8 +129,6 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
     let Leftovers { holders: holders_to_free, tickets, item } = served.map_err(watchdog_error)?;
 
-    // The metrics of `each` are those of its whole list. All else concerns the last item.
-    let metrics_label = &job.name;
     let item_job = item.map(|item| job.for_item(&item));
     let job = item_job.as_ref().unwrap_or(job);
 
@@ -147,8 +137,6 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
     // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
     // was in a queue, we then have no reason to open a store.
     if !holders_to_free.is_empty() {
-        metrics::start(job.global, metrics_label);
-        metrics::count(metrics::LOST);
         let stores = open::open_all(job.global).await?;
         job.free_after_crash(&stores, &holders_to_free).await;
     } else if !tickets.is_empty() {

@@ -2,36 +2,27 @@
 //! library judges them. `leaselock retire` takes one off that list.
 
 mod page;
+mod prometheus;
 mod table;
-
-use std::time::UNIX_EPOCH;
 
 use leaselock::status::{Health, Overview};
 use leaselock::{ErrorKind, Store};
 
 use crate::args::{GlobalArgs, RetireArgs, StatusArgs};
 use crate::config::open;
-use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stdout};
 
 pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8, CliError> {
-    metrics::start(global, &args.names.join(" "));
-    let (store, overview) = match read(global, args).await {
-        Ok(answer) => answer,
-        Err(error) => {
-            // The alert must also fire if no call ever reaches the store.
-            if let Some(within) = args.succeeded_within {
-                for name in args.names.iter().filter(|name| !name.ends_with('/')) {
-                    metrics::set(metrics::SUCCESS_LIMIT, name, within.as_secs_f64());
-                }
-            }
-            return Err(error);
-        }
-    };
-    set_gauges(&overview);
+    let (store, overview) = read(global, args).await?;
     print_remarks(&overview, &store, global.quiet);
 
+    if args.prometheus {
+        let now = store.clock().now().wall.into();
+        stdout::print(&prometheus::render(&overview, store.url(), &args.names, now))?;
+        // The alerts judge the jobs. The caller only has to know whether to publish this output.
+        return Ok(0);
+    }
     if args.json {
         for job in &overview.jobs {
             stdout::print_json_line(job)?;
@@ -76,15 +67,6 @@ async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview
     }
     let overview = question.read().await?;
     Ok((store, overview))
-}
-
-/// The alert compares these two with the time of Prometheus, so it also fires if we stop running.
-fn set_gauges(overview: &Overview) {
-    for job in &overview.jobs {
-        let timestamp = job.succeeded_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        metrics::set(metrics::LAST_SUCCESS, &job.name, timestamp.unwrap_or_default().as_secs_f64());
-        metrics::set(metrics::SUCCESS_LIMIT, &job.name, job.within.as_secs_f64());
-    }
 }
 
 fn print_remarks(overview: &Overview, store: &Store, is_quiet: bool) {
