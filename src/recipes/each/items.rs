@@ -1,6 +1,5 @@
 //! [`Items`]: the list of a batch, in a form that its workers can share.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -21,17 +20,28 @@ pub(super) type Digest = [u8; 12];
 #[derive(Clone)]
 pub struct Items(Arc<List>);
 
-#[derive(Default)]
 struct List {
-    /// The different items, one after the other.
+    /// The texts of the items, one after the other.
     texts: String,
-    /// Where each of them ends.
-    ends: Vec<usize>,
-    digests: Vec<Digest>,
+    /// The different items, in the caller's order.
+    entries: Vec<Entry>,
     /// The items in the order of their digests, which does not depend on the caller's order.
     sorted: Vec<Index>,
     /// The digest of the whole list, in hexadecimal.
     id: String,
+}
+
+struct Entry {
+    digest: Digest,
+    /// Where the item is in [`List::texts`].
+    start: usize,
+    length: u32,
+}
+
+impl Entry {
+    fn text_in<'a>(&self, texts: &'a str) -> &'a str {
+        &texts[self.start..self.start + self.length as usize]
+    }
 }
 
 impl fmt::Debug for Items {
@@ -47,10 +57,10 @@ impl Items {
     /// [`InvalidName`](ErrorKind::InvalidName): an item is empty.
     ///
     /// # Panics
-    /// If there are more than 2³² different items.
+    /// If there are more than 2³² different items, or one has more than 4 GiB.
     pub fn new(items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
-        let mut list = List::default();
-        let mut seen = HashSet::new();
+        let mut texts = String::new();
+        let mut entries = Vec::new();
         for (position, text) in items.into_iter().enumerate() {
             let text = text.as_ref();
             if text.is_empty() {
@@ -58,34 +68,35 @@ impl Items {
                 return Err(Error::new(ErrorKind::InvalidName, message)
                     .with_hint("leave empty lines and missing values out of the list"));
             }
-            let whole: [u8; 32] = Sha256::digest(escape(text)?).into();
-            if seen.insert(whole) {
-                list.texts.push_str(text);
-                list.ends.push(list.texts.len());
-                list.digests.push(shorten(whole));
-            }
+            let length = u32::try_from(text.len()).expect("an item has less than 4 GiB");
+            entries.push(Entry { digest: digest_of(&escape(text)?), start: texts.len(), length });
+            texts.push_str(text);
         }
 
-        let count = Index::try_from(list.ends.len()).expect("a batch has fewer than 2^32 items");
-        list.sorted = (0..count).collect();
-        list.sorted.sort_unstable_by_key(|&index| list.digests[index as usize]);
-
+        // Sorting finds equal items in place. A set of the items would take more memory than the list.
+        entries.sort_unstable_by_key(|entry| (entry.digest, entry.start));
+        entries.dedup_by(|later, first| later.text_in(&texts) == first.text_in(&texts));
         let mut id = Sha256::new();
-        for &index in &list.sorted {
-            id.update(list.digests[index as usize]);
+        for entry in &entries {
+            id.update(entry.digest);
         }
-        list.id = id.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self(Arc::new(list)))
+        let id = id.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        entries.sort_unstable_by_key(|entry| entry.start);
+
+        let count = Index::try_from(entries.len()).expect("a batch has fewer than 2^32 items");
+        let mut sorted: Vec<Index> = (0..count).collect();
+        sorted.sort_unstable_by_key(|&index| entries[index as usize].digest);
+        Ok(Self(Arc::new(List { texts, entries, sorted, id })))
     }
 
     /// The number of different items.
     pub fn len(&self) -> usize {
-        self.0.ends.len()
+        self.0.entries.len()
     }
 
     /// Whether there is no item.
     pub fn is_empty(&self) -> bool {
-        self.0.ends.is_empty()
+        self.0.entries.is_empty()
     }
 
     /// All items, in the caller's order.
@@ -94,9 +105,7 @@ impl Items {
     }
 
     pub(super) fn text(&self, index: Index) -> &str {
-        let index = index as usize;
-        let start = if index == 0 { 0 } else { self.0.ends[index - 1] };
-        &self.0.texts[start..self.0.ends[index]]
+        self.0.entries[index as usize].text_in(&self.0.texts)
     }
 
     pub(super) fn key(&self, prefix: &str, index: Index) -> String {
@@ -104,7 +113,7 @@ impl Items {
     }
 
     pub(super) fn digest(&self, index: Index) -> Digest {
-        self.0.digests[index as usize]
+        self.0.entries[index as usize].digest
     }
 
     /// All items, in the order of their digests.
@@ -119,7 +128,7 @@ impl Items {
 
     /// The item whose key ends with `escaped`.
     pub(super) fn find(&self, escaped: &str) -> Option<Index> {
-        let digest = shorten(Sha256::digest(escaped).into());
+        let digest = digest_of(escaped);
         let rank = self.0.sorted.binary_search_by_key(&digest, |&index| self.digest(index)).ok()?;
         Some(self.0.sorted[rank])
     }
@@ -130,6 +139,7 @@ impl Items {
     }
 }
 
-fn shorten(whole: [u8; 32]) -> Digest {
+pub(super) fn digest_of(escaped: &str) -> Digest {
+    let whole: [u8; 32] = Sha256::digest(escaped).into();
     *whole.first_chunk().expect("is longer")
 }
