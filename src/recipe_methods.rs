@@ -5,10 +5,13 @@
 
 use std::sync::Arc;
 
-use proto::types::error::Result;
+use proto::types::error::{Error, ErrorKind, Result};
 
+use crate::admin::forget::{Forget, Forgotten};
 use crate::admin::listing::Listing;
-use crate::recipes::each::Each;
+use crate::driver::client::Client;
+use crate::primitives::once::Once;
+use crate::recipes::each::{Each, NEW_PREFIX_HINT, Part};
 use crate::recipes::election::Election;
 use crate::recipes::history::{self, History};
 use crate::recipes::output::Output;
@@ -94,6 +97,65 @@ impl Store {
     }
 }
 
+impl Once {
+    /// Erases the result, so that **the next caller runs the work again**, and returns what was
+    /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
+    ///
+    /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
+    /// counter stays, and so does a plain holder. A run that is in progress is never touched:
+    /// [`break_lease`](Self::break_lease) stops one. Work with a schedule also loses its period, and
+    /// its count of missed periods.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): the record still has a run, even one that has crashed, or
+    ///   it has no result, failed attempts or period.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
+    ///   replaces it.
+    /// - [`InvalidName`](ErrorKind::InvalidName): it is the plan or a group of a [batch](Store::each).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a write that has begun.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::{Forget, Outcome};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("reports/2026-11");
+    /// # let _ = once.run(async |_guard| Ok::<_, ()>(1)).await?;
+    /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
+    /// assert!(erased.done.is_some());
+    ///
+    /// let again = once.run(async |_guard| Ok::<_, std::io::Error>(2)).await?;
+    /// assert!(matches!(again, Outcome::Ran(2)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
+        let key = self.key();
+        // A new plan could divide the items anew beside a running worker, and a group without its
+        // result would lose its checkpoint to `prune`.
+        if let Some((prefix, Part::Batch | Part::Group)) = Part::of(key) {
+            let message = format!("{key:?} cannot be forgotten: the batch {prefix:?} needs it");
+            return Err(Error::new(ErrorKind::InvalidName, message).with_hint(NEW_PREFIX_HINT));
+        }
+
+        match self.forget_any(order).await {
+            Err(error) if error.kind() == ErrorKind::NotHeld && error.hint().is_none() => {
+                let Ok(Some(_)) = store_for_reading(self.client()).each(key).plan().await else {
+                    return Err(error);
+                };
+                let message = format!("{key:?} is a batch, which cannot be forgotten as a whole");
+                Err(Error::new(ErrorKind::NotHeld, message).with_hint(NEW_PREFIX_HINT))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
 impl Listing {
     /// Reads each record, and merges their histories: what ran and what failed within the time that
     /// was given to [`since`](Self::since). The result is kept in memory. A [batch](Store::each)
@@ -110,8 +172,11 @@ impl Listing {
     /// Cancel safe.
     pub async fn history(self) -> Result<History> {
         let since = self.start_time();
-        // The recipe only reads through this handle, so it needs no successes of the caller's.
-        let store = Store { client: self.client(), unrecorded: Arc::default() };
-        history::collect(store, self.records(), since).await
+        history::collect(store_for_reading(self.client()), self.records(), since).await
     }
+}
+
+/// A handle through which a recipe only reads, so that it needs no unrecorded successes of the caller's.
+fn store_for_reading(client: Arc<Client>) -> Store {
+    Store { client, unrecorded: Arc::default() }
 }

@@ -58,24 +58,17 @@ impl Each {
 
     /// Makes up to `count` workers for these items. It sends no request.
     #[napi(catch_unwind)]
-    pub fn start(&self, items: Vec<String>, count: u32) -> napi::Result<Vec<Batch>> {
-        let batches = self.each.start_many(items, count as usize).map_err(errors::from_library)?;
+    pub fn start(&self, items: Vec<String>, count: u32, wait: bool) -> napi::Result<Vec<Batch>> {
+        let each = self.each.clone().wait(wait);
+        let batches = each.start_many(items, count as usize).map_err(errors::from_library)?;
         Ok(batches.into_iter().map(|batch| Batch { batch: Rc::new(Mutex::new(batch)) }).collect())
     }
 
-    /// Results in the JSON text of the summary, or of null.
+    /// Results in the JSON text of a `BatchInfo`, or of null.
     #[napi(catch_unwind)]
     pub fn inspect(&self) -> Call {
         let each = self.each.clone();
         Call::reporting(async move { each.inspect().await })
-    }
-
-    /// Erases what all items have recorded, and results in the JSON text of the former summary.
-    #[napi(catch_unwind)]
-    pub fn forget(&self, options: String) -> napi::Result<Call> {
-        let each = self.each.clone();
-        let request = options::forget(&options)?;
-        Ok(Call::reporting(async move { each.forget(request).await }))
     }
 }
 

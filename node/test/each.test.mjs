@@ -53,7 +53,7 @@ test("items keep their types, equal ones count once, and results are dropped", a
   assert.deepEqual(Object.fromEntries(ran), expected);
   assert.equal(report.total, 4);
   assert.equal(await store.once("job/7").run(never), null);
-  assert.deepEqual(await store.each("job").run([], never), { total: 0, done: 0, ranHere: 0, failures: [] });
+  assert.deepEqual(await store.each("job").run([], never), { total: 0, done: 0, ranHere: 0, failures: [], open: 0 });
 });
 
 test("failures are reported after the other items have run", async () => {
@@ -75,7 +75,7 @@ test("failures are reported after the other items have run", async () => {
     assert.ok(error instanceof ItemsFailedError && error.cause === corrupt);
     assert.equal(error.message, '1 of 3 items of "job" have failed:\n  "0": RangeError (attempts: 2)');
     const failure = { item: 0, key: "job/0", attempts: 2, reason: "RangeError", error: corrupt };
-    assert.deepEqual(error.report, { total: 3, done: 2, ranHere: 2, failures: [failure] });
+    assert.deepEqual(error.report, { total: 3, done: 2, ranHere: 2, failures: [failure], open: 0 });
     assert.deepEqual(attempts, [1, 2]);
     await assert.rejects(store.each("job", { maxAttempts: 2 }).run([0, 1, 2], never), withCode("ItemsFailed"));
   }
@@ -215,9 +215,26 @@ test("items in groups have keys only when they fail, and the batch can be inspec
   );
   assert.equal((await store.once("job/1").inspect()).state, "absent");
   assert.equal((await store.once("job/2").inspect()).history.at(-1).reason, "LeaselockError");
-  const summary = await each.inspect();
-  assert.deepEqual(summary, { ...summary, state: "failed", total: 3, done: 2, failed: 1, groups: 256 });
-  assert.ok(summary.updatedAt instanceof Date);
+  const batch = await each.inspect();
+  const failures = [{ item: "2", key: "job/2", attempts: 1, reason: "LeaselockError" }];
+  assert.deepEqual(batch, { ...batch, firstListLength: 3, succeeded: 2, running: [], failures, groups: 256 });
+});
+
+test("a call that does not wait says how many items others are running", async (t) => {
+  const [first, second] = twoProcesses(t).map((store) => store.each("job"));
+  const [begun, ending] = [gate(), gate()];
+  const slow = first.run(["slow"], async () => {
+    begun.open();
+    await ending;
+  });
+  await begun;
+
+  const report = await second.run(["a", "slow", "b"], () => {}, { wait: false, concurrency: 2 });
+
+  assert.deepEqual(report, { total: 3, done: 2, ranHere: 2, failures: [], open: 1 });
+  assert.equal((await second.inspect()).running[0].item, "slow");
+  ending.open();
+  await slow;
 });
 
 test("an abort keeps the progress of the group", async () => {

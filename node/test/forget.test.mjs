@@ -43,14 +43,11 @@ test("only the success that the caller means is erased", async (t) => {
   assert.equal((await once.forget({ expect: token })).token, token);
 });
 
-test("all items of a forgotten batch run again", async (t) => {
-  const each = fakeStore(t).store.each("import");
-  await assert.rejects(each.forget({ force: true }), withCode("NotHeld"));
-  await each.run(["a", "b"], () => {});
-  await assert.rejects(each.forget({}), withCode("InvalidOptions"));
-  await assert.rejects(each.forget({ expect: 1 }), withCode("InvalidOptions", /no option "expect"/));
+test("neither a batch nor its plan can be forgotten", async (t) => {
+  const { store } = fakeStore(t);
+  await store.each("import").run(["a", "b"], () => {});
 
-  assert.equal((await each.forget({ force: true })).done, 2);
-  assert.equal(await each.inspect(), null);
-  assert.equal((await each.run(["a", "b"], () => {})).ranHere, 2);
+  await assert.rejects(store.once("import").forget({ force: true }), withCode("NotHeld", /is a batch/));
+  await assert.rejects(store.once("import/=batch").forget({ force: true }), withCode("InvalidName"));
+  assert.equal((await store.each("import").run(["a", "b"], never)).done, 2);
 });

@@ -73,8 +73,6 @@ export const anyKey: Once = daily;
 // @ts-expect-error: work without a schedule has no period.
 await once.run(({ period }) => period.start.toJSON());
 exactly<number | undefined>()((await daily.forget({ force: true })).token);
-// @ts-expect-error: no one token stands for a batch.
-await store.each("job").forget({ expect: 5 });
 // @ts-expect-error: a success lasts for its period.
 store.oncePer("a", "@daily", { retentionMs: 5 });
 

@@ -8,10 +8,10 @@ import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attem
 import { call, onAbort } from "./call.js";
 import { attempt, LeaselockError, LostError, register } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
-import { fromJson } from "./info.js";
+import { fromJson, type Owner } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
-import { FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
+import { optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
 
 /** What identifies one piece of work in a list: a string that is not empty, or an integer. */
@@ -22,14 +22,15 @@ export interface EachOptions extends AttemptOptions {
   /**
    * Give an item up after this many attempts of all workers together, crashes included. Later calls leave it alone too.
    * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work has thrown gets one
-   * more attempt from another worker, and then waits for a later call.
+   * attempt from each worker whose items succeed, and then waits for a later call.
    */
   maxAttempts?: number | undefined;
   /** Begin no further item once this many attempts of one call have gone wrong. It then throws an `ItemsFailedError`. */
   maxFailures?: number | undefined;
   /**
    * Claim some hundreds of items with one lease, which is much cheaper and faster for a long list of short items. A crash
-   * then repeats some seconds of finished items. Every call of a batch has to pass it, or none.
+   * then repeats some seconds of finished items. Every call of a batch has to pass it, or none. The batch ends
+   * with its `retentionMs`, which must be the same in all calls.
    */
   groups?: boolean | undefined;
 }
@@ -41,6 +42,11 @@ export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount, group
 export interface BatchOptions {
   /** How many items this call works on at a time. The default is 1. */
   concurrency?: number | undefined;
+  /**
+   * With `false`, the call resolves when other calls are running all remaining items, and its report says how many are
+   * `open`. At least one call has to wait, or nobody takes over from a worker that dies.
+   */
+  wait?: boolean | undefined;
   /**
    * After an abort no further item begins, and `run.signal` tells those in progress to stop. The call waits for them, and
    * then rejects with the signal's reason.
@@ -58,26 +64,27 @@ export interface BatchReport<T extends Item = Item> {
   ranHere: number;
   /** The items that were given up, in the order of the list. */
   failures: ItemFailure<T>[];
+  /** The items that other calls were still running. It is 0 unless `wait` is false. */
+  open: number;
   /** Set if the call has stopped at `maxFailures`. `done` may then be too low, and `failures` has all that failed here. */
   halted?: true;
 }
 
-/** How a batch stands. Its workers write this when they begin a new list and when they end. */
-export interface BatchSummary {
+/** How a batch stands, as counted from its records. An item that nobody has begun has none. */
+export interface BatchInfo {
   prefix: string;
-  /** It is "unfinished" while no worker has come to the end of the list. `done` and `failed` may then be too low. */
-  state: "unfinished" | "failed" | "complete";
-  total: number;
-  done: number;
-  failed: number;
-  /** The number of its groups, if it has any. */
+  firstListLength: number;
   groups: number | null;
-  updatedAt: Date;
-  /** When this list or an earlier one last became complete. */
-  completedAt: Date | null;
+  retentionMs: number | null;
+  endsAt: Date | null;
+  hasEnded: boolean;
+  succeeded: number;
+  /** The record of a group does not name its running item. */
+  running: { item: string | null; owner: Owner }[];
+  failures: ItemFailure<string>[];
 }
 
-/** An item that was given up. */
+/** An item whose last attempt has gone wrong. */
 export interface ItemFailure<T extends Item = Item> {
   /** The item, as it was in the list. */
   item: T;
@@ -95,7 +102,7 @@ export interface ItemFailure<T extends Item = Item> {
 export class ItemsFailedError extends LeaselockError {
   override readonly code = "ItemsFailed";
   /** What `Each.run` would have returned, with the `failures`. */
-  readonly report: BatchReport = { total: 0, done: 0, ranHere: 0, failures: [] };
+  readonly report: BatchReport = { total: 0, done: 0, ranHere: 0, failures: [], open: 0 };
 }
 register("ItemsFailed", ItemsFailedError);
 
@@ -134,7 +141,8 @@ export class Each {
    * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
    * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
-   * if the call comes from work that holds the key of one of the items.
+   * if the call comes from work that holds the key of one of the items. With "InvalidOptions" if the batch has
+   * ended, or the list or the options do not fit it.
    */
   async run<T extends Item>(
     items: Iterable<T> & object,
@@ -142,15 +150,15 @@ export class Each {
     options?: BatchOptions,
   ): Promise<BatchReport<T>> {
     checkWork(work, "the work of run()");
-    const { concurrency = 1, signal } = checkOptions(
+    const { concurrency = 1, wait = true, signal } = checkOptions(
       options,
-      { concurrency: checkCount, signal: checkSignal },
+      { concurrency: checkCount, wait: checkBoolean, signal: checkSignal },
       "run()",
     );
     const byText = checkItems(items);
     const texts = [...byText.keys()];
 
-    const batches = attempt(() => this.#native.start(texts, concurrency));
+    const batches = attempt(() => this.#native.start(texts, concurrency, wait));
     const keys = new Set(texts.map((text) => `${this.prefix}/${escapeItem(text)}`));
     const target: Target = { kind: "key", names: keys, stores: [this.#store] };
 
@@ -161,27 +169,16 @@ export class Each {
       ...counts,
       failures: failures.map((failure) => ({ ...failure, item: byText.get(failure.item) as T })),
     };
-    if (report.done < report.total) throw this.#itemsFailed(report);
+    if (report.done + report.open < report.total) throw this.#itemsFailed(report);
     return report;
   }
 
-  /** Reads how the batch stands. It is null if the batch has never begun. */
-  async inspect(): Promise<BatchSummary | null> {
-    return fromJson(await call(() => this.#native.inspect()));
-  }
-
   /**
-   * Erases the successes and the failed attempts of all items, so that the next call runs them again, and returns how the
-   * batch stood. Pass `force: true` to confirm that. If it fails half-way, call it again for the rest.
-   *
-   * @throws {BusyError} A worker is running, and nothing was erased.
-   * @throws {LeaselockError} With the code "NotHeld" if there is no such batch.
+   * Counts the items that have succeeded, are running or have failed. That takes a read for each key directly below the
+   * prefix. It is null if the batch has never begun.
    */
-  async forget(options: Omit<ForgetOptions, "expect"> & { force: true }): Promise<BatchSummary> {
-    // No one token stands for all items.
-    const { expect, ...accepted } = FORGET_OPTIONS;
-    const checked = checkOptions(options, accepted, "forget()");
-    return fromJson(await call(() => this.#native.forget(JSON.stringify(checked))));
+  async inspect(): Promise<BatchInfo | null> {
+    return fromJson(await call(() => this.#native.inspect()));
   }
 
   #itemsFailed(report: BatchReport): ItemsFailedError {
@@ -267,7 +264,9 @@ class Team {
 
     // An unconfirmed success matters more than an abort that came before it.
     if (errors.length > 0) throw errors.find((error) => error !== signal?.reason) ?? errors[0];
-    const report = fromJson<BatchReport<string>>(attempt(() => native.mergeReports(reports)));
+    const merged = attempt(() => native.mergeReports(reports));
+    // Only the merging needs to know which items are open.
+    const { openItems, ...report } = fromJson<BatchReport<string> & { openItems?: string[] }>(merged);
     for (const failure of report.failures) {
       if (this.#errors.has(failure.item)) failure.error = this.#errors.get(failure.item);
     }

@@ -5,9 +5,9 @@
 export type { AttemptOptions, Period, Run, ScheduledRun } from "./attempt.js";
 export type { AwsCredentials } from "./credentials.js";
 export {
+  type BatchInfo,
   type BatchOptions,
   type BatchReport,
-  type BatchSummary,
   Each,
   type EachOptions,
   type Item,

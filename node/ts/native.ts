@@ -78,9 +78,8 @@ export interface NativeOnce {
 }
 
 export interface NativeEach {
-  start(items: string[], count: number): NativeBatch[];
+  start(items: string[], count: number, wait: boolean): NativeBatch[];
   inspect(): NativeCall<string>;
-  forget(options: string): NativeCall<string>;
 }
 
 export interface NativeBatch {

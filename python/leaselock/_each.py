@@ -69,7 +69,7 @@ class Each(NativeEach):
 
         return functools.partial(self._store.each, self.prefix, **self._options), ()
 
-    def run(self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1) -> BatchReport:
+    def run(self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1, wait: bool = True) -> BatchReport:
         """Call `work(item)` for the items that fall to this worker.
 
         Returns when every item is done, here, elsewhere or in an earlier call.
@@ -83,6 +83,10 @@ class Each(NativeEach):
 
         With a `concurrency` above 1, that many threads work on an item each.
 
+        With `wait=False`, it returns when other calls are running all remaining
+        items, and `open` in the result counts those. At least one call has to
+        wait, or nobody takes over from a worker that dies.
+
         If `work` raises an exception, that is logged, and the other items go
         on. `KeyboardInterrupt` and `SystemExit` end the call instead, once the
         items of the other threads have ended.
@@ -90,7 +94,8 @@ class Each(NativeEach):
         Raises:
         - `ItemsFailed`: some items were given up, and all others are done, or
           `max_failures` was reached.
-        - `InvalidOptions`: the list or `groups` does not fit the batch.
+        - `InvalidOptions`: the list, `groups` or the `retention` of groups does
+          not fit the batch, or the batch has ended with that retention.
         - `InvalidName`: an item is empty or None. Nothing has run.
         - `Deadlock`: the call comes from work that holds one of its items.
         - `Unavailable`, `Unconfirmed`: the store has failed for too long.
@@ -100,7 +105,7 @@ class Each(NativeEach):
 
         if inspect.iscoroutinefunction(work):
             raise TypeError("the work is a coroutine function: use run_async")
-        call = BatchCall(self, items, work, concurrency)
+        call = BatchCall(self, items, work, concurrency, wait)
         if len(call.batches) == 1:
             call.work_through(call.batches[0])
             return call.conclude()
@@ -118,7 +123,7 @@ class Each(NativeEach):
         return call.conclude()
 
     async def run_async(
-        self, items: Iterable[Any], work: Callable[..., Awaitable[object]], *, concurrency: int = 1
+        self, items: Iterable[Any], work: Callable[..., Awaitable[object]], *, concurrency: int = 1, wait: bool = True
     ) -> BatchReport:
         """`run` for a coroutine function, with a task for each of `concurrency`.
 
@@ -127,7 +132,7 @@ class Each(NativeEach):
         """
         import asyncio
 
-        call = BatchCall(self, items, work, concurrency)
+        call = BatchCall(self, items, work, concurrency, wait)
         if len(call.batches) == 1:
             await call.work_through_async(call.batches[0])
             return call.conclude()
@@ -152,7 +157,7 @@ class ItemOnce(Once):
 class BatchCall:
     """The state of one call of `Each.run`. Each of its `batches` is one worker."""
 
-    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any], concurrency: int) -> None:
+    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any], concurrency: int, wait: bool) -> None:
         if type(concurrency) is not int:
             raise TypeError(f"expected a number as the concurrency, not {type(concurrency).__name__}")
         if concurrency < 1:
@@ -168,7 +173,7 @@ class BatchCall:
 
         items = list(items)
         texts = [text_of(item, number) for number, item in enumerate(items, 1)]
-        self.batches = each._start(texts, concurrency)
+        self.batches = each._start(texts, concurrency, wait)
         self._each = each
         # By the last part of their keys. Of equal items, the first one counts.
         self._items = {escape(text): item for text, item in zip(reversed(texts), reversed(items))}
@@ -253,6 +258,7 @@ class BatchCall:
     def conclude(self) -> BatchReport:
         """Return the report of a batch that is over, or raise it if items have failed."""
         report = self._each._report(self.batches)
+        report.pop("open_items", None)  # Only the merging of the workers' reports needs them.
         failures = report["failures"]
         lines = [f"{len(failures)} of {report['total']} items of {self._each.prefix!r} have failed:"]
         for failure in failures[:NAMED_FAILURES]:
@@ -267,7 +273,7 @@ class BatchCall:
             failure["item"] = self._item_of(failure["key"])
             cause = self._last_errors.get(failure["key"], cause)
         concluded: BatchReport = report
-        if report["done"] == report["total"]:
+        if report["done"] + report["open"] == report["total"]:
             return concluded
         error = ItemsFailed("\n".join(lines))
         error.report = concluded

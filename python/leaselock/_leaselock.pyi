@@ -68,19 +68,27 @@ class BatchReport(TypedDict):
     done: int
     ran_here: int
     failures: list[ItemFailure]
+    open: int
     halted: NotRequired[bool]
 
-class BatchSummary(TypedDict):
-    """How a batch stands. Its workers write this when they begin a new list and when they end."""
+class RunningItem(TypedDict):
+    """An item that a worker is running. The record of a group does not name it."""
+
+    item: Optional[str]
+    owner: Owner
+
+class BatchInfo(TypedDict):
+    """How a batch stands, as counted from its records."""
 
     prefix: str
-    state: str
-    total: int
-    done: int
-    failed: int
+    first_list_length: int
     groups: Optional[int]
-    updated_at: str
-    completed_at: Optional[str]
+    retention_ms: Optional[int]
+    ends_at: Optional[str]
+    has_ended: bool
+    succeeded: int
+    running: list[RunningItem]
+    failures: list[ItemFailure]
 
 class Owner(TypedDict):
     """A holder's description of itself."""
@@ -421,13 +429,9 @@ class NativeEach:
     def __new__(cls: type[T], store: Store, prefix: str, **options: Any) -> T: ...
     @property
     def prefix(self) -> str: ...
-    def inspect(self) -> Optional[BatchSummary]: ...
-    async def inspect_async(self) -> Optional[BatchSummary]: ...
-    def forget(self, *, force: bool, reason: Optional[str] = None, by: Optional[str] = None) -> BatchSummary: ...
-    async def forget_async(
-        self, *, force: bool, reason: Optional[str] = None, by: Optional[str] = None
-    ) -> BatchSummary: ...
-    def _start(self, items: list[str], count: int) -> list[NativeBatch]: ...
+    def inspect(self) -> Optional[BatchInfo]: ...
+    async def inspect_async(self) -> Optional[BatchInfo]: ...
+    def _start(self, items: list[str], count: int, wait: bool) -> list[NativeBatch]: ...
     @staticmethod
     def _report(batches: list[NativeBatch]) -> Any: ...
 

@@ -28,7 +28,7 @@ CALLS = {
     native.Fence: "put_new put_fenced claim",
     native.Guard: "renew confirm set_payload release downgrade detach",
     native.Lock: "release locked inspect resize release_detached break_lease",
-    native.NativeEach: "inspect forget",
+    native.NativeEach: "inspect",
     native.NativeOnce: "inspect break_lease forget",
     native.Objects: "read put_new",
     native.Run: "finish fail abandon",

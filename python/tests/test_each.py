@@ -75,7 +75,8 @@ def test_failures_are_named_after_the_other_items_have_run(store, run):
     assert ran == [0, 1, 2, 0]
     assert isinstance(raised.value.__cause__, ZeroDivisionError)
     failure = {"item": 0, "key": "job/0", "attempts": 2, "reason": "ZeroDivisionError"}
-    assert pickle.loads(pickle.dumps(raised.value)).report == {"total": 3, "done": 2, "ran_here": 2, "failures": [failure]}
+    report = {"total": 3, "done": 2, "ran_here": 2, "failures": [failure], "open": 0}
+    assert pickle.loads(pickle.dumps(raised.value)).report == report
 
     with pytest.raises(leaselock.ItemsFailed):
         run(store.each("job", max_attempts=2), [0, 1, 2], ran.append)
@@ -294,14 +295,52 @@ def test_interruption_keeps_the_progress_of_the_group(store):
     assert len(ran) == len(items) + 1
 
 
-def test_batch_can_be_inspected_and_forgotten(store):
+def test_batch_can_be_inspected_but_not_forgotten(store):
     each = store.each("job")
     assert each.inspect() is None
     each.run(FILES, str)
 
-    assert (each.inspect()["state"], each.inspect()["done"]) == ("complete", 40)
     history = store.history("job/", since=3600)
     assert (history["ended"], history["batches"][0]["succeeded"]) == ([], 40)
+    with pytest.raises(leaselock.InvalidOptions, match="is a batch"):
+        store.status("job")
+    with pytest.raises(leaselock.NotHeld, match="is a batch"):
+        store.once("job").forget(force=True)
+    with pytest.raises(leaselock.InvalidName, match="cannot be forgotten"):
+        store.once("job/=batch").forget(force=True)
+    batch = each.inspect()
+    assert batch == {**batch, "first_list_length": 40, "succeeded": 40, "running": [], "failures": []}
 
-    assert each.forget(force=True)["done"] == 40
-    assert each.run(FILES, str)["ran_here"] == 40
+
+def test_call_that_does_not_wait_says_how_many_items_others_are_running(store):
+    each = store.each("job")
+    begun, ending = threading.Event(), threading.Event()
+
+    def slow(_item):
+        begun.set()
+        assert ending.wait(PATIENCE)
+
+    with ThreadPoolExecutor(1) as pool:
+        other = pool.submit(each.run, ["slow"], slow)
+        assert begun.wait(PATIENCE)
+        report = each.run(["1", "slow", "2"], int, concurrency=2, wait=False)
+        assert report == {"total": 3, "done": 2, "ran_here": 2, "failures": [], "open": 1}
+        with pytest.raises(leaselock.ItemsFailed) as raised:
+            each.run(["slow", "no number"], int, wait=False)
+        assert raised.value.report["open"] == 1
+        ending.set()
+        other.result()
+
+
+@pytest.mark.parametrize("groups", [False, True])
+def test_work_that_abandons_its_run_is_not_started_without_end(store, groups):
+    starts = []
+
+    def work(item, guard):
+        starts.append(item)
+        if len(starts) < 10:
+            guard.abandon()
+
+    with pytest.raises(leaselock.ItemsFailed, match="abandoned"):
+        store.each("job", max_attempts=3, groups=groups).run(["a"], work)
+    assert len(starts) <= 2

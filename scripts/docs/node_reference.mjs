@@ -27,7 +27,7 @@ const FIRST = ["open", "Store", "Lock", "Guard", "OwnedGuard", "Once", "Run"];
 
 /** The interfaces that are objects of the command's JSON output, whose page explains their fields. */
 const JSON_OBJECTS = {
-  BatchSummary: "batch summary",
+  BatchInfo: "batch count",
   Completed: "done",
   HolderInfo: "holder",
   LockInfo: "lock",

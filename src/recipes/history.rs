@@ -1,8 +1,7 @@
 //! What ran and what failed across many locks: the result of
 //! [`Listing::history`](crate::Listing::history).
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
@@ -10,7 +9,7 @@ use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastH
 use leaselock::{Result, Store};
 use serde::Serialize;
 
-use crate::recipes::each::{Each, Part, Summary, summary_in};
+use crate::recipes::each::{Each, Part, Plan};
 use crate::recipes::internal::is_internal_name;
 use crate::recipes::json::rfc3339_or_null;
 
@@ -41,8 +40,11 @@ pub struct History {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BatchHistory {
-    /// How it stands now.
-    pub summary: Summary,
+    /// The name of the batch. [`Each::inspect`] counts how it stands now.
+    pub prefix: String,
+    /// Whether it has [groups](Each::groups).
+    #[serde(rename = "in_groups")]
+    pub is_in_groups: bool,
     /// The start of its first hold in that time.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub from: SystemTime,
@@ -108,38 +110,36 @@ pub(crate) async fn collect(
     since: Option<SystemTime>,
 ) -> Result<History> {
     let mut history = History { since, ..History::default() };
-    let mut summaries = BTreeMap::new();
-    let mut keys_in: HashMap<String, usize> = HashMap::new();
-    let mut likely_batches = BTreeSet::new();
+    // For each prefix that is known to be a batch, whether that has groups.
+    let mut has_groups = HashMap::new();
+    let mut keys_in: BTreeMap<String, usize> = BTreeMap::new();
     while let Some(info) = records.try_next().await? {
         match Part::of(&info.name) {
             Some((prefix, Part::Batch)) => {
-                summaries.insert(prefix.to_owned(), summary_in(prefix, &info));
+                let plan = Plan::of(&info).ok().flatten();
+                has_groups.insert(prefix.to_owned(), plan.is_some_and(|it| it.groups.is_some()));
             }
-            // Only a batch has groups.
             Some((prefix, Part::Group)) => {
-                likely_batches.insert(prefix.to_owned());
+                has_groups.insert(prefix.to_owned(), true);
             }
             Some((prefix, Part::Item(_))) if info.kind == Some(Kind::Once) => {
-                let keys = keys_in.entry(prefix.to_owned()).or_default();
-                *keys += 1;
-                if *keys > FEW_KEYS {
-                    likely_batches.insert(prefix.to_owned());
-                }
+                *keys_in.entry(prefix.to_owned()).or_default() += 1;
             }
             _ => {}
         }
         history.add(info);
     }
 
-    for prefix in likely_batches {
-        if let Entry::Vacant(entry) = summaries.entry(prefix) {
-            // If we may not read it, the keys are shown as they are.
-            let batch = Each::new(store.clone(), entry.key().clone());
-            entry.insert(batch.inspect().await.ok().flatten());
+    for (prefix, keys) in keys_in {
+        // If we may not read the plan, the keys are shown as they are.
+        if keys > FEW_KEYS
+            && !has_groups.contains_key(&prefix)
+            && let Ok(Some(plan)) = Each::new(store.clone(), prefix.clone()).plan().await
+        {
+            has_groups.insert(prefix, plan.groups.is_some());
         }
     }
-    history.fold_batches(summaries.into_values().flatten());
+    history.fold_batches(&has_groups);
 
     history.ended.sort_by(|a, b| (a.hold.from, &a.name).cmp(&(b.hold.from, &b.name)));
     history.current.sort_by_key(|current| current.holder.acquired_at);
@@ -175,18 +175,27 @@ impl History {
     }
 
     /// Replaces the successes of each batch, and the holds of its own records, by one entry.
-    fn fold_batches(&mut self, summaries: impl Iterator<Item = Summary>) {
+    fn fold_batches(&mut self, has_groups: &HashMap<String, bool>) {
         let mut batches = BTreeMap::new();
-        for summary in summaries {
-            let (from, to) = (summary.updated_at, summary.updated_at);
-            let batch = BatchHistory { summary, from, to, succeeded: 0, running_groups: 0 };
-            batches.insert(batch.summary.prefix.clone(), batch);
+        let ended = self.ended.iter().map(|it| (folder_of(&it.name, it.kind), it.hold.from));
+        let current =
+            self.current.iter().map(|it| (folder_of(&it.name, it.kind), it.holder.acquired_at));
+        for (folder, start) in ended.chain(current) {
+            let Some(&is_in_groups) = has_groups.get(folder) else { continue };
+            let batch = batches.entry(folder.to_owned()).or_insert_with(|| BatchHistory {
+                prefix: folder.to_owned(),
+                is_in_groups,
+                from: start,
+                to: start,
+                succeeded: 0,
+                running_groups: 0,
+            });
+            batch.from = batch.from.min(start);
         }
 
         for mut ended in std::mem::take(&mut self.ended) {
             let mut is_folded = is_internal_name(&ended.name);
             if let Some(batch) = batches.get_mut(folder_of(&ended.name, ended.kind)) {
-                batch.from = batch.from.min(ended.hold.from);
                 batch.to = batch.to.max(ended.hold.to);
                 ended.item = item_of(&ended.name);
                 if !is_folded && ended.hold.ended.is_success_of(ended.kind) {

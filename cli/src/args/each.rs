@@ -25,8 +25,8 @@ pub(crate) struct EachArgs {
     /// Give an item up after N attempts, over all calls
     ///
     /// Attempts count if they fail, crash or are interrupted, on any host. A worker whose attempts
-    /// fail leaves the last one to others. Without a limit, a failed item gets one more attempt
-    /// from another worker, and then waits for the next call.
+    /// fail leaves the last one to others. Without a limit, a failed item gets one attempt from each
+    /// worker whose items succeed, and then waits for the next call.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
@@ -35,6 +35,12 @@ pub(crate) struct EachArgs {
     /// Running items go on, and so do other hosts. It is `--halt soon,fail=N` of GNU parallel.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_failures: Option<u32>,
+
+    /// Exit with 75 when other calls are running all remaining items
+    ///
+    /// At least one call has to wait, or nobody takes over from a worker that dies.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 
     /// Print the commands that would run, and record nothing
     #[arg(long, conflicts_with = "json")]
@@ -53,7 +59,8 @@ pub(crate) struct EachArgs {
 
     /// How long an item counts as done [default: forever]
     ///
-    /// Choose it longer than the batch and its repetitions, or items run again.
+    /// Choose it longer than the batch and its repetitions, or items run again. With --groups, the
+    /// batch ends this long after its first call, and all calls must pass the same time.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
@@ -88,7 +95,7 @@ pub(crate) struct EachArgs {
 
     /// At the end, print a report in JSON to stderr
     ///
-    /// Its fields are total, done, ran_here, failures and exit_code.
+    /// Its fields are total, done, ran_here, failures, open and exit_code.
     #[arg(long)]
     pub(crate) json: bool,
 

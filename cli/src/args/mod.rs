@@ -332,7 +332,8 @@ pub(crate) enum Command {
     /// Show one lock: its holders, waiters, payload and history
     ///
     /// Of a key of `run --once`, it also shows the result, the failed attempts and the period.
-    /// Of the prefix of `each`, it shows how the batch stands.
+    /// Of the prefix of `each`, it counts the items that have succeeded, and names those that are
+    /// running or have failed. That takes a read for each key directly below the prefix.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -366,7 +367,7 @@ pub(crate) enum Command {
     /// is still running is left alone: `break` stops it. With --once-per, the period is
     /// erased too, so the next run does not warn of missed ones.
     ///
-    /// The prefix of `each` stands for all items of that batch, and PREFIX/ITEM for one.
+    /// PREFIX/ITEM names an item of `each`. To run a whole batch again, choose a new prefix.
     ///
     /// In a terminal, `forget` asks you to confirm. A script needs --expect-token or --force.
     #[command(after_help = help::short!("forget"), after_long_help = help::long!("forget"))]

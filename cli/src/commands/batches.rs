@@ -3,23 +3,26 @@
 //! A batch has no record under its own name, and its items are escaped. But people know it by its
 //! prefix, and its items as they have written them.
 
-use leaselock::each::{Part, Summary};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use leaselock::each::{BatchInfo, Part, Plan};
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::{ErrorKind, Store, escape};
 
 use crate::output::exit::CliError;
-use crate::output::format::{self, field, time_and_age};
+use crate::output::format::{self, field};
 
 /// What a name from the command line stands for.
 pub(super) enum Named {
     /// A lock or a key, which may be absent.
     Record(Box<LockInfo>),
-    Batch(Summary),
-    /// An item that has no key, because it is in a group if it is in the batch at all.
-    ItemInGroup(Summary),
+    /// A batch with this prefix.
+    Batch(String),
+    /// An item that has no key, because it is in a group if it is in the batch with this prefix at all.
+    ItemInGroup(String),
 }
 
-/// Finds out what `name` stands for. A record of that very name comes first.
+/// Finds out what `name` stands for. A record of that very name comes first, but `PREFIX/` is always the batch.
 pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError> {
     let own = store.lock(name).inspect().await;
     match &own {
@@ -28,36 +31,49 @@ pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError
         Err(error) if error.kind() == ErrorKind::InvalidName => {}
         _ => return Ok(Named::Record(Box::new(own?))),
     }
-    if let Some(summary) = summary_of(store, name).await {
-        return Ok(Named::Batch(summary));
+    let prefix = name.strip_suffix('/').unwrap_or(name);
+    if plan_of(store, prefix).await?.is_some() {
+        return Ok(Named::Batch(prefix.to_owned()));
     }
 
     // An item may have slashes too, so each one could end the prefix.
     for (slash, _) in name.rmatch_indices('/') {
         let (prefix, item) = (&name[..slash], &name[slash + 1..]);
         let Ok(escaped) = escape(item) else { continue };
-        let Some(summary) = summary_of(store, prefix).await else { continue };
+        let Some(plan) = plan_of(store, prefix).await? else { continue };
         let info = store.lock(format!("{prefix}/{escaped}")).inspect().await?;
         if info.state != LockState::Absent {
             return Ok(Named::Record(Box::new(info)));
         }
-        if summary.groups.is_some() {
-            return Ok(Named::ItemInGroup(summary));
+        if plan.groups.is_some() {
+            return Ok(Named::ItemInGroup(prefix.to_owned()));
         }
     }
     Ok(Named::Record(Box::new(own?)))
 }
 
-/// The batch with this prefix. We only guess that there is one, so an error counts as none: the name
-/// may be invalid, or outside what the user may read.
-pub(super) async fn summary_of(store: &Store, prefix: &str) -> Option<Summary> {
-    store.each(prefix).inspect().await.ok().flatten()
+/// The plan of the batch with this prefix. We only guess that there is one, so it is no error if the name
+/// is invalid, or outside what the user may read.
+pub(super) async fn plan_of(store: &Store, prefix: &str) -> Result<Option<Plan>, CliError> {
+    match store.each(prefix).plan().await {
+        Err(error)
+            if matches!(error.kind(), ErrorKind::InvalidName | ErrorKind::PermissionDenied) =>
+        {
+            Ok(None)
+        }
+        outcome => Ok(outcome?),
+    }
+}
+
+/// As [`plan_of`], for a caller that only chooses its words by the answer. Any error counts as no.
+pub(super) async fn is_batch(store: &Store, prefix: &str) -> bool {
+    matches!(plan_of(store, prefix).await, Ok(Some(_)))
 }
 
 /// The name of `key` for people, which has its item as it was in the list if it belongs to a batch.
 pub(super) async fn shown_name(store: &Store, key: &str) -> String {
     match escaped_item(key) {
-        Some((prefix, item)) if summary_of(store, prefix).await.is_some() => {
+        Some((prefix, item)) if is_batch(store, prefix).await => {
             format!("{prefix}/{item}")
         }
         _ => key.to_owned(),
@@ -72,25 +88,43 @@ pub(super) fn escaped_item(key: &str) -> Option<(&str, String)> {
     }
 }
 
-/// The whole summary, in the form of `show`.
-pub(super) fn lines(summary: &Summary) -> Vec<String> {
+/// How a batch stands, in the form of `show`.
+pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
+    let BatchInfo { prefix, plan, succeeded, running, failures, .. } = batch;
+    let counts =
+        format!("{succeeded} succeeded, {} running, {} failed", running.len(), failures.len());
     let mut lines = vec![
-        field("batch", &format::printable(&summary.prefix)),
-        field("state", &summary.state.to_string()),
-        field("items", &summary.to_string()),
+        field("batch", &format::printable(prefix)),
+        field("first list", &format::counted(plan.first_list_length, "item", "items")),
     ];
-    if let Some(groups) = summary.groups {
+    if let Some(groups) = plan.groups {
         lines.push(field("groups", &groups.to_string()));
     }
-    lines.push(field("written", &time_and_age(summary.updated_at)));
-    if let Some(time) = summary.completed_at {
-        lines.push(field("success", &time_and_age(time)));
+    if let Some(end) = plan.ends_at {
+        let end = humantime::format_rfc3339_seconds(SystemTime::from(end).max(UNIX_EPOCH));
+        lines.push(if batch.has_ended {
+            field("ended", &format!("{end}; its records may have expired since"))
+        } else {
+            field("ends", &end.to_string())
+        });
+    }
+    lines.push(field("items", &counts));
+
+    for run in running {
+        let item = run.item.as_deref().unwrap_or("an item of a group");
+        lines.push(field(
+            "running",
+            &format!("{}: {}", format::printable(item), format::owner(&run.owner)),
+        ));
+    }
+    for failure in failures {
+        lines.push(field("failed", &format::printable(&failure.to_string())));
     }
     lines
 }
 
 /// Why there is nothing to say about `name`, which is [`Named::ItemInGroup`].
-pub(super) fn no_key(name: &str, summary: &Summary) -> String {
-    let (name, prefix) = (format::printable(name), &summary.prefix);
+pub(super) fn no_key(name: &str, prefix: &str) -> String {
+    let name = format::printable(name);
     format!("{name} has no record: in the groups of {prefix}, an item only gets one when it fails")
 }

@@ -8,8 +8,8 @@
 //!
 //! The text of `--keep-output` is erased too, because it may show a secret.
 
-use leaselock::each::Summary;
-use leaselock::inspect::{LockInfo, LockState};
+use leaselock::each::Part;
+use leaselock::inspect::{Kind, LockInfo, LockState};
 use leaselock::once::{Forget, Once};
 use leaselock::{ErrorKind, FencingToken, Store};
 
@@ -25,16 +25,42 @@ use crate::output::stdout;
 /// Erases the success, and says whose it was. It asks first, unless `--expect-token` or `--force`
 /// has already said which success may go.
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
+    // The library would refuse these too, but only after our question.
+    if let Some((prefix, Part::Batch | Part::Group)) = Part::of(&args.key) {
+        return Err(refuse_batch(prefix));
+    }
+
     let store = open::open(global).await?;
-    let once = match batches::resolve(&store, &args.key).await? {
-        Named::Record(info) => store.once(info.name),
-        Named::Batch(summary) => return forget_batch(global, args, &store, &summary).await,
-        Named::ItemInGroup(summary) => {
-            let hint = format!("`leaselock forget {}` forgets all its items", summary.prefix);
-            let message = batches::no_key(&args.key, &summary);
-            return Err(CliError::new(exit::REFUSED, message).hint(hint));
+    let info = match batches::resolve(&store, &args.key).await? {
+        Named::Record(info) => info,
+        Named::Batch(prefix) => return Err(refuse_batch(&prefix)),
+        Named::ItemInGroup(prefix) => {
+            let message = batches::no_key(&args.key, &prefix);
+            return Err(
+                CliError::new(exit::REFUSED, message).hint("to run it again, choose a new prefix")
+            );
         }
     };
+
+    match forget_key(global, args, &store, store.once(&info.name)).await {
+        // A plain lock has no success, so the user has probably meant the batch of that name.
+        Err(error)
+            if info.kind != Some(Kind::Once)
+                && matches!(error.code, exit::REFUSED | exit::USAGE)
+                && batches::is_batch(&store, &info.name).await =>
+        {
+            Err(refuse_batch(&info.name))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn forget_key(
+    global: &GlobalArgs,
+    args: &ForgetArgs,
+    store: &Store,
+    once: Once,
+) -> Result<u8, CliError> {
     let request = match args.expect_token {
         Some(token) => Forget::expecting(token),
         None if args.force => Forget::force(),
@@ -86,33 +112,12 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
     Ok(0)
 }
 
-/// Erases what all items of a batch have recorded. It asks first, unless there is `--force`.
-async fn forget_batch(
-    global: &GlobalArgs,
-    args: &ForgetArgs,
-    store: &Store,
-    summary: &Summary,
-) -> Result<u8, CliError> {
-    let prefix = &summary.prefix;
-    if !args.force || args.expect_token.is_some() {
-        if args.expect_token.is_some() || question::require_terminal().is_err() {
-            let message = format!("{prefix} is a batch, so this would forget all its items");
-            return Err(CliError::new(exit::USAGE, message)
-                .hint(format!("pass --force, or name one item as {prefix}/ITEM")));
-        }
-        let question = "The next call will run all its items again.\nForget this batch?";
-        if !question::ask(&batches::lines(summary), question)? {
-            return Ok(exit::REFUSED);
-        }
-    }
-
-    let erased = store.each(prefix).forget(signed(Forget::force(), args)).await?;
-    if !global.quiet {
-        stdout::print(&format!(
-            "{prefix}: the batch ({erased}) is forgotten; it may be run again"
-        ))?;
-    }
-    Ok(0)
+fn refuse_batch(prefix: &str) -> CliError {
+    let message =
+        format!("{prefix} is a batch, and neither it nor its own records can be forgotten");
+    CliError::new(exit::REFUSED, message).hint(format!(
+        "to run all its items again, choose a new prefix; to forget one, name it as {prefix}/ITEM"
+    ))
 }
 
 /// Adds who forgets, and why.

@@ -31,11 +31,11 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
 
     let info = match batches::resolve(&store, name).await? {
         Named::Record(info) => info,
-        Named::Batch(_) => {
-            return print_merged(global, args, &store, &format!("{name}/"), None).await;
+        Named::Batch(prefix) => {
+            return print_merged(global, args, &store, &format!("{prefix}/"), None).await;
         }
-        Named::ItemInGroup(summary) => {
-            return Err(CliError::new(exit::REFUSED, batches::no_key(name, &summary)));
+        Named::ItemInGroup(prefix) => {
+            return Err(CliError::new(exit::REFUSED, batches::no_key(name, &prefix)));
         }
     };
     let name = format::printable(&info.name);
@@ -137,33 +137,29 @@ async fn print_merged(
 fn merged_table(history: &History) -> String {
     let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER", ""].map(str::to_owned)];
     for ended in &history.ended {
-        let name = shown_name(&ended.name, ended.item.as_deref());
+        let name = format::key_with_item(&ended.name, ended.item.as_deref());
         rows.push(past_row(&ended.hold, ended.kind, name));
     }
     for current in &history.current {
-        let name = shown_name(&current.name, current.item.as_deref());
+        let name = format::key_with_item(&current.name, current.item.as_deref());
         rows.push(current_row(&current.holder, current.kind, current.state, name));
     }
     for batch in &history.batches {
-        let summary = &batch.summary;
+        let remark = if batch.is_in_groups {
+            "(a batch in groups, whose items `show` counts)".to_owned()
+        } else {
+            format!("(a batch: {} succeeded)", format::counted(batch.succeeded, "item", "items"))
+        };
         rows.push([
             time(batch.from),
             format::duration(batch.to.duration_since(batch.from).unwrap_or_default()),
-            summary.state.to_string(),
-            summary.prefix.clone(),
-            format!("(a batch: {summary})"),
+            "-".to_owned(),
+            batch.prefix.clone(),
+            remark,
             String::new(),
         ]);
     }
     format::table(&rows)
-}
-
-/// The name of a key, with its `item` as it was in the list if it has one.
-fn shown_name(key: &str, item: Option<&str>) -> String {
-    match (key.rsplit_once('/'), item) {
-        (Some((prefix, _)), Some(item)) => format!("{prefix}/{item}"),
-        _ => key.to_owned(),
-    }
 }
 
 /// Such as `41 succeeded, 3 went wrong, 1 running`. A holder that has expired has gone wrong, even

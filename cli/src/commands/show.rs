@@ -1,11 +1,13 @@
-//! `leaselock show`: prints everything that the record and the queue of one lock or key say.
+//! `leaselock show`: prints everything that the record and the queue of one lock or key say, and
+//! counts the items of a batch.
 //!
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
 use leaselock::Store;
+use leaselock::each::BatchInfo;
 use leaselock::inspect::{
-    Completed, HolderInfo, Kind, LockInfo, PastHolder, PeriodInfo, WaiterInfo,
+    Completed, HolderInfo, Kind, LockInfo, LockState, PastHolder, PeriodInfo, WaiterInfo,
 };
 use serde::Serialize;
 
@@ -18,48 +20,68 @@ use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
 use crate::output::stdout;
 
-/// The output of `--json`.
-#[derive(Serialize)]
-struct Shown<'a> {
+/// The output of `--json`. A lock and a batch can have the same name, but they have no field in common.
+#[derive(Default, Serialize)]
+struct Shown {
     #[serde(flatten)]
-    info: &'a LockInfo,
+    info: Option<LockInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     output: Option<String>,
+    #[serde(flatten)]
+    batch: Option<BatchInfo>,
 }
 
 /// Prints the record. A lock that is absent or unreadable is shown as such, and the exit code is
 /// still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let mut info = match batches::resolve(&store, &args.lock).await? {
-        Named::Record(info) => *info,
-        Named::Batch(summary) => {
-            if args.json {
-                stdout::print_json(&summary)?;
-            } else {
-                stdout::print(&batches::lines(&summary).join("\n"))?;
-            }
-            return Ok(0);
-        }
-        Named::ItemInGroup(summary) => {
-            format::print_status(&batches::no_key(&args.lock, &summary));
-            let mut absent = LockInfo::default();
-            absent.name.clone_from(&args.lock);
-            absent
-        }
-    };
-    let output = output_of_last_failure(&store, &info).await;
+    let shown = read(&store, &args.lock).await?;
     if args.json {
-        stdout::print_json(&Shown { info: &info, output })?;
-    } else {
-        info.name = batches::shown_name(&store, &info.name).await;
+        stdout::print_json(&shown)?;
+        return Ok(0);
+    }
+
+    let mut blocks = Vec::new();
+    if let Some(mut info) = shown.info {
+        // A user who has named an item has given all of it, of which its key may have only the beginning.
+        info.name = if info.name == args.lock {
+            batches::shown_name(&store, &info.name).await
+        } else {
+            args.lock.clone()
+        };
         let mut lines = lines(&info);
-        if let (Some(failure), Some(output)) = (info.last_failure(), output) {
+        if let (Some(failure), Some(output)) = (info.last_failure(), shown.output) {
             lines.extend(failure_lines(failure, &output));
         }
-        stdout::print(&lines.join("\n"))?;
+        blocks.push(lines.join("\n"));
     }
+    if let Some(batch) = &shown.batch {
+        blocks.push(batches::lines(batch).join("\n"));
+    }
+    stdout::print(&blocks.join("\n\n"))?;
     Ok(0)
+}
+
+/// Reads all that has this name.
+async fn read(store: &Store, name: &str) -> Result<Shown, CliError> {
+    let mut shown = Shown::default();
+    match batches::resolve(store, name).await? {
+        Named::Record(info) => {
+            if info.state != LockState::Absent && batches::plan_of(store, name).await?.is_some() {
+                shown.batch = store.each(name).inspect().await?;
+            }
+            shown.output = output_of_last_failure(store, &info).await;
+            shown.info = Some(*info);
+        }
+        Named::Batch(prefix) => shown.batch = store.each(prefix).inspect().await?,
+        Named::ItemInGroup(prefix) => {
+            format::print_status(&batches::no_key(name, &prefix));
+            let mut absent = LockInfo::default();
+            absent.name = name.to_owned();
+            shown.info = Some(absent);
+        }
+    }
+    Ok(shown)
 }
 
 /// What `--keep-output` has stored. An error is only a warning, because the record is worth showing alone.

@@ -245,6 +245,14 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
+/// The [`printable`] name of a key. That of an `item` of `each` has the item as it was in the list.
+pub(crate) fn key_with_item(key: &str, item: Option<&str>) -> String {
+    match (key.rsplit_once('/'), item) {
+        (Some((prefix, _)), Some(item)) => printable(&format!("{prefix}/{item}")),
+        _ => printable(key),
+    }
+}
+
 /// A number with its noun, such as `1 warning` or `2 warnings`.
 pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
     let noun = if count == 1 { one } else { many };

@@ -131,7 +131,11 @@ impl Job<'_> {
 
     /// Prints a line about this job, even with `-q`.
     pub(crate) fn alert(&self, text: &str) {
-        format::print_status(&format!("{}: {text}", self.name));
+        format::print_status(&format!("{}: {text}", self.shown_name()));
+    }
+
+    fn shown_name(&self) -> String {
+        format::key_with_item(&self.name, self.item.as_deref())
     }
 
     /// Whether a `--once` depends on how the child ends. That is our own, or that of an outer run.
@@ -167,7 +171,7 @@ impl Job<'_> {
         let status_file = self.create_status_file(&tokens, &status, deadlines);
         let environment = self.environment(stores, permits, guard, &tokens, status_file.as_ref());
         let config = SupervisorConfig {
-            name: &self.name,
+            name: &self.shown_name(),
             policy: self.policy,
             max_hold: self.args.max_hold,
             is_under_once: self.is_under_once(),

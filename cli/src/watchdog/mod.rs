@@ -205,7 +205,10 @@ impl Watchdog {
 
         // Freeing the lock lets the next holder start at once. If any of our work may still go on,
         // we leave the lease to expire instead (hazard H42).
-        let lock_name = leftovers.item.as_ref().map_or(lock_name, |item| &item.key);
+        let lock_name = match &leftovers.item {
+            Some(item) => &format::key_with_item(&item.key, Some(&item.text)),
+            None => lock_name,
+        };
         if !end_after_supervisor_died(running, lock_name, policy).await {
             leftovers.holders.clear();
             leftovers.tickets.clear();

@@ -210,7 +210,7 @@ fn death_of_the_only_worker_is_no_success_in_spite_of_its_done_file() {
 
     let output = parent.output();
     assert_code(&output, 120);
-    assert!(stderr(&output).contains("every worker was killed"), "{output:?}");
+    assert!(stderr(&output).contains("every remaining worker was killed"), "{output:?}");
     assert_code(&run_each(&sandbox, &[], "a\n", NOTE), 0);
     assert_eq!(done(&sandbox), ["a"]);
 }
@@ -350,7 +350,9 @@ fn empty_list_is_done_and_quiet_prints_nothing() {
 #[test]
 fn bad_input_is_refused_before_any_work() {
     let long = vec![b'x'; 200_000];
-    let cases: [(&[&str], &[u8], &str); 12] = [
+    let cases: [(&[&str], &[u8], &str); 14] = [
+        (&["job", "--", "echo", ":::", "a"], b"", "and not after :::"),
+        (&["--groups", "--retention", "0s", "job", "--", "true"], b"a", "the retention must be"),
         (&["job", "--", "true"], b"a\n\xff\n", "line 2 of stdin is not UTF-8"),
         (&["job", "--", "true"], b"a\0b\0", "add -0"),
         (&["job", "--", "true"], &long, "too many for an argument"),
@@ -593,35 +595,88 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
             assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
             printed
         };
-        assert_code(&call(), 123);
+        let failed = call();
+        assert_code(&failed, 123);
+        assert!(stderr(&failed).contains("job/in/shop 17.csv: attempt 1 failed"), "{failed:?}");
 
-        prints(&["status", "job"], 64, "leaselock show job");
-        prints(&["show", "job"], 0, "2 of 3 succeeded, 1 failed");
+        prints(&["show", "job"], 0, "\"in/shop 17.csv\" after 1 attempt: exit 3");
         prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
         prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
         prints(&["ls", "--all"], 0, "job/in/shop 17.csv");
         for history in [&["history", "--since", "1h"][..], &["history", "job"]] {
             let printed = prints(history, 0, "job/in/shop 17.csv");
-            assert!(
-                printed.contains("2 of 3 succeeded") && !printed.contains("job/a"),
-                "{printed}"
-            );
+            assert!(printed.contains("(a batch") && !printed.contains("job/a"), "{printed}");
         }
-        schema.check("batch summary", &sandbox.show("job"));
+        schema.check("batch count", &sandbox.show("job"));
         let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
         schema.check("histories", &json(&["history", "--json", "--since", "1h"]).unwrap());
 
-        prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
-        go(&sandbox);
-        assert_code(&call(), 0);
+        for has_lock_of_same_name in [false, true] {
+            if has_lock_of_same_name {
+                assert_code(&sandbox.output(&["run", "job", "--", "true"]), 0);
+                assert_eq!(sandbox.state("job"), "free");
+            }
+            prints(&["show", "job"], 0, "2 succeeded, 0 running, 1 failed");
+            assert_eq!(sandbox.show("job")["succeeded"], 2);
+            prints(&["history", "job/"], 0, "(a batch");
+            prints(&["status", "job"], 64, "leaselock show");
+            for name in ["job", "job/", "job/=batch", "job/=group-0"] {
+                prints(&["forget", "--force", name], 1, "choose a new prefix");
+                prints(&["forget", name], 1, "choose a new prefix");
+            }
+        }
 
         if !groups.is_empty() {
             prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");
         }
-        prints(&["forget", "job"], 64, "would forget all its items");
-        prints(&["forget", "--force", "job"], 0, "is forgotten");
-        assert_eq!(report(&call())["ran_here"], 3);
+        prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
+        go(&sandbox);
+        assert_eq!(report(&call())["ran_here"], 1);
+        prints(&["show", "job"], 0, "3 succeeded, 0 running, 0 failed");
     }
+}
+
+#[test]
+fn long_item_is_shortened_only_where_the_list_is_not_at_hand() {
+    let sandbox = Sandbox::new();
+    let item = "in/x".repeat(50);
+    let name = format!("job/{item}");
+
+    let printed = stderr(&run_each(&sandbox, &[], &item, "exit 3"));
+    assert!(printed.contains(&format!("{name}: attempt 1 failed")), "{printed}");
+    assert!(stdout(&sandbox.output(&["show", &name])).contains(&name));
+    assert_eq!(sandbox.show("job")["failures"][0]["item"], "in/x".repeat(14) + "…");
+}
+
+#[test]
+fn no_wait_leaves_the_items_of_other_calls_and_a_failure_wins() {
+    let sandbox = Sandbox::new();
+    let other = Running::start(&mut each(&sandbox, &[], "slow", WAIT));
+    child(&sandbox, "slow");
+    let shown = sandbox.show("job");
+    Schema::read().check("batch count", &shown);
+    assert_eq!(shown["running"][0]["item"], "slow");
+
+    for (items, code, open) in [("slow\na\nb", 75, 1), ("slow\nbad", 123, 1), ("c\nd\ne", 0, 0)] {
+        let output = run_each(&sandbox, &["--no-wait", "-j2"], items, r#"[ "$1" != bad ]"#);
+        assert_code(&output, code);
+        assert_eq!(report(&output)["open"], open);
+    }
+    go(&sandbox);
+    assert_code(&other.output(), 0);
+}
+
+#[test]
+fn no_wait_does_not_take_an_item_of_its_own_killed_worker_for_that_of_another_call() {
+    let sandbox = Sandbox::new();
+    let script = format!(r#"[ "$1" = quick ] || {{ {WAIT}; }}"#);
+    let parent = Running::start(&mut each(&sandbox, &["--no-wait", "-j2"], "slow\nquick", &script));
+    child(&sandbox, "slow");
+    let living = || workers(&parent).into_iter().filter(|&pid| lives(pid)).collect::<Vec<_>>();
+    wait_until("one worker has left", || living().len() == 1);
+
+    kill(living()[0], Signal::SIGKILL).unwrap();
+    assert_code(&parent.output(), 120);
 }
 
 #[test]
@@ -635,7 +690,7 @@ fn terminal_shows_a_bar_that_leaves_the_output_alone() {
     fs::write(sandbox.file("cmd"), script).unwrap();
     terminal.run("seq 2 | leaselock each job -- sh cmd");
 
-    terminal.wait_to_see("[############------------] 1 of 2 succeeded");
+    terminal.wait_to_see("[############------------] 1 of 2 succeeded in this call");
     go(&sandbox);
     terminal.wait_to_see("\nhalf\n");
     fs::write(sandbox.file("end"), "").unwrap();

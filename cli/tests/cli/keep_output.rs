@@ -281,7 +281,7 @@ fn each_keeps_the_output_of_a_failed_item_under_its_key() {
         }
         assert_eq!(sandbox.stored().iter().filter(|key| key.contains("=output")).count(), 2);
 
-        assert_code(&sandbox.output(&["forget", "job", "--force"]), 0);
+        assert_code(&sandbox.output(&["forget", "job/bad 1", "--force"]), 0);
         assert!(!sandbox.record("job/bad=201/=output").text().contains("read bad"));
     }
 }

@@ -15,7 +15,7 @@ use crate::classes::declarations::Store;
 use crate::classes::leased::holding_at;
 use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
-use crate::convert::{breaks, errors, values};
+use crate::convert::{errors, values};
 use crate::interpreter::caller::Place;
 use crate::interpreter::forks::ForkLocal;
 use crate::state::shared_store::SharedStore;
@@ -97,31 +97,13 @@ impl NativeEach {
         format!("<leaselock.Each {:?}>", self.prefix)
     }
 
-    /// Reads how the batch stands. Returns a dict with the fields of
-    /// `leaselock show --json` for a batch, such as "state", "total", "done"
-    /// and "failed", or None if it has never begun.
+    /// Counts the items of the batch, with a read for each key directly below
+    /// the prefix. Returns a dict with the fields of `leaselock show --json`
+    /// for a batch, such as "succeeded", "running" and "failures", or None if
+    /// it has never begun.
     fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
         let each = self.build(py)?;
         Ok(Call::new(async move { each.inspect().await }, values::to_python))
-    }
-
-    /// Erases the successes and the failed attempts of all items, so that the
-    /// next call runs them again. Pass `force=True` to confirm that. `reason`
-    /// and `by` are as for `Once.forget`.
-    ///
-    /// Returns how the batch stood, as `inspect` does. Raises `NotHeld` if
-    /// there is no such batch, and `Timeout` if a worker is running.
-    #[pyo3(signature = (*, force, reason = None, by = None))]
-    fn forget(
-        &self,
-        py: Python<'_>,
-        force: bool,
-        reason: Option<String>,
-        by: Option<String>,
-    ) -> PyResult<Call> {
-        let each = self.build(py)?;
-        let request = breaks::to_forget(None, force, reason, by)?;
-        Ok(Call::new(async move { each.forget(request).await }, values::to_python))
     }
 
     /// Makes up to `count` workers for these items. It sends no request.
@@ -130,8 +112,9 @@ impl NativeEach {
         py: Python<'_>,
         items: Vec<String>,
         count: usize,
+        wait: bool,
     ) -> PyResult<Vec<NativeBatch>> {
-        let each = self.build(py)?;
+        let each = self.build(py)?.wait(wait);
         let batches = py.detach(|| each.start_many(items, count)).map_err(errors::from_library)?;
         let to_native = |batch| NativeBatch {
             batch: ForkLocal::new(Arc::new(Mutex::new(batch))),

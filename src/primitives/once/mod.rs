@@ -29,6 +29,7 @@ use serde::de::DeserializeOwned;
 use crate::admin::break_lease::{self, Break, BreakOutcome};
 use crate::admin::forget;
 pub use crate::admin::forget::{Forget, Forgotten};
+use crate::driver::client::Client;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::{Completed, LockInfo};
 use crate::lease::guard::LockGuard;
@@ -718,43 +719,13 @@ impl Once {
         break_lease::run(&self.target, order, &self.options).await
     }
 
-    /// Erases the result, so that **the next caller runs the work again**, and returns what was
-    /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
-    ///
-    /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
-    /// counter stays, and so does a plain holder. A run that is in progress is never touched:
-    /// [`break_lease`](Self::break_lease) stops one. Work with a schedule also loses its period, and
-    /// its count of missed periods.
-    ///
-    /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): the record still has a run, even one that has crashed, or
-    ///   it has no result, failed attempts or period.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
-    ///   replaces it.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
-    ///
-    /// # Examples
-    /// ```
-    /// use leaselock::once::{Forget, Outcome};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// let once = store.once("reports/2026-11");
-    /// # let _ = once.run(async |_guard| Ok::<_, ()>(1)).await?;
-    /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
-    /// assert!(erased.done.is_some());
-    ///
-    /// let again = once.run(async |_guard| Ok::<_, std::io::Error>(2)).await?;
-    /// assert!(matches!(again, Outcome::Ran(2)));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
+    /// [`forget`](Self::forget), which is in `recipe_methods.rs` because it spares the records of batches.
+    pub(crate) async fn forget_any(&self, order: Forget) -> Result<Forgotten> {
         forget::run(&self.target, order).await
+    }
+
+    pub(crate) fn client(&self) -> Arc<Client> {
+        Arc::clone(&self.target.client)
     }
 
     /// Acquires the key, unless it has a result.

@@ -10,7 +10,8 @@
 //!    worker does that for all, in a [survey](super::survey). What is not done returns to the queue,
 //!    and is swept in the same way. That shares out the rest, for example after a mass failure.
 //! 3. It polls the items that were busy, or that it has [left to others](super::blame), until they are
-//!    done, given up, or free for it. Those that must run alone come last.
+//!    done, given up, or free for it. Those that must run alone come last. A worker that does not wait
+//!    stops polling when it has found all of them held, one after the other.
 //!
 //! The stages cannot alternate for ever, because each sweep tries some items, and an item that was
 //! tried is never skipped.
@@ -48,7 +49,9 @@ pub(super) enum Finding {
     Claimed,
     Done,
     GivenUp,
-    /// Another worker runs it, or its next attempt is not due yet.
+    /// Another worker runs it.
+    Held,
+    /// Its next attempt is not due yet, or we have lost a race for it.
     Busy,
     /// This worker leaves its next attempt to the others.
     Left,
@@ -64,6 +67,10 @@ pub(super) struct Agenda {
     skipped: Vec<Index>,
     busy: VecDeque<Index>,
     postponed: Vec<Index>,
+    /// Whether the worker waits for items that others hold.
+    waits: bool,
+    /// How many polls in a row have found their item held.
+    held_in_a_row: usize,
 
     /// For each item, what the last listing has shown. `None` if it had no record.
     listed: Vec<Option<ListedWrite>>,
@@ -75,12 +82,14 @@ pub(super) struct Agenda {
 
 impl Agenda {
     /// An empty agenda for a list of `total` items.
-    pub(super) fn new(total: usize) -> Self {
+    pub(super) fn new(total: usize, waits: bool) -> Self {
         Self {
             queue: VecDeque::new(),
             skipped: Vec::new(),
             busy: VecDeque::new(),
             postponed: Vec::new(),
+            waits,
+            held_in_a_row: 0,
             listed: vec![None; total],
             claimed: vec![false; total],
             collisions_until_listing: Some(0),
@@ -91,6 +100,7 @@ impl Agenda {
     /// come first, which gives a passing fault time to pass.
     pub(super) fn add(&mut self, indices: impl IntoIterator<Item = Index>) {
         self.queue.extend(indices);
+        self.held_in_a_row = 0;
     }
 
     /// The next step. It stays the same until its outcome is reported.
@@ -107,7 +117,9 @@ impl Agenda {
         if self.collisions_until_listing == Some(0) && self.queue.len() > 2 && may_survey {
             return Step::List;
         }
-        match self.queue.front().or(self.busy.front()) {
+        let must_poll = self.waits || self.held_in_a_row < self.busy.len();
+        let to_poll = if must_poll { self.busy.front() } else { None };
+        match self.queue.front().or(to_poll) {
             Some(&index) => Step::Try(index),
             None if self.postponed.is_empty() => Step::End,
             None => Step::AwaitTeam,
@@ -116,6 +128,9 @@ impl Agenda {
 
     /// Takes the outcome of [`Step::Try`]. `random` draws a number from 0 to 1.
     pub(super) fn on_tried(&mut self, finding: Finding, random: impl FnOnce() -> f64) {
+        let is_still_held = self.is_waiting() && finding == Finding::Held;
+        self.held_in_a_row = if is_still_held { self.held_in_a_row + 1 } else { 0 };
+
         let index = self.queue.pop_front().or_else(|| self.busy.pop_front());
         let index = index.expect("the item that was tried is at the front");
 
@@ -124,7 +139,7 @@ impl Agenda {
                 self.on_claimed(index);
                 return;
             }
-            Finding::Busy | Finding::Left => self.busy.push_back(index),
+            Finding::Held | Finding::Busy | Finding::Left => self.busy.push_back(index),
             Finding::Postponed => self.postponed.push(index),
             Finding::Done | Finding::GivenUp => {}
         }
@@ -204,9 +219,20 @@ impl Agenda {
         self.claimed[index as usize]
     }
 
-    /// The number of items that the worker polls.
-    pub(super) fn polled(&self) -> usize {
-        self.busy.len()
+    /// The items that the worker polls.
+    pub(super) fn polled(&self) -> &VecDeque<Index> {
+        &self.busy
+    }
+
+    /// Whether a poll with this `finding` is followed by a pause. Ask before [`on_tried`](Self::on_tried).
+    pub(super) fn pauses_after(&self, finding: Finding) -> bool {
+        match finding {
+            Finding::Busy => true,
+            Finding::Held => self.waits,
+            // The worker has passed a held item without a pause in order to leave, and now cannot.
+            Finding::Left => !self.waits && self.held_in_a_row > 0,
+            _ => false,
+        }
     }
 
     /// Whether to look on for an item that nobody has tried, and leave the next one to others. We stop
@@ -214,11 +240,6 @@ impl Agenda {
     /// before we ran one.
     pub(super) fn may_find_new(&self) -> bool {
         self.queue.len() > 1 && self.busy.len() < FEW
-    }
-
-    /// The number of items that others have begun, and that we have not read.
-    pub(super) fn skipped(&self) -> usize {
-        self.skipped.len()
     }
 
     fn are_many(&self, count: usize) -> bool {

@@ -1,23 +1,23 @@
-//! [`Batch`]: one worker. It joins its batch, works through the [`Groups`] if there are any, performs the
-//! steps that its [`Agenda`] chooses for the items with keys, and at last publishes what it has found.
+//! [`Batch`]: one worker. It joins its batch, works through the [`Groups`] if there are any, and performs the
+//! steps that its [`Agenda`] chooses for the items with keys.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::clock::{BootTime, WallTime};
+use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::inspect::{Completed, EndReason, ListedName, LockInfo, PastHolder};
 use leaselock::once::{Run, Start};
 use leaselock::{ErrorKind, FencingToken, Result};
 
 use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
 use crate::recipes::each::blame::{Blame, Others, Past, Verdict};
-use crate::recipes::each::groups::{self, Groups};
+use crate::recipes::each::groups::{self, Groups, Layout};
 use crate::recipes::each::items::{Index, Items};
-use crate::recipes::each::record::{BatchRecord, summary_in};
-use crate::recipes::each::report::{BatchState, Failure, Progress, Report};
+use crate::recipes::each::record::{BatchRecord, Notes, Plan};
+use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
 use crate::recipes::each::run::{Ending, ItemRun, deadlock};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::each::survey::Survey;
@@ -44,9 +44,13 @@ pub struct Batch {
     started_at: WallTime,
     /// The token of the batch's record when this worker joined.
     token_at_start: Option<FencingToken>,
+    /// `None` if the batch never ends.
+    lifetime: Option<Lifetime>,
 
     stage: Stage,
     groups: Option<Groups>,
+    /// Whether this worker has run an item or paused since its last look at the groups.
+    are_groups_stale: bool,
     agenda: Agenda,
     survey: Option<Survey>,
     blame: Blame,
@@ -74,8 +78,15 @@ enum Stage {
     Joining,
     Groups,
     Keys,
-    Publishing,
     Ended,
+}
+
+/// What the last read of the store's clock has said about a batch that will end.
+#[derive(Clone, Copy, Debug)]
+struct Lifetime {
+    plan: Plan,
+    read_at: ClockReading,
+    time_left: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -121,11 +132,13 @@ impl Batch {
             record: BatchRecord::new(&settings),
             started_at: settings.store.clock().now().wall,
             token_at_start: None,
+            lifetime: None,
             stage: Stage::Joining,
             groups: None,
-            agenda: Agenda::new(items.len()),
+            are_groups_stale: false,
+            agenda: Agenda::new(items.len(), settings.waits),
             survey: None,
-            blame: Blame::new(settings.max_attempts, team.is_some(), settings.now()),
+            blame: Blame::new(&settings, team.is_some()),
             running: None,
             own_tokens: HashMap::new(),
             done: 0,
@@ -145,7 +158,8 @@ impl Batch {
 
     /// Claims an item to run. If others are running all that are left, it waits until one of those
     /// is free again, because its work has failed or its worker has died. Returns `None` when every
-    /// item is done or given up, or at the [limit on failures](super::Each::max_failures).
+    /// item is done or given up, at the [limit on failures](super::Each::max_failures), or in place of a
+    /// [wait](super::Each::wait).
     ///
     /// The batch sees for itself how you have ended the previous run.
     ///
@@ -153,7 +167,8 @@ impl Batch {
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
     /// You can call it again afterwards. The unreadable record of an item is only a [`Failure`].
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the list does not fit into the
-    ///   [groups](super::Each::groups) of the batch, or only one of this call and the first has groups.
+    ///   [groups](super::Each::groups) of the batch, this call and the first disagree about groups or their
+    ///   retention, or the batch has [ended](super::Each::retention).
     /// - [`Deadlock`](ErrorKind::Deadlock): you call it within work that holds one of its items.
     ///
     /// # Cancel safety
@@ -173,9 +188,11 @@ impl Batch {
             let outcome = match self.stage {
                 Stage::Joining => self.join().await.map(|()| None),
                 Stage::Groups | Stage::Keys if self.must_halt() => self.halt().await.map(|()| None),
+                Stage::Groups | Stage::Keys if self.may_have_ended() => {
+                    self.check_lifetime().await.map(|()| None)
+                }
                 Stage::Groups => self.step_in_groups().await,
                 Stage::Keys => self.step_in_keys().await,
-                Stage::Publishing => self.publish().await.map(|()| None),
                 Stage::Ended => return Ok(None),
             };
             match outcome {
@@ -218,12 +235,7 @@ impl Batch {
         let (done, ran_here) = self.successes();
         // Without a limit, most items that have failed here are given up in the end.
         let failing = if self.settings.max_attempts.is_none() { self.failed_here.len() } else { 0 };
-        Progress {
-            total: self.items.len(),
-            done: done + self.agenda.skipped(),
-            failed: self.given_up.len() + failing,
-            ran_here,
-        }
+        Progress { total: self.items.len(), done, failed: self.given_up.len() + failing, ran_here }
     }
 
     /// What this worker knows for certain. It sends no request. Until [`next`](Self::next) has
@@ -235,28 +247,37 @@ impl Batch {
             failures.extend(self.failed_here.clone());
         }
         let failures = failures.into_values().collect();
-        Report { total: self.items.len(), done, ran_here, failures, is_halted: self.is_halted }
+
+        let mut open_items = Vec::new();
+        if self.stage == Stage::Ended && !self.is_halted {
+            let in_groups = self.groups.iter().flat_map(Groups::held_items);
+            let held = in_groups.chain(self.agenda.polled().iter().copied());
+            open_items.extend(held.map(|index| self.items.text(index).to_owned()));
+        }
+        let total = self.items.len();
+        let open = open_items.len();
+        Report { total, done, ran_here, failures, open, open_items, is_halted: self.is_halted }
     }
 
     // The beginning and the end.
 
     async fn join(&mut self) -> Result<()> {
-        let Self { settings, items, record, .. } = self;
-        let plan = record.join(items).await?;
-        let layout = plan.layout(&settings.prefix, items)?;
-
-        // This shows readers that a new list has begun. If the record is busy, they learn that at our end.
-        let info = record.read().await?;
-        let beginning = Report { total: items.len(), ..Report::default() };
-        record.try_publish(&info, items, &beginning, info.token).await?;
+        let plan = self.record.join(&self.items).await?;
+        let info = self.read_and_check(plan).await?;
         self.token_at_start = info.token;
-        if summary_in(&settings.prefix, &info).is_some_and(|it| it.state == BatchState::Failed) {
+
+        let Self { settings, items, record, .. } = self;
+        if let Some(list) = Notes::of(&info).list_to_repair {
             self.blame.on_repetition();
+            // Our list may have new items, whose failures later workers must not take for old ones.
+            if list != items.id() && !items.is_empty() {
+                record.set_list_to_repair(None).await?;
+            }
         }
 
-        if let Some(layout) = layout {
-            let settings = Settings { retention: plan.retention, ..settings.clone() };
-            self.groups = Some(Groups::new(settings, items, layout));
+        if let Some(count) = plan.groups {
+            let layout = Layout::new(&settings.prefix, items, count)?;
+            self.groups = Some(Groups::new(settings.clone(), items, layout));
             // Few items have keys, and a survey would read those of all.
             self.agenda.stop_listing();
             self.stage = Stage::Groups;
@@ -266,6 +287,34 @@ impl Batch {
             self.stage = Stage::Keys;
         }
         Ok(())
+    }
+
+    /// Reads the batch's record, and with it the store's time. Fails unless we may work under `plan`.
+    async fn read_and_check(&mut self, plan: Plan) -> Result<LockInfo> {
+        let read_at = self.settings.store.clock().now();
+        let info = self.record.read().await?;
+        let time_left = self.record.check_plan(&plan, &info).await?;
+        self.lifetime = time_left.map(|time_left| Lifetime { plan, read_at, time_left });
+        Ok(info)
+    }
+
+    /// Whether to ask the store's clock before another item starts. After the end of the batch, its
+    /// successes expire and are pruned, so they would look like open items. Our clock may run slower
+    /// than the store's, so we trust it for only half of the time that was left.
+    fn may_have_ended(&self) -> bool {
+        let now = self.settings.store.clock().now();
+        self.lifetime.is_some_and(|known| now.since(known.read_at) >= known.time_left / 2)
+    }
+
+    async fn check_lifetime(&mut self) -> Result<()> {
+        let Some(Lifetime { plan, .. }) = self.lifetime else { return Ok(()) };
+        match self.read_and_check(plan).await {
+            Err(ended) if ended.kind() == ErrorKind::InvalidOptions => {
+                self.flush().await?;
+                Err(ended)
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
     fn must_halt(&self) -> bool {
@@ -280,20 +329,41 @@ impl Batch {
         Ok(())
     }
 
-    fn end_work(&mut self) {
-        self.team = None;
-        self.waiting_since = None;
-        self.stage = Stage::Publishing;
+    /// Ends the worker when its agenda has nothing more to try.
+    async fn conclude(&mut self) {
+        let has_held_groups = self.groups.iter().flat_map(Groups::held_items).count() > 0;
+        if has_held_groups && self.are_groups_stale {
+            // Their holders may have died since, and we must not leave an item that nobody holds.
+            self.stage = Stage::Groups;
+            return;
+        }
+
+        let has_reached_end = !has_held_groups && self.agenda.polled().is_empty();
+        if has_reached_end && let Err(error) = self.note_end().await {
+            tracing::debug!(%error, "the end of a list was not noted, so a repair may begin slowly");
+        }
+        self.end_work();
     }
 
-    async fn publish(&mut self) -> Result<()> {
+    /// Notes in the batch's record that we have reached the end of the list. It is written once in each
+    /// call that has run something, because that is also how `history` knows a few keys to be items.
+    async fn note_end(&self) -> Result<()> {
+        if self.progress().ran_here == 0 && self.given_up.is_empty() {
+            return Ok(());
+        }
+        let list = if self.given_up.is_empty() { None } else { Some(self.items.id().to_owned()) };
         let info = self.record.read().await?;
-        if self.record.try_publish(&info, &self.items, &self.report(), self.token_at_start).await? {
-            self.stage = Stage::Ended;
-        } else {
-            self.pause(SHORTEST_PAUSE);
+        let has_run = self.progress().ran_here + self.failed_attempts > 0;
+        let is_unwritten = has_run && info.token == self.token_at_start;
+        if is_unwritten || Notes::of(&info).list_to_repair != list {
+            self.record.set_list_to_repair(list).await?;
         }
         Ok(())
+    }
+
+    fn end_work(&mut self) {
+        self.team = None;
+        self.stage = Stage::Ended;
     }
 
     // How the caller's items have ended.
@@ -324,19 +394,24 @@ impl Batch {
             return;
         }
 
-        self.agenda.add([running.index]);
         let token = self.own_tokens.get(&running.index).copied();
         let history = self.last_seen(running.index).unwrap_or_default().history;
         match history.iter().rfind(|hold| Some(hold.token) == token) {
             Some(hold) if hold.ended == EndReason::Abandoned => {}
+            // The store has counted no attempt, so no limit would keep us from repeating this for ever.
+            Some(hold) if hold.ended == EndReason::Released => {
+                self.on_failure(running, "its run was abandoned".to_owned());
+                self.given_up.extend(self.failed_here.remove_entry(&running.index));
+                return;
+            }
             Some(hold) => self.on_failure(running, describe(hold)),
             None => self.on_failure(running, "its end is not on record".to_owned()),
         }
+        self.agenda.add([running.index]);
     }
 
     fn on_failure(&mut self, running: Running, reason: String) {
-        let mut failure = self.failure(running.index, running.attempt, reason);
-        failure.token = self.own_tokens.get(&running.index).copied();
+        let failure = self.failure(running.index, running.attempt, reason);
         self.failed_here.insert(running.index, failure);
         self.failed_attempts += 1;
         if let Some(team) = &self.team {
@@ -373,8 +448,8 @@ impl Batch {
             groups::Step::Wait => self.pause(SHORTEST_PAUSE),
             groups::Step::End(moved) => {
                 // After a lost lease, another worker may have done what had failed here.
-                let with_keys: HashSet<_> = moved.iter().collect();
-                self.failed_here.retain(|index, _| with_keys.contains(index));
+                self.failed_here.retain(|&index, _| groups.has_moved(index));
+                self.are_groups_stale = false;
                 self.agenda.add(moved);
                 self.waiting_since = None;
                 self.stage = Stage::Keys;
@@ -396,7 +471,7 @@ impl Batch {
                     self.pause(SHORTEST_PAUSE);
                 }
             }
-            Step::End => self.end_work(),
+            Step::End => self.conclude().await,
         }
         Ok(None)
     }
@@ -404,9 +479,14 @@ impl Batch {
     async fn try_item(&mut self, index: Index) -> Result<Option<Claim>> {
         let was_polled = self.agenda.is_waiting();
         let mut claim = None;
-        let mut is_held = false;
 
         let finding = match self.try_start(index).await {
+            // The start may have taken so long that it has found a success of this batch expired.
+            Ok(Tried::Started(Start::Run(run))) if self.may_have_ended() => {
+                // If the release fails, the lease expires.
+                let _ = run.release_unused().await;
+                return Ok(None);
+            }
             Ok(Tried::Started(Start::Run(run))) => {
                 claim = Some(self.on_started(index, run));
                 Finding::Claimed
@@ -416,10 +496,7 @@ impl Batch {
                 Finding::Done
             }
             Ok(Tried::Refused(Verdict::GiveUp, info)) => {
-                let reason = info.last_failure().map_or_else(|| "failed".to_owned(), describe);
-                let mut failure = self.failure(index, info.attempts, reason);
-                failure.token = info.last_failure().map(|attempt| attempt.token);
-                self.given_up.insert(index, failure);
+                self.given_up.insert(index, self.failure(index, info.attempts, last_reason(&info)));
                 if was_polled && !self.blame.is_deserted() {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
                 }
@@ -431,10 +508,8 @@ impl Batch {
                 (ErrorKind::Busy, Some(info)) if self.settings.store.is_held_by_caller(info) => {
                     return Err(deadlock(&info.name));
                 }
-                (ErrorKind::Busy, info) => {
-                    is_held = info.is_none_or(|info| info.retry_in.is_none());
-                    Finding::Busy
-                }
+                (ErrorKind::Busy, Some(info)) if !info.holders.is_empty() => Finding::Held,
+                (ErrorKind::Busy, _) => Finding::Busy,
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
                     self.given_up.insert(index, self.failure(index, 0, format!("{error:#}")));
@@ -444,17 +519,17 @@ impl Batch {
             },
         };
 
+        let mut must_wait = was_polled && self.agenda.pauses_after(finding);
         self.agenda.on_tried(finding, || self.settings.store.random());
         if matches!(finding, Finding::Claimed | Finding::Done | Finding::GivenUp) {
             self.failed_here.remove(&index);
         }
 
         let now = self.settings.now();
-        let mut must_wait = was_polled && finding == Finding::Busy;
-        if is_held {
+        if finding == Finding::Held {
             self.blame.on_others_acting(Others::Working, now);
         } else if was_polled && matches!(finding, Finding::Busy | Finding::Left) {
-            must_wait |= self.blame.on_quiet_item(self.agenda.polled(), now);
+            must_wait |= self.blame.on_quiet_item(self.agenda.polled().len(), now);
         }
         if must_wait {
             self.pause(SHORTEST_PAUSE);
@@ -578,13 +653,14 @@ impl Batch {
 
     fn claim(&mut self, index: Index, run: ItemRun) -> Claim {
         self.waiting_since = None;
+        self.are_groups_stale = true;
         let key = self.items.key(&self.settings.prefix, index);
         Claim { item: self.items.text(index).to_owned(), key, run }
     }
 
     fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
         let key = self.items.key(&self.settings.prefix, index);
-        Failure { item: self.items.text(index).to_owned(), key, attempts, reason, token: None }
+        Failure { item: self.items.text(index).to_owned(), key, attempts, reason }
     }
 
     fn last_seen(&self, index: Index) -> Option<LockInfo> {
@@ -607,6 +683,7 @@ impl Batch {
     fn pause(&mut self, at_least: Duration) {
         let now = self.settings.now();
         self.waiting_since.get_or_insert(now);
+        self.are_groups_stale = true;
         let (shortest, longest) = self.settings.options.polling.bounds();
         let pause = (self.waited() / 4).max(at_least).max(shortest).min(longest);
         self.paused_until = Some(now.plus(pause));
@@ -641,13 +718,4 @@ async fn listed_writes(
         }
     }
     Ok((writes, names))
-}
-
-/// How an attempt has gone wrong, such as `exit 3` or `expired`.
-fn describe(attempt: &PastHolder) -> String {
-    match (&attempt.ended, &attempt.reason) {
-        (EndReason::Failed, Some(reason)) => reason.clone(),
-        (ended, Some(reason)) => format!("{ended}: {reason}"),
-        (ended, None) => ended.to_string(),
-    }
 }

@@ -16,7 +16,8 @@
 //! A call is a *repetition* if an earlier one has come to the end of the list. Only failed items are left
 //! then, so a further failure of one says nothing about the worker, until another worker succeeds.
 //!
-//! Without a limit, an item gets two attempts during a call, and the second only from another worker.
+//! Without a limit, a worker tries an item at most once. If it has had a success, it gives up no item that
+//! it has not tried, because any number of failures may have come from one broken worker that is restarted.
 //!
 //! A crash is no verdict either, because it ends all items of a [team](super::Team). An item that has
 //! crashed therefore makes its last attempt alone.
@@ -26,6 +27,8 @@
 use std::time::Duration;
 
 use leaselock::clock::BootTime;
+
+use crate::recipes::each::settings::Settings;
 
 /// After this many failures in a row, a worker is doubtful. Fewer are common with bad items.
 const DOUBTFUL_AFTER: u32 = 3;
@@ -74,6 +77,8 @@ pub(super) struct Blame {
     /// Whether other workers of the team may be running.
     is_in_company: bool,
     is_repetition: bool,
+    /// Whether the worker waits for items that others hold.
+    waits: bool,
 
     has_succeeded: bool,
     /// The failures since the last success.
@@ -101,15 +106,16 @@ struct Round {
 }
 
 impl Blame {
-    pub(super) fn new(max_attempts: Option<u32>, is_in_company: bool, now: BootTime) -> Self {
+    pub(super) fn new(settings: &Settings, is_in_company: bool) -> Self {
         Self {
-            max_attempts,
+            max_attempts: settings.max_attempts,
             is_in_company,
             is_repetition: false,
+            waits: settings.waits,
             has_succeeded: false,
             streak: None,
             others: Others::Unseen,
-            quiet_since: now,
+            quiet_since: settings.now(),
             round: None,
             is_deserted: false,
         }
@@ -135,17 +141,22 @@ impl Blame {
         let is_trusted = self.is_sound() || must_begin;
 
         let Some(limit) = self.max_attempts else {
-            let may_be_sound = self.has_succeeded || is_untested;
             return match past {
-                // A crash is always taken over, and two failures are enough.
+                // A crash is always taken over.
                 Past { was_tried_here: false, has_crashed: true, .. } => Verdict::Try,
-                Past { recent_failures: 2.., .. } => Verdict::GiveUp,
                 Past { was_tried_here: false, .. } if is_trusted => Verdict::Try,
-                // A sound worker may still come to it.
-                _ if !self.is_deserted() || (is_untested && may_find_new) => Verdict::Leave,
+                Past { was_tried_here: true, recent_failures: 2.., .. } => Verdict::GiveUp,
+                // A new item may still show that we are sound.
+                Past { was_tried_here: false, .. } if !self.has_succeeded && may_find_new => {
+                    Verdict::Leave
+                }
+                // A sound worker may still come to it, also after we have left.
+                _ if self.waits && !self.is_deserted() => Verdict::Leave,
                 // None has, so we try unless we have no reason to expect another outcome.
                 Past { was_tried_here: true, .. } => Verdict::GiveUp,
-                _ if may_be_sound || past.recent_failures == 0 => Verdict::Try,
+                Past { recent_failures: 0, .. } => Verdict::Try,
+                Past { recent_failures: 1, .. } if is_untested => Verdict::Try,
+                _ if self.has_succeeded => Verdict::Try,
                 _ => Verdict::GiveUp,
             };
         };

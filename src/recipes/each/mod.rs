@@ -2,14 +2,17 @@
 //!
 //! Every item is a key of [`once`](crate::once), or belongs to a [group](Each::groups) that is a lock, and
 //! that alone decides who runs it. The workers know nothing of each other, so they can start, stop and
-//! die at any time. What this module adds is the order in which a worker tries the items, the knowledge
-//! of when it may stop, and one record that says how the batch stands.
+//! die at any time. What this module adds is the order in which a worker tries the items, and the knowledge
+//! of when it may stop.
+//!
+//! A batch never begins again under its prefix, and no worker erases a success. How a batch stands is not
+//! stored, but [counted](Each::inspect) from the records of its items.
 
-mod admin;
 mod agenda;
 mod batch;
 mod blame;
 mod groups;
+mod inspect;
 mod items;
 mod names;
 mod record;
@@ -21,26 +24,31 @@ mod team;
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::inspect::Kind;
-use leaselock::once::{Forget, Outcome, check_key};
-use leaselock::{Error, ErrorKind, FencingToken, LockGuard, LockOptions, Result, Store, escape};
+use leaselock::once::{Outcome, check_key};
+use leaselock::{Error, ErrorKind, LockGuard, LockOptions, Result, Store, escape};
 
 pub use crate::recipes::each::batch::{Batch, Claim};
+pub use crate::recipes::each::inspect::{BatchInfo, RunningItem};
 pub use crate::recipes::each::items::Items;
+pub(crate) use crate::recipes::each::names::NEW_PREFIX_HINT;
 pub use crate::recipes::each::names::Part;
 use crate::recipes::each::record::BatchRecord;
-#[cfg(feature = "schedule")]
-pub(super) use crate::recipes::each::record::Standing;
-pub(super) use crate::recipes::each::record::summary_in;
-pub use crate::recipes::each::report::{BatchState, Failure, Progress, Report, Summary};
+pub use crate::recipes::each::record::Plan;
+pub use crate::recipes::each::report::{Failure, Progress, Report};
 pub use crate::recipes::each::run::{GroupRun, ItemRun};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::each::team::Member;
 pub use crate::recipes::each::team::Team;
+
+/// What [`Once::retention`](crate::once::Once::retention) accepts.
+const RETENTIONS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(36_525 * 24 * 60 * 60);
 
 /// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
 ///
@@ -136,9 +144,9 @@ impl Each {
     /// If it sees nobody, it takes that attempt after about 5 s. An item that has crashed makes its
     /// last attempt while no other item of [its call](Self::run_concurrently) is running.
     ///
-    /// Without a limit, a worker tries each item at most once. An item that has failed gets one more
-    /// attempt from another worker, if there is one whose work succeeds. Workers still take over after
-    /// a crash or an interruption, and a later call tries the failed items again.
+    /// Without a limit, a worker tries each item at most once, and one whose items succeed gives up none
+    /// that it has not tried. So a bad item gets an attempt from each of them, one after the other. Workers
+    /// still take over after a crash or an interruption, and a later call tries the failed items again.
     #[must_use = "it returns the changed value"]
     pub fn max_attempts(mut self, limit: u32) -> Self {
         self.settings.max_attempts = Some(limit);
@@ -154,14 +162,25 @@ impl Each {
         self
     }
 
+    /// Whether a worker waits when others hold all remaining items, or their groups. Default: yes.
+    ///
+    /// Without that, it ends, and its report says how many are [open](Report::open). It still stays for an
+    /// item that nobody holds, such as one whose next attempt is not due, or is left to others. At least
+    /// one worker has to wait, or nobody takes over from one that dies.
+    #[must_use = "it returns the changed value"]
+    pub fn wait(mut self, on: bool) -> Self {
+        self.settings.waits = on;
+        self
+    }
+
     /// Claims some hundreds of items with one lease, and saves their progress every 7.5 s, or each
     /// quarter of a shorter TTL. For a long list of short items, that takes a fortieth of the money and
     /// hardly any time. Default: no.
     ///
     /// - **A crash or a lost lease repeats the items since the last save.** The first crash of a group
     ///   counts as no attempt.
-    /// - Only an item that has gone wrong gets a key. So you can only [forget](Self::forget) the others
-    ///   all together, and the [retention](Self::retention) counts from the first call.
+    /// - Only an item that has gone wrong gets a key. So you cannot forget the others, and the whole
+    ///   batch ends with its [retention](Self::retention).
     /// - The guard is that of the group, and its [token](LockGuard::token) does not compare with those
     ///   of an item's later attempts. There is no [`max_hold`](LockOptions::max_hold()).
     /// - All calls of a batch must agree on this option. The first one chooses the number of groups.
@@ -182,6 +201,10 @@ impl Each {
 
     /// How long an item counts as done: see [`Once::retention`](crate::once::Once::retention).
     /// Default: forever. Choose it longer than the batch and all its repetitions.
+    ///
+    /// A batch in [groups](Self::groups) *ends* this long after its first call, by the
+    /// [store's clock](Store::time_of_read). Workers then start no further item and fail, and later calls
+    /// are refused, as are calls with another retention.
     #[must_use = "it returns the changed value"]
     pub fn retention(mut self, time: Duration) -> Self {
         self.settings.retention = Some(time);
@@ -277,7 +300,7 @@ impl Each {
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is no valid name, is
     /// too long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
-    /// limit is 0, or there is a maximum hold in groups.
+    /// limit is 0, the retention is invalid, or there is a maximum hold in groups.
     ///
     /// # Examples
     /// ```
@@ -350,11 +373,25 @@ impl Each {
     /// Cancel safe.
     pub async fn pending<'a>(&self, items: &'a Items) -> Result<Vec<&'a str>> {
         self.validate(items)?;
-        let pending = admin::pending(&self.settings, items).await?;
+        let pending = inspect::pending(&self.settings, items).await?;
         Ok(pending.into_iter().map(|index| items.text(index)).collect())
     }
 
-    /// Reads how the batch stands. `None` if it has never begun, or was forgotten.
+    /// Counts the items that have succeeded, are running or have failed. `None` if the batch has never begun.
+    ///
+    /// It lists the names below the prefix. Every key directly below it counts as an item and costs one
+    /// read, as does each group. In groups, the count lags by up to one save.
+    ///
+    /// # Errors
+    /// As [`plan`](Self::plan). The unreadable record of an item or a group is only a [`Failure`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<Option<BatchInfo>> {
+        inspect::count(&self.settings).await
+    }
+
+    /// Reads the plan of the batch, with one request. `None` if the batch has never begun.
     ///
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an
@@ -362,33 +399,8 @@ impl Each {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn inspect(&self) -> Result<Option<Summary>> {
-        Ok(summary_in(self.prefix(), &BatchRecord::new(&self.settings).read().await?))
-    }
-
-    #[cfg(feature = "schedule")]
-    pub(super) async fn standing(&self) -> Result<Option<Standing>> {
-        BatchRecord::new(&self.settings).standing().await
-    }
-
-    #[cfg(feature = "schedule")]
-    pub(super) async fn retire(&self) -> Result<bool> {
-        BatchRecord::new(&self.settings).retire().await
-    }
-
-    /// Erases the successes, the failed attempts and the kept output of all items, so that they run again,
-    /// and returns how the batch stood. Begin `order` with [`Forget::force`], since no one token stands
-    /// for all items. It lists the keys below the prefix, and writes each one.
-    ///
-    /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no such batch.
-    /// - [`Busy`](ErrorKind::Busy): a worker is running. Nothing was changed.
-    /// - Others as [`Once::forget`](crate::once::Once::forget).
-    ///
-    /// # Cancel safety
-    /// If it is dropped or fails, only some items may be forgotten. Call it again for the rest.
-    pub async fn forget(&self, order: Forget) -> Result<Summary> {
-        admin::forget(&self.settings, order).await
+    pub async fn plan(&self) -> Result<Option<Plan>> {
+        Plan::of(&BatchRecord::new(&self.settings).read().await?)
     }
 
     /// Checks all that can be checked now, so that a bad item does not end the batch after hours of work.
@@ -398,7 +410,7 @@ impl Each {
             check_key(prefix, &[])?;
         }
         store.validate_name(Kind::Once, prefix)?;
-        let last_group = names::group_key(prefix, FencingToken::MAX, u32::MAX as usize);
+        let last_group = names::group_key(prefix, u32::MAX as usize);
         store.validate_name(Kind::Once, &last_group)?;
         // An escaped item can only be too long, which under most prefixes not even the longest is.
         let longest = format!("{prefix}/{}", escape([0xFF; 200])?);
@@ -413,6 +425,17 @@ impl Each {
         }
         if self.settings.max_failures == Some(0) {
             return Err(invalid_options("the limit on failures must be at least 1, not 0"));
+        }
+        // The first key would refuse it too, but only after the plan had recorded it for ever.
+        if let Some(retention) = self.settings.retention {
+            if !RETENTIONS.contains(&retention) {
+                let message = format!("the retention must be 1 s to 100 years, not {retention:?}");
+                return Err(invalid_options(&message));
+            }
+            if !options.store_clock {
+                return Err(invalid_options("a retention needs the store's clock")
+                    .with_hint("leave out the retention, or leave `store_clock` on"));
+            }
         }
         if self.settings.is_in_groups && options.max_hold.is_some() {
             let message =

@@ -4,20 +4,25 @@
 //! records begin with `=` and a word. No item can have such a name, because `escape` puts two upper-case
 //! hexadecimal digits after an `=`.
 
-use leaselock::{FencingToken, escape};
+use leaselock::escape;
 
 const BATCH: &str = "=batch";
 const GROUP: &str = "=group-";
+
+/// The advice for somebody who wants a batch to begin again.
+pub(crate) const NEW_PREFIX_HINT: &str =
+    "a batch never begins again: to run all its items again, choose a new prefix";
 
 /// What a name stands for, if it belongs to a batch: see [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Part {
-    /// The record of the batch itself, which has its [`Summary`](super::Summary).
+    /// The record of the batch itself, which has its [`Plan`](super::Plan).
     Batch,
     /// The record of one of its [groups](super::Each::groups).
     Group,
-    /// The key of this item.
+    /// The key of this item. If the item has more than 150 bytes when it is escaped, its key keeps only
+    /// the beginning, and this text ends with `…`.
     Item(String),
 }
 
@@ -25,9 +30,7 @@ impl Part {
     /// Splits `name` into the prefix of a batch and a part of it.
     ///
     /// It goes by the name alone, and most names with a slash could be the key of an item. So ask
-    /// [`Each::inspect`](super::Each::inspect) whether there is such a batch. `None` for any other name,
-    /// and for the key of an item that has more than 150 bytes when it is escaped, which keeps only
-    /// its beginning.
+    /// [`Each::plan`](super::Each::plan) whether there is such a batch. `None` for any other name.
     ///
     /// ```
     /// use leaselock::each::Part;
@@ -40,7 +43,7 @@ impl Part {
         let part = match last {
             BATCH => Self::Batch,
             _ if last.starts_with(GROUP) => Self::Group,
-            _ => Self::Item(unescape(last)?),
+            _ => Self::Item(item_in(last)?),
         };
         Some((prefix, part))
     }
@@ -50,13 +53,24 @@ pub(super) fn batch_key(prefix: &str) -> String {
     format!("{prefix}/{BATCH}")
 }
 
-/// `batch` is the token with which the batch has begun. One that begins again, after `forget` or
-/// its retention, thus finds no old progress in its groups.
-pub(super) fn group_key(prefix: &str, batch: FencingToken, group: usize) -> String {
-    format!("{prefix}/{GROUP}{batch}-{group}")
+pub(super) fn group_key(prefix: &str, group: usize) -> String {
+    format!("{prefix}/{GROUP}{group}")
 }
 
-/// The text of which [`escape`] makes `escaped`, if there is one.
+/// The text of which [`escape`] makes `escaped`, if there is one, or as much of it as was kept.
+fn item_in(escaped: &str) -> Option<String> {
+    const DIGEST_LENGTH: usize = 64;
+    if let Some((kept, digest)) = escaped.rsplit_once("==")
+        && digest.len() == DIGEST_LENGTH
+    {
+        // The cut may have split an escaped byte or a character, so we take the longest whole beginning.
+        let beginning = (1..=kept.len()).rev().find_map(|end| unescape(kept.get(..end)?))?;
+        return Some(format!("{beginning}…"));
+    }
+    let text = unescape(escaped)?;
+    (escape(&text).ok()? == escaped).then_some(text)
+}
+
 fn unescape(escaped: &str) -> Option<String> {
     let mut pieces = escaped.split('=');
     let mut bytes = Vec::from(pieces.next()?);
@@ -65,8 +79,7 @@ fn unescape(escaped: &str) -> Option<String> {
         bytes.push(u8::from_str_radix(digits, 16).ok()?);
         bytes.extend(rest.as_bytes());
     }
-    let text = String::from_utf8(bytes).ok()?;
-    (escape(&text).ok()? == escaped).then_some(text)
+    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]
@@ -79,9 +92,18 @@ mod tests {
             let key = format!("x/y/{}", escape(item).unwrap());
             assert_eq!(Part::of(&key), Some(("x/y", Part::Item(item.to_owned()))));
         }
-        let long = format!("x/{}", escape("a".repeat(200)).unwrap());
-        for name in ["a", "x/day=41", "x/a=", "x/=FF", "x/é", &long] {
+        for name in ["a", "x/day=41", "x/a=", "x/=FF", "x/é"] {
             assert_eq!(Part::of(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn key_that_was_cut_anywhere_gives_the_beginning_of_its_item() {
+        for shift in 1..=6 {
+            let start = "a".repeat(shift);
+            let key = format!("x/{}", escape(format!("{start}{}", "é".repeat(100))).unwrap());
+            let shortened = format!("{start}{}…", "é".repeat(13));
+            assert_eq!(Part::of(&key), Some(("x", Part::Item(shortened))));
         }
     }
 }

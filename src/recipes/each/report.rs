@@ -1,22 +1,19 @@
-//! What a worker tells about its batch while it runs and at its end, and what the batch's record tells.
+//! What a worker tells about its batch while it runs and at its end.
 
 use std::collections::HashSet;
 use std::fmt;
-use std::time::SystemTime;
 
-use leaselock::FencingToken;
+use leaselock::inspect::{EndReason, LockInfo, PastHolder};
 use serde::{Deserialize, Serialize};
 
-use crate::recipes::json::rfc3339_or_null;
-
-/// How far a batch has come, as far as one worker knows. It includes the items of all workers.
+/// How far a batch has come, as far as one worker knows. [`Each::inspect`](super::Each::inspect) counts
+/// the items of all workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Progress {
     /// The number of different items.
     pub total: usize,
-    /// An estimate of the items that are done. Until the worker has checked them, it includes those
-    /// that others have only begun, so it can fall. It also grows in leaps.
+    /// The items that the worker knows to be done. It learns of most items of others only near its end.
     pub done: usize,
     /// The items that the worker has found to be given up.
     pub failed: usize,
@@ -37,6 +34,12 @@ pub struct Report {
     pub ran_here: usize,
     /// The items that were given up, in the order of the list.
     pub failures: Vec<Failure>,
+    /// The items that others were running when the worker left, because it does not
+    /// [wait](super::Each::wait). Otherwise 0.
+    pub open: usize,
+    /// Which those are, so that [`merge`](Self::merge) can tell whether another worker has seen their end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) open_items: Vec<String>,
     /// Whether the worker has stopped at its [limit on failures](super::Each::max_failures). `done` then
     /// has only the items that it knows of, and `failures` also has those that have failed here.
     #[serde(rename = "halted", default, skip_serializing_if = "std::ops::Not::not")]
@@ -52,33 +55,46 @@ impl Report {
     /// The report of two workers with the same list, both of which have ended.
     pub fn merge(self, other: Self) -> Self {
         let ran_here = self.ran_here + other.ran_here;
-        let known: HashSet<_> = other.failures.iter().map(|it| it.key.clone()).collect();
         let mut merged = match (self.is_halted, other.is_halted) {
-            (false, true) => self,
-            (true, false) => other,
-            // One worker may succeed with an item after another has given it up.
-            (false, false) => {
-                let mut failures = self.failures;
-                failures.retain(|failure| known.contains(&failure.key));
-                Self { done: self.total - failures.len(), failures, ..other }
-            }
-            (true, true) => {
+            (false, false) => self.intersect(other),
+            // A worker that has seen the end of every item knows more than one that has halted.
+            (false, true) if self.open == 0 => self,
+            (true, false) if other.open == 0 => other,
+            _ => {
+                let known: HashSet<_> = other.failures.iter().map(|it| it.key.clone()).collect();
                 let mut failures = self.failures;
                 failures.retain(|failure| !known.contains(&failure.key));
                 failures.extend(other.failures);
-                Self { done: self.done.max(other.done).max(ran_here), failures, ..other }
+                let done = self.done.max(other.done).max(ran_here);
+                Self { total: self.total, done, failures, is_halted: true, ..Self::default() }
             }
         };
         merged.ran_here = ran_here;
         merged
     }
+
+    /// Keeps as failed or open only what neither worker has seen done. One worker may succeed with an
+    /// item after the other has given it up, or has left.
+    fn intersect(mut self, other: Self) -> Self {
+        let failed_there: HashSet<_> = other.failures.iter().map(|it| &it.item).collect();
+        let open_there: HashSet<_> = other.open_items.iter().collect();
+        let open_here: HashSet<_> = self.open_items.iter().collect();
+
+        self.failures.retain(|it| failed_there.contains(&it.item) || open_there.contains(&it.item));
+        let failed_since = other.failures.iter().filter(|it| open_here.contains(&it.item));
+        self.failures.extend(failed_since.cloned());
+        self.open_items.retain(|item| open_there.contains(item));
+        self.open = self.open_items.len();
+        self.done = self.total - self.failures.len() - self.open;
+        self
+    }
 }
 
-/// An item that was given up.
+/// An item whose last attempt has gone wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The item, as it was in the list.
+    /// The item, as it was in the list. Where no list is at hand, a long one is [cut](super::Part::Item).
     pub item: String,
     /// Its key, for [`Store::once`](crate::Store::once).
     pub key: String,
@@ -87,9 +103,6 @@ pub struct Failure {
     pub attempts: u32,
     /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
     pub reason: String,
-    /// The token of that attempt, if this worker knows it.
-    #[serde(skip)]
-    pub(super) token: Option<FencingToken>,
 }
 
 impl fmt::Display for Failure {
@@ -103,66 +116,16 @@ impl fmt::Display for Failure {
     }
 }
 
-/// How a batch stands, by its own record: see [`Each::inspect`](super::Each::inspect).
-///
-/// Workers write that record when they begin a new list and when they end, but not in between.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Summary {
-    /// The name of the batch.
-    pub prefix: String,
-    /// The state of its latest list.
-    pub state: BatchState,
-    /// The number of different items in that list.
-    pub total: usize,
-    /// How many of them are done. While the batch is unfinished, there may be more.
-    pub done: usize,
-    /// How many of them have failed. While the batch is unfinished, there may be more.
-    pub failed: usize,
-    /// The number of its [groups](super::Each::groups), if it has any.
-    pub groups: Option<usize>,
-    /// When these numbers were written, by the store's clock.
-    #[serde(serialize_with = "rfc3339_or_null")]
-    pub updated_at: SystemTime,
-    /// When this list or an earlier one last became complete, by the store's clock. A call that
-    /// finds its list done already does not change it, and an empty list does not count.
-    #[serde(serialize_with = "rfc3339_or_null")]
-    pub completed_at: Option<SystemTime>,
+/// The [`Failure::reason`] for the key whose record is `info`.
+pub(super) fn last_reason(info: &LockInfo) -> String {
+    info.last_failure().map_or_else(|| "failed".to_owned(), describe)
 }
 
-/// The state of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum BatchState {
-    /// No worker has come to the end of the list. They are still running, or were stopped.
-    Unfinished,
-    /// Some items have failed, and all others are done.
-    Failed,
-    /// Every item is done.
-    Complete,
-}
-
-/// The word for people, which is `succeeded` where JSON has `complete`.
-impl fmt::Display for BatchState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Unfinished => "unfinished",
-            Self::Failed => "failed",
-            Self::Complete => "succeeded",
-        })
-    }
-}
-
-/// Such as `23 of 24 succeeded, 1 failed`.
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { total, done, failed, .. } = self;
-        match (self.state, done) {
-            (BatchState::Unfinished, 0) => write!(f, "a list of {total}, running or stopped")?,
-            (BatchState::Unfinished, _) => write!(f, "at least {done} of {total} succeeded")?,
-            _ => write!(f, "{done} of {total} succeeded")?,
-        }
-        if *failed > 0 { write!(f, ", {failed} failed") } else { Ok(()) }
+/// How an attempt has gone wrong, such as `exit 3` or `expired`.
+pub(super) fn describe(attempt: &PastHolder) -> String {
+    match (&attempt.ended, &attempt.reason) {
+        (EndReason::Failed, Some(reason)) => reason.clone(),
+        (ended, Some(reason)) => format!("{ended}: {reason}"),
+        (ended, None) => ended.to_string(),
     }
 }

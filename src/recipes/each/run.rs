@@ -118,7 +118,7 @@ impl ItemRun {
     }
 
     /// Ends the attempt without a success, and as it was marked: see [`Run::abandon`]. In a group, one
-    /// without a mark counts as interrupted.
+    /// without a mark counts as interrupted. Under a key it counts as no attempt, so the worker gives the item up.
     ///
     /// # Errors
     /// As [`LockGuard::release`].

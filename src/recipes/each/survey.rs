@@ -19,11 +19,11 @@ use leaselock::inspect::{LockInfo, LockState};
 use leaselock::{FencingToken, Payload, Result};
 
 use crate::recipes::each::items::{Index, Items};
-use crate::recipes::each::record::{BatchRecord, Contents, Findings};
+use crate::recipes::each::record::{BatchRecord, Findings, Notes};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 
 /// How many bits fit into a payload as base64, with room for the other fields.
-const MAX_BITS: usize = (Payload::MAX_BYTES - 2048) / 4 * 3 * 8;
+const MAX_BITS: usize = (Payload::MAX_BYTES - 512) / 4 * 3 * 8;
 
 pub(super) struct Survey {
     settings: Settings,
@@ -73,14 +73,14 @@ impl Survey {
 
         let done = self.read_all().await?;
         self.outdated = Some(guard.token());
-        let mut contents = Contents::of(&info);
-        contents.survey = Some(Findings {
+        let mut notes = Notes::of(&info);
+        notes.survey = Some(Findings {
             token: guard.token().get(),
             list: self.items.id().to_owned(),
             done: STANDARD.encode(&done.bits),
         });
         // What we have read is true even if we cannot share it. Another worker then reads it again.
-        if let Err(error) = guard.set_payload(Payload::from_serialize(&contents)?).await {
+        if let Err(error) = guard.set_payload(Payload::from_serialize(&notes)?).await {
             tracing::debug!(%error, "the survey of a batch was not shared");
         }
         let _ = guard.release().await;
@@ -89,7 +89,7 @@ impl Survey {
 
     /// The findings in `info`, if they are new and about our list.
     fn adopt(&mut self, info: &LockInfo) -> Option<DoneItems> {
-        let findings = Contents::of(info).survey?;
+        let findings = Notes::of(info).survey?;
         let token = FencingToken::new(findings.token)?;
         if Some(token) <= self.outdated || findings.list != self.items.id() {
             return None;
@@ -133,7 +133,8 @@ pub(super) fn is_certainly_done(info: &LockInfo, now: WallTime) -> bool {
         (Some(success), Some(retention)) => now.since(success.ended_at().into()) >= retention,
         _ => false,
     };
-    info.state == LockState::Done && !may_have_expired
+    // The state is `Free` if the result has expired. A plain hold changes the state, but not the result.
+    info.done.is_some() && info.state != LockState::Free && !may_have_expired
 }
 
 impl DoneItems {
@@ -156,7 +157,6 @@ impl DoneItems {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recipes::each::record::MAX_FAILURE_CHARS;
 
     #[test]
     fn findings_of_any_list_fit_into_a_payload_and_hide_no_open_item() {
@@ -165,18 +165,11 @@ mod tests {
             done.remove(total - 1);
             assert!(done.contains(0) && !done.contains(total - 1), "{total}");
 
-            let (most, list) = (u64::MAX, "0".repeat(64));
-            // No character takes more room in JSON than this one.
-            let text = "\u{1}".repeat(MAX_FAILURE_CHARS) + "…";
-            let escaped = leaselock::escape([0xFF; 200]).unwrap();
-            let contents = serde_json::json!({
-                "first_failure": { "item": text, "escaped": escaped, "reason": text, "token": most },
-                "retired": false,
-                "list": list, "total": most, "done": most, "failed": most,
-                "token": most, "updated_at": most, "completed_at": most, "completed_by": most,
-                "survey": Findings { token: most, list, done: STANDARD.encode(&done.bits) },
-            });
-            assert!(Payload::from_serialize(&contents).is_ok(), "{total}");
+            let list = "0".repeat(64);
+            let done = STANDARD.encode(&done.bits);
+            let survey = Some(Findings { token: u64::MAX, list: list.clone(), done });
+            let notes = Notes { list_to_repair: Some(list), survey };
+            assert!(Payload::from_serialize(&notes).is_ok(), "{total}");
         }
     }
 }

@@ -134,7 +134,7 @@ impl Status {
     async fn refuse_batch(&self, name: &str) -> Result<()> {
         let prefix = name.strip_suffix('/').unwrap_or(name);
         // We only guess that there is one, so an error counts as none. The caller is told of a fault anyway.
-        let Ok(Some(_)) = Each::new(self.store.clone(), prefix.to_owned()).inspect().await else {
+        let Ok(Some(_)) = Each::new(self.store.clone(), prefix.to_owned()).plan().await else {
             return Ok(());
         };
         let message = format!("{prefix:?} is a batch, and `status` judges only jobs");

@@ -61,7 +61,11 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     // Otherwise each worker would repeat the warning or the error about the choice of the store.
     global.store = vec![open::only_url(&global)?];
 
-    let options = BatchOptions { is_in_groups: args.groups, max_failures: args.max_failures };
+    let options = BatchOptions {
+        is_in_groups: args.groups,
+        waits: !args.no_wait,
+        max_failures: args.max_failures,
+    };
     let run_args = RunArgs {
         once: true,
         trust_key: args.trust_key,
@@ -79,7 +83,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         ..RunArgs::default()
     };
     let job = run::plan_job(JobKind::Run, &global, &run_args)?;
-    template::check_placeholders(&run_args.command)?;
+    template::check_habits(&run_args.command)?;
     if template::puts_item_into_script(&run_args.command) {
         job.alert("the shell will execute what an item contains, because its script has {}");
         format::print_status("hint: write \"$LEASELOCK_ITEM\" there instead");
@@ -174,7 +178,7 @@ fn run_parent(
     has_bar: bool,
     item_count: usize,
 ) -> Result<u8, CliError> {
-    let mut tally = Tally::new(item_count);
+    let mut tally = Tally::new(item_count, workers.pids.len());
     let display = block_on(follow(job, &mut workers, has_bar, &mut tally))?;
     for pid in workers.pids {
         // Its pipe has closed, so it has ended, and it has reported all that we want to know.

@@ -1,4 +1,5 @@
 //! Shows how far `each` has got: in a bar on a terminal, and otherwise in a line now and then.
+//! Both count only this call, because counting the items of others would take a read for each.
 //!
 //! A child that wrote to the terminal would continue the line of the bar, and the next frame would
 //! erase an unfinished line of the child. So while there is a bar, all output goes through the
@@ -92,14 +93,14 @@ fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) ->
 
 /// `[######------]`. An item that was given up counts, since no more time is spent on it.
 fn bar(progress: Progress) -> String {
-    let settled = progress.done + progress.failed;
+    let settled = progress.ran_here + progress.failed;
     let filled = (settled * BAR_WIDTH).checked_div(progress.total).unwrap_or(0);
     format!("[{:-<BAR_WIDTH$}]", "#".repeat(filled))
 }
 
-/// `120 of 2000 succeeded, 3 failed`
+/// `120 of 2000 succeeded in this call, 3 failed`
 fn counts(progress: Progress) -> String {
-    let mut text = format!("{} of {} succeeded", progress.done, progress.total);
+    let mut text = format!("{} of {} succeeded in this call", progress.ran_here, progress.total);
     if progress.failed > 0 {
         text.push_str(&format!(", {} failed", progress.failed));
     }

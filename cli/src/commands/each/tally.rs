@@ -15,10 +15,11 @@ use crate::sys::signals;
 pub(super) struct Tally {
     /// The number of items.
     total: usize,
-    /// The latest estimate of each worker.
-    estimates: BTreeMap<usize, Progress>,
-    /// What the workers that have come to an end have found. One such worker is enough, because it has
-    /// waited for the items of all others.
+    /// The latest progress of each worker.
+    latest: BTreeMap<usize, Progress>,
+    /// How many workers have not come to an end.
+    unfinished: usize,
+    /// What the others have found.
     report: Option<Report>,
     /// The first signal that the parent or a worker has got.
     signal: Option<i32>,
@@ -28,17 +29,18 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(total: usize) -> Self {
-        Self { total, ..Self::default() }
+    pub(super) fn new(total: usize, workers: usize) -> Self {
+        Self { total, unfinished: workers, ..Self::default() }
     }
 
-    /// The estimate of the worker that has seen most.
+    /// The successes of this call, and the failures of the worker that has seen most.
     pub(super) fn progress(&self) -> Progress {
-        let best = self.estimates.values().max_by_key(|known| known.done + known.failed);
-        let mut progress = best.copied().unwrap_or_default();
+        let mut progress =
+            self.latest.values().max_by_key(|known| known.failed).copied().unwrap_or_default();
         progress.total = self.total;
-        // A worker learns of the other workers' successes later than we do.
-        progress.done = progress.done.max(self.ran_here()).min(self.total - progress.failed);
+        progress.ran_here = self.ran_here();
+        // One worker may have succeeded with an item that another counts as failed.
+        progress.failed = progress.failed.min(self.total.saturating_sub(progress.ran_here));
         progress
     }
 
@@ -54,9 +56,10 @@ impl Tally {
     pub(super) fn on_message(&mut self, worker: usize, message: FromWorker) {
         match message {
             FromWorker::Progress(progress) => {
-                self.estimates.insert(worker, progress);
+                self.latest.insert(worker, progress);
             }
             FromWorker::Finished(report) => {
+                self.unfinished -= 1;
                 self.report = Some(match self.report.take() {
                     Some(earlier) => earlier.merge(report),
                     None => report,
@@ -91,10 +94,11 @@ impl Tally {
                 "total": self.total,
                 "done": self.done(),
                 "ran_here": self.ran_here(),
-                "failures": self.report.as_ref().map_or(&[][..], |report| &report.failures),
+                "failures": self.report().map_or(&[][..], |report| &report.failures),
+                "open": self.open(),
                 "exit_code": exit_code,
             });
-            if self.report.as_ref().is_some_and(|report| report.is_halted) {
+            if self.report().is_some_and(|report| report.is_halted) {
                 json["halted"] = true.into();
             }
             text.push_str(&format!("{json}\n"));
@@ -103,26 +107,37 @@ impl Tally {
         exit_code
     }
 
+    /// The report, if it can be believed. That of one worker is enough if it has waited for the items of
+    /// all others. But an item that it has left open may be that of a worker which was then stopped.
+    fn report(&self) -> Option<&Report> {
+        self.report.as_ref().filter(|report| report.open == 0 || self.unfinished == 0)
+    }
+
+    fn open(&self) -> usize {
+        self.report().map_or(0, |report| report.open)
+    }
+
     /// This includes the successes of workers that have not come to an end.
     fn ran_here(&self) -> usize {
-        self.estimates.values().map(|known| known.ran_here).sum()
+        self.latest.values().map(|known| known.ran_here).sum()
     }
 
     /// How many items are done, which is only certain once the list has been seen to its end.
     fn done(&self) -> Option<usize> {
-        self.report.as_ref().filter(|report| !report.is_halted).map(|report| report.done)
+        self.report().filter(|report| !report.is_halted).map(|report| report.done)
     }
 
     fn exit_code(&self) -> u8 {
         if let Some(code) = self.output_lost {
             return code;
         }
-        match (&self.report, self.signal, self.errors.first()) {
+        match (self.report(), self.signal, self.errors.first()) {
             (Some(report), ..) if report.is_success() => 0,
+            (Some(report), ..) if report.open > 0 && report.failures.is_empty() => exit::BUSY,
             (Some(_), ..) => exit::GAVE_UP,
             (None, Some(signal), _) => exit::for_signal(signal),
             (None, None, Some(error)) => error.code,
-            // Every worker was killed.
+            // Every worker that was still needed was killed.
             (None, None, None) => exit::LOST,
         }
     }
@@ -131,13 +146,13 @@ impl Tally {
         let prefix = &job.name;
         let ran_here = self.ran_here();
         let total = format::counted(self.total, "item", "items");
-        let failures = self.report.as_ref().map_or(&[][..], |report| &report.failures);
+        let failures = self.report().map_or(&[][..], |report| &report.failures);
 
         let Some(done) = self.done() else {
             let cause = match self.signal {
-                _ if self.report.is_some() => "stopped by --max-failures".to_owned(),
+                _ if self.report().is_some() => "stopped by --max-failures".to_owned(),
                 Some(signal) => format!("stopped by {}", signals::name(signal)),
-                None if self.errors.is_empty() => "every worker was killed".to_owned(),
+                None if self.errors.is_empty() => "every remaining worker was killed".to_owned(),
                 // The error has said it all.
                 None => return Vec::new(),
             };
@@ -153,6 +168,9 @@ impl Tally {
         let mut summary = format!("{prefix}: {done} of {total} succeeded, {ran_here} of them here");
         if !failures.is_empty() {
             summary.push_str(&format!(", {} failed", failures.len()));
+        }
+        if self.open() > 0 {
+            summary.push_str(&format!(", {} left to other calls", self.open()));
         }
         lines.push(summary);
         if !failures.is_empty() && job.args.max_attempts.is_some() {
@@ -172,14 +190,13 @@ mod tests {
         let failure =
             |item: &&str| json!({ "item": item, "key": item, "attempts": 1, "reason": "" });
         let failures: Vec<_> = items.iter().map(failure).collect();
-        let report =
-            json!({ "total": 5, "done": 5 - items.len(), "ran_here": 0, "failures": failures });
+        let report = json!({ "total": 5, "done": 5 - items.len(), "ran_here": 0, "open": 0, "failures": failures });
         FromWorker::Finished(serde_json::from_value(report).unwrap())
     }
 
     #[test]
     fn item_has_failed_only_if_no_worker_has_seen_its_success() {
-        let mut tally = Tally::new(5);
+        let mut tally = Tally::new(5, 2);
         tally.on_message(0, finished(&["a", "b"]));
         tally.on_message(1, finished(&["b", "c"]));
 
@@ -189,7 +206,7 @@ mod tests {
 
     #[test]
     fn only_a_worker_that_has_finished_makes_a_success() {
-        let mut tally = Tally::new(5);
+        let mut tally = Tally::new(5, 2);
         let mut progress = Progress::default();
         progress.ran_here = 5;
         tally.on_message(0, FromWorker::Progress(progress));

@@ -13,6 +13,8 @@ const PARTS_OF_ITEMS: [&str; 15] =
     [".", "..", "...", "/", "//", "/.", "/..", "/...", "+/", "+.", "+..", "+...", ":", "%.", "%:"];
 /// Likewise for the numbers of jobs and their slots.
 const NUMBERS_OF_JOBS: [&str; 5] = ["#", "##", "0#", "%", "0%"];
+/// After these, GNU parallel expects items, or files of items.
+const LIST_SEPARATORS: [&str; 4] = [":::", ":::+", "::::", "::::+"];
 
 const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "fish", "ksh", "zsh"];
 
@@ -24,10 +26,17 @@ pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
     template.iter().map(|word| fill_in(item, word)).collect()
 }
 
-/// Refuses a placeholder that we would pass on as text. The command might succeed with it, and the
-/// corrected one would then find every item done.
-pub(super) fn check_placeholders(template: &[OsString]) -> Result<(), CliError> {
+/// Refuses what other tools would replace, and we would pass on as text. The command might succeed with
+/// it, and the corrected one would then find every item done.
+pub(super) fn check_habits(template: &[OsString]) -> Result<(), CliError> {
     for word in template {
+        if let Some(separator) = LIST_SEPARATORS.iter().find(|separator| word == *separator) {
+            let message = format!("`each` reads its items from stdin, and not after {separator}");
+            return Err(CliError::new(exit::USAGE, message).hint(
+                "pipe them in, as in `printf '%s\\n' a b | leaselock each …`; if the colons are meant \
+                 as text, put the command into a script",
+            ));
+        }
         if let Some(placeholder) = foreign_placeholder(&word.to_string_lossy()) {
             let message = format!("`each` knows only the placeholder {{}}, and not {placeholder}");
             return Err(CliError::new(exit::USAGE, message).hint(

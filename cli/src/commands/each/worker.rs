@@ -44,6 +44,7 @@ pub(super) struct Parent {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchOptions {
     pub(super) is_in_groups: bool,
+    pub(super) waits: bool,
     pub(super) max_failures: Option<u32>,
 }
 
@@ -58,7 +59,8 @@ pub(super) enum FromWorker {
 
 impl BatchOptions {
     pub(super) fn each(self, job: &Job<'_>, store: &Store) -> Each {
-        let each = request::each(job.args, &job.name, store).groups(self.is_in_groups);
+        let each =
+            request::each(job.args, &job.name, store).groups(self.is_in_groups).wait(self.waits);
         match self.max_failures {
             Some(limit) => each.max_failures(limit),
             None => each,

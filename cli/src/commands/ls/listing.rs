@@ -123,7 +123,7 @@ impl<'a> Listing<'a> {
         }
         // The keys of one folder come together, so we ask once for each.
         if self.last_folder.as_ref().is_none_or(|folder| folder.prefix != prefix) {
-            let is_batch = batches::summary_of(self.store, prefix).await.is_some();
+            let is_batch = batches::is_batch(self.store, prefix).await;
             self.last_folder = Some(Folder { prefix: prefix.to_owned(), is_batch });
         }
         if self.last_folder.as_ref().is_some_and(|folder| folder.is_batch) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leaselock::inspect::LockInfo;
-use leaselock::{Error, ErrorKind, FencingToken, Payload, Result};
+use leaselock::{Error, ErrorKind, Payload, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::each::items::{Digest, Index, Items};
@@ -31,7 +31,6 @@ pub(in crate::recipes::each) fn group_count(items: usize) -> usize {
 pub(in crate::recipes::each) struct Layout {
     prefix: String,
     items: Items,
-    batch: FencingToken,
     count: usize,
 }
 
@@ -56,13 +55,8 @@ struct StoredCheckpoint {
 impl Layout {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the items do not fit into `count` groups.
-    pub(in crate::recipes::each) fn new(
-        prefix: &str,
-        items: &Items,
-        batch: FencingToken,
-        count: usize,
-    ) -> Result<Self> {
-        let layout = Self { prefix: prefix.to_owned(), items: items.clone(), batch, count };
+    pub(in crate::recipes::each) fn new(prefix: &str, items: &Items, count: usize) -> Result<Self> {
+        let layout = Self { prefix: prefix.to_owned(), items: items.clone(), count };
         let largest = (0..count).map(|group| layout.members(group).len()).max();
         if largest.unwrap_or(usize::MAX) > CAPACITY {
             return Err(layout.overflow());
@@ -76,7 +70,7 @@ impl Layout {
     }
 
     pub(in crate::recipes::each) fn key(&self, group: usize) -> String {
-        group_key(&self.prefix, self.batch, group)
+        group_key(&self.prefix, group)
     }
 
     /// The items of a group, in the order in which every worker runs them.
@@ -86,7 +80,7 @@ impl Layout {
         &sorted[start_of(group)..start_of(group + 1)]
     }
 
-    /// What `info`, the record of `group`, remembers. That is nothing if its payload is not ours.
+    /// What `info`, the record of `group`, remembers.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the items of earlier lists leave no room for ours.
@@ -95,14 +89,7 @@ impl Layout {
         group: usize,
         info: &LockInfo,
     ) -> Result<Checkpoint> {
-        let stored = info.payload.as_ref().and_then(|payload| payload.deserialize().ok());
-        let StoredCheckpoint { done, moved, current } = stored.unwrap_or_default();
-        let checkpoint = Checkpoint {
-            done: decode(&done),
-            moved: decode(&moved),
-            current: decode(&current).pop_first(),
-        };
-
+        let checkpoint = Checkpoint::of(info);
         let open = self.open_members(group, &checkpoint).count();
         if checkpoint.done.len() + checkpoint.moved.len() + open > CAPACITY {
             return Err(self.overflow());
@@ -152,6 +139,13 @@ impl Layout {
 }
 
 impl Checkpoint {
+    /// What the record of a group remembers. That is nothing if its payload is not ours.
+    pub(in crate::recipes::each) fn of(info: &LockInfo) -> Self {
+        let stored = info.payload.as_ref().and_then(|payload| payload.deserialize().ok());
+        let StoredCheckpoint { done, moved, current } = stored.unwrap_or_default();
+        Self { done: decode(&done), moved: decode(&moved), current: decode(&current).pop_first() }
+    }
+
     pub(super) fn to_payload(&self) -> Result<Payload> {
         Payload::from_serialize(&StoredCheckpoint {
             done: encode(&self.done),
@@ -183,7 +177,7 @@ mod tests {
 
         let mut info = LockInfo::default();
         info.payload = Some(checkpoint.to_payload().unwrap());
-        let layout = Layout::new("x", &items, FencingToken::new(1).unwrap(), 1).unwrap();
+        let layout = Layout::new("x", &items, 1).unwrap();
         let read = layout.checkpoint(0, &info).unwrap();
         assert_eq!((read.done, read.moved), (checkpoint.done, checkpoint.moved));
         assert_eq!(read.current, checkpoint.current);

@@ -17,7 +17,7 @@
 mod layout;
 mod turn;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -27,8 +27,7 @@ use leaselock::once::Start;
 use leaselock::{Error, ErrorKind, Lock, LockGuard, Result};
 
 use crate::recipes::each::blame::{Blame, Others, PATIENCE};
-use crate::recipes::each::groups::layout::Checkpoint;
-pub(super) use crate::recipes::each::groups::layout::{Layout, group_count};
+pub(super) use crate::recipes::each::groups::layout::{Checkpoint, Layout, group_count};
 use crate::recipes::each::groups::turn::Turn;
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::run::{Ending, GroupRun, deadlock};
@@ -36,7 +35,6 @@ use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::readable::inspect_readable;
 
 pub(super) struct Groups {
-    /// With the retention of the batch, which need not be this caller's.
     settings: Settings,
     items: Items,
     layout: Layout,
@@ -45,6 +43,8 @@ pub(super) struct Groups {
     queue: VecDeque<usize>,
     /// Those that we have found held.
     busy: VecDeque<usize>,
+    /// How many polls in a row have found one of them still held.
+    held_in_a_row: usize,
     /// How many groups of the queue the next look reads. It grows while they are all of no use.
     width: usize,
     turn: Option<Turn>,
@@ -61,8 +61,12 @@ pub(super) struct Groups {
     done_in: HashMap<usize, usize>,
     done: usize,
     ran_here: usize,
-    /// The items of the finished groups that have keys of their own.
-    moved: Vec<Index>,
+    /// For each group that we have read, our items that were still to run in it.
+    open_in: HashMap<usize, Vec<Index>>,
+    /// Our items that have moved to keys of their own.
+    moved: HashSet<Index>,
+    /// Those of them that no [`Step::End`] has had yet.
+    newly_moved: Vec<Index>,
 }
 
 /// What has come of [`Groups::step`].
@@ -72,7 +76,7 @@ pub(super) enum Step {
     Again,
     /// Take it after a pause, because others have the groups.
     Wait,
-    /// All groups are finished. These items are left.
+    /// All groups are finished, or held by others for whom we do not wait. These items have moved to keys.
     End(Vec<Index>),
 }
 
@@ -87,6 +91,7 @@ impl Groups {
             layout,
             queue: queue.into(),
             busy: VecDeque::new(),
+            held_in_a_row: 0,
             width: 1,
             turn: None,
             spared: 0,
@@ -95,7 +100,9 @@ impl Groups {
             done_in: HashMap::new(),
             done: 0,
             ran_here: 0,
-            moved: Vec::new(),
+            open_in: HashMap::new(),
+            moved: HashSet::new(),
+            newly_moved: Vec::new(),
         }
     }
 
@@ -109,6 +116,15 @@ impl Groups {
         self.ran_here
     }
 
+    pub(super) fn has_moved(&self, index: Index) -> bool {
+        self.moved.contains(&index)
+    }
+
+    /// Our unfinished items in the groups that others hold.
+    pub(super) fn held_items(&self) -> impl Iterator<Item = Index> {
+        self.busy.iter().flat_map(|group| &self.open_in[group]).copied()
+    }
+
     /// Takes in how the caller's item has ended, if it has, and returns that.
     pub(super) fn settle(&mut self) -> Option<(Index, Ending)> {
         self.turn.as_mut()?.settle(self.settings.now())
@@ -118,10 +134,13 @@ impl Groups {
     ///
     /// It is cancel safe, since each change of the state follows its request without another `await`.
     pub(super) async fn step(&mut self, blame: &mut Blame, waited: Duration) -> Result<Step> {
+        let may_leave = !self.settings.waits && self.held_in_a_row >= self.busy.len();
         if self.turn.is_some() {
+            self.held_in_a_row = 0;
             self.go_on(blame).await
-        } else if self.queue.is_empty() && self.busy.is_empty() {
-            Ok(Step::End(std::mem::take(&mut self.moved)))
+        } else if self.queue.is_empty() && (self.busy.is_empty() || may_leave) {
+            self.held_in_a_row = 0;
+            Ok(Step::End(std::mem::take(&mut self.newly_moved)))
         } else {
             self.search(blame, waited).await
         }
@@ -155,8 +174,12 @@ impl Groups {
             return Err(Error::new(ErrorKind::InvalidOptions, message)
                 .with_hint("start several workers to run several items at a time"));
         }
-        if let Some(output) = turn.book_failure(&self.settings).await? {
-            output.keep().await;
+        if turn.has_unbooked_failure() {
+            if let Some(output) = turn.book_failure(&self.settings).await? {
+                output.keep().await;
+            }
+            // That may have taken long, so the batch has to see whether another item may still start.
+            return Ok(Step::Again);
         }
 
         let now = self.settings.now();
@@ -199,6 +222,7 @@ impl Groups {
         let may_take = is_deserted || !blame.must_spare(now);
         // A doubtful worker only needs to know that somebody else is at work.
         let is_polling = self.queue.is_empty() || (!may_take && !self.busy.is_empty());
+        let is_leaving = !self.settings.waits && self.queue.is_empty();
 
         let mut free = Vec::new();
         let mut overdue = None;
@@ -216,7 +240,8 @@ impl Groups {
             has_found_held = true;
             self.busy.push_back(group);
             // If the store does not tell its time, only attempts to acquire show that a holder is dead.
-            if is_polling && info.holders.iter().all(|holder| waited >= holder.ttl) {
+            let is_try_due = is_leaving || info.holders.iter().all(|holder| waited >= holder.ttl);
+            if is_polling && is_try_due {
                 overdue = Some((group, info));
             }
         }
@@ -242,7 +267,8 @@ impl Groups {
                 self.deserted_until = Some(now.plus(PATIENCE));
             }
         }
-        let must_wait = is_polling && has_found_held && self.turn.is_none();
+        self.held_in_a_row = if is_leaving && has_found_held { self.held_in_a_row + 1 } else { 0 };
+        let must_wait = is_polling && has_found_held && !is_leaving && self.turn.is_none();
         Ok(if must_wait { Step::Wait } else { Step::Again })
     }
 
@@ -310,14 +336,15 @@ impl Groups {
     }
 
     /// Counts the progress in a `checkpoint` that the store has, and returns whether `group` is finished.
-    /// Do not call it again for a finished group.
     fn note(&mut self, group: usize, checkpoint: &Checkpoint) -> bool {
         self.count_done(group, checkpoint);
-        if self.layout.open_members(group, checkpoint).count() > 0 {
-            return false;
+        for index in self.layout.members_among(group, &checkpoint.moved) {
+            if self.moved.insert(index) {
+                self.newly_moved.push(index);
+            }
         }
-        self.moved.extend(self.layout.members_among(group, &checkpoint.moved));
-        true
+        self.open_in.insert(group, self.layout.open_members(group, checkpoint).collect());
+        self.open_in[&group].is_empty()
     }
 
     fn count_done(&mut self, group: usize, checkpoint: &Checkpoint) {

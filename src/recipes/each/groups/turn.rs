@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::clock::BootTime;
-use leaselock::once::{Forget, Once, Run, Start};
+use leaselock::once::Start;
 use leaselock::{ErrorKind, FencingToken, LockGuard, LockOptions, Result};
 
 use crate::recipes::each::groups::layout::{Checkpoint, Layout};
@@ -110,6 +110,10 @@ impl Turn {
         !self.open.is_empty()
     }
 
+    pub(super) fn has_unbooked_failure(&self) -> bool {
+        self.unbooked.is_some()
+    }
+
     /// Whether the caller still has the run of an item.
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
@@ -146,8 +150,10 @@ impl Turn {
             return Ok(None);
         };
         let once = settings.once(&self.items.key(&settings.prefix, index));
-        let run = match start_afresh(&once).await {
-            Ok(run) => Some(run),
+        let run = match once.try_start().await {
+            Ok(Start::Run(run)) => Some(run),
+            // We have lost the group, and a later holder has moved the item and succeeded with it.
+            Ok(Start::Done(_)) => None,
             Err(error) => match error.kind() {
                 // The item then has no attempt on record, and whoever tries its key meets the same.
                 ErrorKind::Busy | ErrorKind::UnreadableRecord | ErrorKind::WrongKind => None,
@@ -229,21 +235,5 @@ impl Turn {
     /// Notes a change of the checkpoint, which is due one interval from `now` at the latest.
     fn save_within_interval(&mut self, now: BootTime) {
         self.save_at.get_or_insert(now.plus(self.save_interval));
-    }
-}
-
-/// Starts a run of the key to which an item is about to move.
-///
-/// No worker uses that key before the move is saved. So a success there is from before the batch began
-/// again, and has merely outlasted the groups. If we left it, the failed item would be reported as done.
-async fn start_afresh(once: &Once) -> Result<Run> {
-    loop {
-        match once.try_start().await? {
-            Start::Run(run) => return Ok(run),
-            Start::Done(done) => {
-                let order = Forget::expecting(done.token).reason("its batch has begun again");
-                once.forget(order).await?;
-            }
-        }
     }
 }

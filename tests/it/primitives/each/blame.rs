@@ -82,21 +82,55 @@ async fn broken_worker_that_comes_first_waits_for_others_to_start() {
 
 #[tokio::test(start_paused = true)]
 async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
-    let fleet = Fleet::new();
-    let items = files(30);
-    let process = fleet.process().await;
-    let each = process.store.each("job").max_attempts(3);
-    let healthy = fleet.worker(&process, each, &items, |_| End::Succeeds);
-    let restarted = async {
-        for _ in 0..12 {
-            let each = fleet.process().await.store.each("job").max_attempts(3).max_failures(10);
-            let _ = each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
-        }
-    };
-    let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
+    for (limit, is_in_groups) in [(Some(3), false), (None, false), (None, true)] {
+        let fleet = Fleet::new();
+        let items = files(30);
+        let options =
+            |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
+        let process = fleet.process().await;
+        let healthy =
+            fleet.worker(&process, options(process.store.each("job")), &items, |_| End::Succeeds);
+        let restarted = async {
+            for _ in 0..12 {
+                let each = options(fleet.process().await.store.each("job")).max_failures(10);
+                let _ =
+                    each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
+            }
+        };
+        let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
 
-    assert!(report.expect("survives").is_success());
-    assert!(fleet.attempts.borrow().iter().any(|(_, attempt)| *attempt == 3));
+        assert!(report.expect("survives").is_success(), "{limit:?} {is_in_groups}");
+        let has_failed_twice = fleet.attempts.borrow().iter().any(|(_, attempt)| *attempt >= 3);
+        assert!(has_failed_twice, "{limit:?} {is_in_groups}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_takes_the_last_attempt_without_waiting_for_others() {
+    for repaired in [files(5), vec!["f0003".to_owned()]] {
+        let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
+        fleet
+            .workers(1, |each| each.max_attempts(1), &files(5), ends_if("f0003", End::Fails))
+            .await;
+        fleet.world.clock.pass(SECOND).await;
+
+        let start = fleet.world.clock.now();
+        let reports =
+            fleet.workers(1, |each| each.max_attempts(2), &repaired, |_| End::Succeeds).await;
+        assert!(reports[0].is_success());
+        assert!(fleet.world.clock.now().since(start) < SECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn item_whose_run_is_abandoned_is_given_up() {
+    let each = Fleet::new().process().await.store.each("job").max_attempts(2);
+    let mut batch = each.start(["a"]).expect("is valid");
+    let claim = batch.next().await.expect("the store works").expect("is free");
+    claim.run.abandon().await.expect("releases");
+
+    assert!(batch.next().await.expect("the store works").is_none());
+    assert_eq!(failures(&batch.report()), [("a", 1)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,8 +253,8 @@ async fn call_halts_at_its_limit_on_failures() {
         let report = report.expect("the store works");
         assert!(report.is_halted && !report.is_success());
         assert_eq!((report.failures.len(), report.ran_here), (3, 2 + concurrency), "{report:?}");
-        let summary = each.inspect().await.expect("reads").expect("has begun");
-        assert_eq!(summary.state, BatchState::Unfinished);
+        let batch = fleet.inspect().await;
+        assert_eq!((batch.succeeded, batch.failures.len()), (report.ran_here, 3));
 
         let rest =
             fleet.workers(1, |it| it.groups(is_in_groups), &files(40), |_| End::Succeeds).await;

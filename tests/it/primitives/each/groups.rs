@@ -175,40 +175,94 @@ async fn prune_leaves_the_progress_until_the_retention_is_over() {
         store.expect("opens").prune("", &everything).await.expect("prunes");
     };
     prune_after(48 * HOUR).await;
-    assert!((21..30).contains(&complete(&fleet, 1, &items).await.len()));
+    assert!(
+        (21..30).contains(&fleet.workers(1, options, &items, |_| End::Succeeds).await[0].ran_here)
+    );
     prune_after(48 * HOUR).await;
-    assert_eq!(complete(&fleet, 1, &items).await, [""; 0]);
+    assert_eq!(fleet.workers(1, options, &items, |_| End::Succeeds).await[0].ran_here, 0);
+    assert!(!fleet.inspect().await.has_ended);
 
     prune_after(48 * HOUR).await;
     let names = fleet.process().await.store.listing("job/").names();
-    assert_eq!(names.count().await, 0);
+    assert_eq!(names.map(|it| it.expect("lists").name).collect::<Vec<_>>().await, ["job/=batch"]);
+    assert!(fleet.inspect().await.has_ended);
+    assert_refused(&fleet, options, "has ended").await;
+    assert_refused(&fleet, |each| each, "has ended").await;
+}
+
+/// Asserts that a worker and a dry run with these options fail with an error that has these `words`.
+async fn assert_refused(fleet: &Fleet, options: impl Fn(Each) -> Each, words: &str) {
+    let each = options(fleet.process().await.store.each("job"));
+    let items = Items::new(["new"]).expect("is valid");
+    let mut batch = each.start_in(&items, None).expect("is valid");
+    for error in [batch.next().await.err(), each.pending(&items).await.err()] {
+        let error = error.expect("is refused");
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(error.to_string().contains(words), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_items_run_again_after_the_retention_or_forget() {
-    let fleet = Fleet::new();
-    let items = files(20);
-    fleet.workers(1, |each| each.groups(true).retention(HOUR), &items, |_| End::Succeeds).await;
-    fleet.world.clock.pass(2 * HOUR).await;
-    assert_eq!(complete(&fleet, 2, &items).await, items);
-
-    let each = fleet.process().await.store.each("job");
-    each.forget(Forget::force()).await.expect("forgets");
-    assert_eq!(complete(&fleet, 2, &items).await, items);
+async fn call_with_another_retention_is_refused() {
+    for (first, second) in [(None, Some(HOUR)), (Some(HOUR), None), (Some(HOUR), Some(2 * HOUR))] {
+        let fleet = Fleet::new();
+        let with = |time: Option<Duration>| {
+            move |each| time.into_iter().fold(in_groups(each), Each::retention)
+        };
+        fleet.workers(1, with(first), &files(1), |_| End::Succeeds).await;
+        assert_refused(&fleet, with(second), "cannot be called with").await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn success_of_a_retry_does_not_count_when_the_batch_has_begun_again() {
-    let fleet = Fleet::new();
-    let options = |each: Each| each.groups(true).retention(HOUR).max_attempts(2);
-    let end = |item: &str| if fleet.attempts_of(item) == [1] { End::Fails } else { End::Succeeds };
-    let slowly = |each: Each| options(each).retry_after(HOUR / 4);
-    assert!(fleet.workers(1, slowly, &files(1), end).await[0].is_success());
+async fn worker_starts_no_item_after_the_end_of_its_batch() {
+    // In the second case, the item is tried again and again under its key.
+    for (count, outcome) in [(60, Ok(())), (1, Err("bad input"))] {
+        let fleet = Fleet::new();
+        let each = fleet.process().await.store.each("job").groups(true).max_attempts(100);
+        let starts = RefCell::new(Vec::new());
+        let work = async |_: &str, _: &_| {
+            starts.borrow_mut().push(fleet.world.clock.now().wall);
+            fleet.world.clock.pass(SECOND).await;
+            outcome
+        };
+        let ended =
+            fleet.run(each.retention(30 * SECOND).run(items_of_one_group(count), work)).await;
 
-    // The groups have expired, but the key of the retry has not.
-    fleet.world.clock.pass(HOUR * 7 / 8).await;
-    let reports = fleet.workers(1, options, &files(1), |_| End::Fails).await;
-    assert_eq!(failures(&reports[0]), [("f0000", 2)]);
+        assert!(ended.expect_err("has ended").to_string().contains("has ended"));
+        let (batch, starts) = (fleet.inspect().await, starts.take());
+        let end = batch.plan.ends_at.expect("has an end");
+        let last = *starts.last().expect("has begun");
+        assert!(last < end && end.since(last) < 2 * SECOND, "{last:?} {end:?}");
+        assert!(batch.has_ended && batch.running.is_empty());
+        assert_eq!(batch.succeeded, if outcome.is_ok() { starts.len() } else { 0 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_has_lost_its_group_leaves_the_success_of_another_alone() {
+    // The success is in the checkpoint, or under the item's key.
+    for failing_attempts in [0, 1] {
+        let fleet = Fleet::new();
+        let options = |each: Each| each.groups(true).max_attempts(3);
+        let cut_off = fleet.process().await;
+        let mut late = options(cut_off.store.each("job")).start(files(1)).expect("is valid");
+        let claim = late.next().await.expect("the store works").expect("is free");
+        cut_off.connection.set_line(Line::Down);
+
+        let end = |_: &str| match fleet.attempts.borrow().len() <= failing_attempts {
+            true => End::Fails,
+            false => End::Succeeds,
+        };
+        assert!(fleet.workers(1, options, &files(1), end).await[0].is_success());
+
+        cut_off.connection.set_line(Line::Up);
+        drop(claim);
+        assert!(fleet.run(late.next()).await.expect("the store works").is_none());
+        assert!(late.report().is_success());
+        let batch = fleet.inspect().await;
+        assert_eq!((batch.succeeded, batch.failures), (1, vec![]));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,22 +281,15 @@ async fn list_that_does_not_fit_is_refused_before_any_work() {
     assert_eq!(complete(&fleet, 1, &items[..1000]).await, items[600..1000]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_with_and_without_groups_refuse_each_other() {
-    let store = leaselock::open("memory:///").await.expect("opens");
-    let nothing = async |_: &str, _: &_| Ok::<_, String>(());
     for (first, words) in [(true, "has begun in groups"), (false, "has begun without groups")] {
-        let each = store.each(format!("job-{first}"));
-        assert!(each.clone().groups(first).run(["a"], nothing).await.expect("runs").is_success());
-
-        let other = each.groups(!first);
-        let items = Items::new(["a"]).expect("is valid");
-        let errors = [other.run(["a"], nothing).await.err(), other.pending(&items).await.err()];
-        for error in errors.map(|error| error.expect("is refused")) {
-            assert!(error.to_string().contains(words), "{error}");
-        }
+        let fleet = Fleet::new();
+        fleet.workers(1, |each| each.groups(first), &files(1), |_| End::Succeeds).await;
+        assert_refused(&fleet, |each| each.groups(!first), words).await;
     }
 
+    let store = Fleet::new().process().await.store;
     let limited = store.each("job").options(LockOptions::new().max_hold(SECOND)).groups(true);
     assert_eq!(limited.start(["a"]).expect_err("is refused").kind(), ErrorKind::InvalidOptions);
 }

@@ -2,6 +2,7 @@
 
 mod blame;
 mod groups;
+mod no_wait;
 mod record;
 
 use std::cell::{Cell, RefCell};
@@ -14,7 +15,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use leaselock::ErrorKind;
 use leaselock::clock::Clock as _;
-use leaselock::each::{BatchState, Each, Report};
+use leaselock::each::{BatchInfo, Each, Report};
 use leaselock::inspect::LockState;
 use leaselock::once::Forget;
 use leaselock_test_support::bucket::{Bucket, Fate, Line};
@@ -117,6 +118,11 @@ impl Fleet {
         assert_eq!(reports.len(), count);
         assert!(reports.iter().all(Report::is_success), "{reports:?}");
         self.take_attempts()
+    }
+
+    async fn inspect(&self) -> BatchInfo {
+        let each = self.process().await.store.each("job");
+        each.inspect().await.expect("reads").expect("has begun")
     }
 
     async fn forget(&self, item: &str) {
@@ -341,13 +347,14 @@ async fn failing_item_is_given_up_until_the_limit_is_higher() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_limit_a_failing_item_gets_one_more_attempt_from_another_worker() {
+async fn without_a_limit_a_failing_item_gets_one_attempt_from_each_worker_whose_items_succeed() {
     let fleet = Fleet::new();
     let items = files(60);
-    for (attempts, expected) in [(2, &[1, 2][..]), (4, &[1, 2, 3, 4])] {
+    // In the second call no worker has a success, so two failures are enough.
+    for attempts in [6, 8] {
         let reports = fleet.workers(6, |each| each, &items, ends_if("f0003", End::Fails)).await;
         assert!(reports.iter().all(|report| report.failures.len() == 1), "{reports:?}");
-        assert_eq!(fleet.attempts_of("f0003"), expected);
+        assert_eq!(fleet.attempts_of("f0003"), Vec::from_iter(1..=attempts));
 
         // Only the worker that has run it last knows the text of the last error.
         let knows_text = |report: &&Report| {
@@ -546,6 +553,12 @@ async fn bad_input_is_refused_before_any_work() {
         assert_eq!(error.kind(), ErrorKind::InvalidName, "{prefix}");
     }
     assert!(store.each("import/None").trust_key(true).start(["a"]).is_ok());
+
+    let each = store.each("job").groups(true);
+    for (time, has_clock) in [(Duration::ZERO, true), (Duration::MAX, true), (SECOND, false)] {
+        let each = each.clone().retention(time).store_clock(has_clock);
+        assert_eq!(each.start(["a"]).expect_err("is refused").kind(), ErrorKind::InvalidOptions);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -577,7 +590,7 @@ async fn cancelled_calls_of_next_lose_no_item() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_includes_the_items_of_others_and_ends_complete() {
+async fn progress_grows_with_each_own_item_and_ends_complete() {
     let fleet = Fleet::new();
     let items = files(120);
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -589,7 +602,7 @@ async fn progress_includes_the_items_of_others_and_ends_complete() {
 
     let seen = seen.lock().unwrap();
     assert!(seen.iter().all(|it| it.total == 120 && it.done + it.failed <= 120));
-    assert!(seen.iter().any(|it| (60..115).contains(&it.done)), "a worker runs only 30 itself");
+    assert!((0..20).all(|count| seen.iter().any(|it| it.ran_here == count)));
     assert!(seen.iter().filter(|it| (it.done, it.failed) == (119, 1)).count() >= 4);
 }
 

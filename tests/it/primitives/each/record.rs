@@ -1,38 +1,75 @@
-//! What the own record of a batch tells `inspect` and `history`, and `forget`.
+//! What the records of a batch tell `inspect`, `history` and a dry run, and what `forget` must spare.
 
-use leaselock::each::{Items, Summary};
+use leaselock::each::Items;
 
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-async fn summary(fleet: &Fleet) -> Option<Summary> {
-    fleet.process().await.store.each("job").inspect().await.expect("reads")
+fn failed_items(batch: &BatchInfo) -> Vec<String> {
+    batch.failures.iter().map(|it| format!("{}: {}", it.item, it.reason)).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn record_follows_the_batch_from_its_start_to_its_repair() {
+async fn count_is_true_for_any_mixture_of_lists() {
     for is_in_groups in [false, true] {
         let fleet = Fleet::new();
-        let items = files(24);
+        let items = files(10);
         let options = |each: Each| each.groups(is_in_groups);
-        assert_eq!(summary(&fleet).await, None);
+        let each = fleet.process().await.store.each("job");
+        assert!(each.inspect().await.expect("reads").is_none());
 
-        fleet.workers(1, options, &items, |_| End::Crashes).await;
-        let begun = summary(&fleet).await.expect("has begun");
-        assert_eq!((begun.state, begun.total), (BatchState::Unfinished, 24));
-        assert_eq!(begun.groups, is_in_groups.then_some(256));
+        let end = |item: &str| if item < "f0005" { End::Succeeds } else { End::Fails };
+        fleet.workers(2, options, &items[..8], end).await;
+        for list in [&items[6..7], &[], &items[8..]] {
+            fleet.workers(1, options, list, |_| End::Succeeds).await;
+        }
 
-        fleet.workers(3, options, &items, ends_if("f0017", End::Fails)).await;
-        let failed = summary(&fleet).await.expect("has begun");
-        assert_eq!(
-            (failed.state, failed.to_string()),
-            (BatchState::Failed, "23 of 24 succeeded, 1 failed".into())
-        );
-
-        fleet.workers(3, options, &items, |_| End::Succeeds).await;
-        assert_eq!(summary(&fleet).await.expect("has begun").state, BatchState::Complete);
+        let batch = fleet.inspect().await;
+        assert_eq!((batch.plan.first_list_length, batch.succeeded), (8, 8));
+        assert_eq!(failed_items(&batch), ["f0005: &str", "f0007: &str"]);
+        assert_eq!(batch.plan.groups, is_in_groups.then_some(256));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn count_has_a_running_item_until_its_lease_expires() {
+    for is_in_groups in [false, true] {
+        let fleet = Fleet::new();
+        let options = |each: Each| each.groups(is_in_groups).owner("ana");
+        let end =
+            |_: &str| if fleet.attempts.borrow().len() < 4 { End::Succeeds } else { End::Crashes };
+        fleet.workers(1, options, &files(6), end).await;
+
+        let batch = fleet.inspect().await;
+        let [running] = &batch.running[..] else { panic!("{batch:?}") };
+        assert_eq!((batch.succeeded, running.owner.label.as_str()), (3, "ana"));
+        assert_eq!(running.item.as_deref(), if is_in_groups { None } else { Some("f0003") });
+
+        fleet.world.clock.pass(60 * SECOND).await;
+        let batch = fleet.inspect().await;
+        assert!(batch.running.is_empty());
+        assert_eq!(failed_items(&batch).join(""), if is_in_groups { "" } else { "f0003: expired" });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn count_reads_each_key_directly_below_the_prefix_and_no_other() {
+    let fleet = Fleet::new();
+    fleet.workers(1, |each| each.retention(HOUR), &files(3), |_| End::Succeeds).await;
+    let store = fleet.process().await.store;
+    for key in ["job/day=7", "job/inner/a", "job-2/a"] {
+        let _ = store.once(key).run(async |_| Ok::<_, String>(())).await.expect("runs");
+    }
+    let _pause = store.lock("job/f0001").acquire().await.expect("is free");
+
+    fleet.take_requests();
+    let batch = fleet.inspect().await;
+    assert_eq!((batch.succeeded, batch.running.len()), (4, 0));
+    assert_eq!(fleet.take_requests(), 4 + 2, "beside the plan and the listing");
+
+    fleet.world.clock.pass(2 * HOUR).await;
+    assert_eq!(fleet.inspect().await.succeeded, 1, "the retention of the others is over");
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,7 +87,7 @@ async fn history_folds_the_successes_and_names_the_failed_item() {
         assert_eq!(ended, [Some("shop 17.csv")]);
         assert!(history.current.is_empty() && history.incomplete.is_empty(), "{history:?}");
         let [batch] = &history.batches[..] else { panic!("{history:?}") };
-        assert_eq!((batch.summary.done, batch.succeeded), (39, succeeded));
+        assert_eq!((batch.is_in_groups, batch.succeeded), (is_in_groups, succeeded));
     }
 }
 
@@ -66,29 +103,32 @@ async fn history_knows_a_batch_that_has_begun_before_its_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forget_erases_the_items_of_this_batch_alone_and_none_while_it_runs() {
+async fn history_knows_the_few_items_of_a_later_call() {
     let fleet = Fleet::new();
-    let items = files(20);
-    let limited = |each: Each| each.max_attempts(1);
-    fleet.workers(1, limited, &items, ends_if("f0003", End::Fails)).await;
+    fleet.complete(1, &files(2)).await;
+    fleet.world.clock.pass(2 * HOUR).await;
+    fleet.complete(1, &files(3)).await;
+
+    let listing = fleet.process().await.store.listing("").since(HOUR);
+    let history = listing.history().await.expect("reads");
+    assert_eq!((history.ended.len(), history.batches[0].succeeded), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn forget_refuses_a_batch_its_plan_and_its_groups() {
+    let fleet = Fleet::new();
+    fleet.workers(1, |each| each.groups(true), &files(1), |_| End::Succeeds).await;
     let store = fleet.process().await.store;
-    let nested = store.each("job/inner");
-    let _ = nested.run(["a"], async |_, _| Ok::<_, String>(())).await.expect("runs");
+    let mut names: Vec<_> =
+        store.listing("job/").names().map(|it| it.expect("lists").name).collect().await;
+    assert_eq!(names.len(), 2);
+    names.push("job".to_owned());
 
-    let each = store.each("job");
-    let mut batch = each.start(["new"]).expect("is valid");
-    let claim = batch.next().await.expect("the store works").expect("is free");
-    let refused = each.forget(Forget::force()).await.expect_err("is running");
-    assert_eq!(refused.kind(), ErrorKind::Busy);
-    claim.run.finish().await.expect("records");
-
-    each.forget(Forget::force()).await.expect("forgets");
-    assert!(summary(&fleet).await.is_none());
-    fleet.take_attempts();
-    fleet.workers(1, limited, &items, |_| End::Succeeds).await;
-    assert_eq!(fleet.take_attempts(), items);
-    let inner = store.once("job/inner/a").inspect().await.expect("reads");
-    assert_eq!(inner.state, LockState::Done);
+    for name in names {
+        let refusal = store.once(&name).forget(Forget::force()).await.expect_err(&name);
+        assert!(refusal.hint().is_some_and(|hint| hint.contains("new prefix")), "{refusal}");
+    }
+    assert_eq!(fleet.inspect().await.succeeded, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,6 +149,13 @@ async fn dry_run_names_what_is_missing_and_writes_nothing() {
         fleet.workers(1, options, &files(3), ends_if("f0001", End::Fails)).await;
         assert_eq!(pending(1).await, "f0003");
         assert_eq!(pending(2).await, "f0001 f0003");
+
+        let holder = fleet.process().await;
+        let _held =
+            holder.store.lock_all(["job/=batch", "job/f0000"]).acquire().await.expect("are free");
+        holder.connection.set_line(Line::Down);
+        fleet.world.clock.pass(HOUR).await;
+        assert_eq!(pending(1).await, "f0003", "a dead plain holder changes nothing");
     }
 }
 

@@ -1,0 +1,133 @@
+#!/usr/bin/env python3
+"""Plays the nights of "Run a batch every night" in docs/tools/each.md: tests/interop/nightly_batch.py LEASELOCK
+
+It runs the lines of that page in a directory store, under a clock that skips the days.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from shifted_clock import ShiftedClock
+
+PAGE = (Path(__file__).resolve().parents[2] / "docs/tools/each.md").read_text()
+NIGHTLY, AFTERWARDS = re.findall(r"nightly_batch\.py -->\n```sh\n(.*?)```", PAGE, re.DOTALL)
+LATE_REPAIR, PRUNE = AFTERWARDS.splitlines()
+#: The night that the page repairs.
+PAGE_NIGHT = "2027-01-04T00:00:00Z"
+LEASELOCK = Path(sys.argv.pop(1)).resolve()
+#: Seconds.
+PATIENCE = 120
+
+
+class WithKeys(unittest.TestCase):
+    options = ""
+
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (self.folder / "store").mkdir()
+        self.clock = ShiftedClock(self.folder / "clock")
+        self.env = {
+            "PATH": f"{LEASELOCK.parent}:{os.environ['PATH']}",
+            "LEASELOCK_CONFIG": "",
+            "LEASELOCK_STORE": f"file://{self.folder}/store",
+            **self.clock.environment,
+        }
+        now = datetime.now(UTC)
+        first_night = now.replace(hour=0, minute=5) + timedelta(days=1)
+        self.clock.skip(first_night - now)
+        self.first_period = first_night.strftime("%Y-%m-%dT00:00:00Z")
+
+    def host(self, name, work='[ ! -e "bad-$1" ]'):
+        """The working folder of a host, with the two programs of the page."""
+        host = self.folder / name
+        host.mkdir()
+        programs = {"make-list": "seq 3; [ ! -e bad-list ]", "load.sh": f'echo "$1" >>../loaded; {work}'}
+        for program, code in programs.items():
+            (host / program).write_text(f"#!/bin/sh\n{code}\n")
+            (host / program).chmod(0o755)
+        return host
+
+    def start(self, host, line):
+        line = line.replace("leaselock each", f"leaselock each {self.options}").replace(PAGE_NIGHT, self.first_period)
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        process = subprocess.Popen(["sh", "-c", f"exec {line}"], cwd=host, env=self.env, text=True, **pipes)
+        self.addCleanup(process.terminate)
+        return process
+
+    def finish(self, process, code):
+        output, errors = process.communicate(timeout=PATIENCE)
+        self.assertEqual(process.returncode, code, output + errors)
+        return output
+
+    def expect(self, host, line, code, items=""):
+        """Runs a line, which must exit with this code and load just these items. Returns its output."""
+        output = self.finish(self.start(host, line), code)
+        self.assertEqual(self.take_loaded(), items)
+        return output
+
+    def take_loaded(self):
+        log = self.folder / "loaded"
+        items = log.read_text().split() if log.exists() else []
+        log.write_text("")
+        return "".join(sorted(items))
+
+    def test_repair_in_the_evening_runs_one_item_and_does_not_cost_the_next_night(self):
+        host = self.host("a")
+        (host / "bad-2").touch()
+        self.expect(host, NIGHTLY, 123, "123")
+        self.expect(host, "leaselock status", 1)
+
+        self.clock.skip(timedelta(hours=17))
+        (host / "bad-2").unlink()
+        self.expect(host, NIGHTLY, 0, "2")
+        self.expect(host, "leaselock status", 0)
+        self.clock.skip(timedelta(hours=7))
+        self.expect(host, NIGHTLY, 0, "123")
+
+    def test_list_that_fails_fails_the_job(self):
+        host = self.host("a")
+        (host / "bad-list").touch()
+        self.expect(host, NIGHTLY, 1)
+        self.assertIn("failing", self.expect(host, "leaselock status", 1))
+
+    def test_hosts_with_job_names_of_their_own_work_at_once(self):
+        work = "touch began; until [ -e ../a/began ] && [ -e ../b/began ]; do sleep 0.1; done"
+        calls = [self.start(self.host(name, work), NIGHTLY.replace("nightly", f"nightly/{name}")) for name in "ab"]
+        for call in calls:
+            self.finish(call, 0)
+        self.assertEqual(self.take_loaded(), "123")
+
+    def test_old_night_is_repaired_and_at_last_pruned(self):
+        host = self.host("a")
+        (host / "bad-2").touch()
+        (host / "bad-3").touch()
+        self.expect(host, NIGHTLY, 123, "123")
+        (host / "list").rename(host / "old-list")
+
+        self.clock.skip(timedelta(days=29))
+        self.expect(host, PRUNE, 0)
+        (host / "bad-2").unlink()
+        self.expect(host, LATE_REPAIR, 123, "23")
+
+        self.clock.skip(timedelta(days=31))
+        self.expect(host, PRUNE, 0)
+        left = json.loads(self.expect(host, f"{PRUNE} --json", 0))
+        self.assertEqual(left["kept"], {"result_forever": 1})
+        if self.options:
+            self.assertIn("ended", self.expect(host, f"leaselock show import/{PAGE_NIGHT}", 0))
+            self.expect(host, LATE_REPAIR, 64)
+
+
+class InGroups(WithKeys):
+    options = "--groups"
+
+
+if __name__ == "__main__":
+    unittest.main()

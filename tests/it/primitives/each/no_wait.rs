@@ -1,0 +1,81 @@
+//! Workers that leave when others are running all remaining items.
+
+use leaselock::each::{Batch, Claim};
+
+use super::*;
+
+/// Lets another process begin the item `slow`, which runs for as long as the result is kept.
+async fn begin_slow_item(fleet: &Fleet, is_in_groups: bool) -> (Process, Batch, Claim) {
+    let process = fleet.process().await;
+    let mut batch =
+        process.store.each("job").groups(is_in_groups).start(["slow"]).expect("is valid");
+    let claim = batch.next().await.expect("the store works").expect("is free");
+    (process, batch, claim)
+}
+
+fn slow_item_and_files(count: usize) -> Vec<String> {
+    [vec!["slow".to_owned()], files(count)].concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
+    for (is_in_groups, concurrency) in [(false, 1), (false, 4), (true, 1), (true, 4)] {
+        let fleet = Fleet::new();
+        let _other = begin_slow_item(&fleet, is_in_groups).await;
+        let each = fleet.process().await.store.each("job").groups(is_in_groups).wait(false);
+        // The other workers of the call leave while these two items are running.
+        let work = async |item: &str, _: &_| {
+            fleet.world.clock.pass(if item < "f0002" { 10 * SECOND } else { SECOND }).await;
+            if item == "f0000" { Err("bad input") } else { Ok(()) }
+        };
+        let call = each.run_concurrently(slow_item_and_files(6), concurrency, work);
+        let report = fleet.world.clock.within(30 * SECOND, call).await.expect("the store works");
+
+        assert_eq!((report.done, report.failures.len(), report.open), (5, 1, 1), "{report:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn item_whose_holder_has_died_meanwhile_is_not_left() {
+    for is_in_groups in [false, true] {
+        let fleet = Fleet { work_time: 60 * SECOND, ..Fleet::new() };
+        let (other, _batch, _claim) = begin_slow_item(&fleet, is_in_groups).await;
+        // The second attempt runs under a key, after the worker has found the slow item held.
+        let end = |_: &str| {
+            other.connection.set_line(Line::Down);
+            if fleet.attempts.borrow().len() == 1 { End::Fails } else { End::Succeeds }
+        };
+        let options = |each: Each| each.groups(is_in_groups).max_attempts(3).wait(false);
+        let reports = fleet.workers(1, options, &slow_item_and_files(1), end).await;
+
+        assert_eq!((reports[0].ran_here, reports[0].open), (2, 0), "{is_in_groups}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_stays_for_an_attempt_that_is_not_due() {
+    let fleet = Fleet::new();
+    let _other = begin_slow_item(&fleet, false).await;
+    let end = |item: &str| if fleet.attempts_of(item) == [1] { End::Fails } else { End::Succeeds };
+    let options = |each: Each| each.max_attempts(3).retry_after(60 * SECOND).wait(false);
+    let reports = fleet.workers(1, options, &slow_item_and_files(1), end).await;
+
+    assert_eq!((reports[0].done, reports[0].open), (1, 1));
+    assert!(fleet.take_requests() < 150, "it has polled without pauses");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_worker_stays_until_another_has_taken_the_last_attempt() {
+    let fleet = Fleet::new();
+    let _other = begin_slow_item(&fleet, false).await;
+    let items = slow_item_and_files(1);
+    let broken = fleet.workers(1, |each| each.max_attempts(2).wait(false), &items, |_| End::Fails);
+    let sound = async {
+        fleet.world.clock.pass(60 * SECOND).await;
+        assert!(fleet.take_requests() < 150, "it has polled without pauses");
+        fleet.workers(1, |each| each.max_attempts(2), &files(2), |_| End::Succeeds).await
+    };
+    let (reports, _) = tokio::join!(broken, sound);
+
+    assert_eq!((reports[0].done, reports[0].open), (1, 1));
+}
