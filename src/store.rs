@@ -129,9 +129,10 @@ impl Store {
     /// Configure few and short retries in it: the library retries by itself. If its connections
     /// need a runtime, do not block that runtime for longer than a lease.
     ///
-    /// The clients of `object_store` for S3 and Azure delete even one object by a batch. On S3,
-    /// `with_disable_bulk_delete` turns that off. On Azure, a batch needs the permission to write
-    /// the container, and OneLake refuses it, so prefer a URL there.
+    /// The clients of `object_store` for S3 and Azure delete even one object by a batch, and since
+    /// 0.14.3 so does that for Google. On S3 and at Google, `with_disable_bulk_delete` turns that off.
+    /// On Azure, a batch needs the permission to write the container, and OneLake refuses it, so
+    /// prefer a URL there.
     pub fn from_object_store(objects: Arc<dyn ObjectStore>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }

@@ -1,5 +1,5 @@
-//! Sends the kinds of `DELETE` that `object_store` lacks: one with a condition, and on Azure also a
-//! plain one. This file can go once it has both.
+//! Sends the kinds of `DELETE` that `object_store` lacks: one with a condition, and on Azure and at
+//! Google also a plain one. This file can go once it has both.
 //!
 //! We build and sign the request ourselves, and send it through the store's own connector with its
 //! credentials. To add a header to a deletion of `object_store` would be shorter, but if that ever
@@ -17,7 +17,6 @@ use http::{Extensions, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, Result, UpdateVersion};
-use url::Url;
 
 use crate::storage::cloud::build::BuiltStore;
 use crate::storage::conditional_delete::{Deleter, HttpDelete, unsupported};
@@ -33,7 +32,7 @@ pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Where to send the plain `DELETE` of `key`. `None` if `object_store` sends one itself.
-    fn plain_delete_url(&self, _key: &Path) -> Option<Url> {
+    fn plain_delete_url(&self, _key: &Path) -> Option<String> {
         None
     }
 
@@ -62,7 +61,7 @@ impl Provider for Amazon {
 #[derive(Debug)]
 pub(super) struct Azure {
     pub(super) account: String,
-    pub(super) container: Url,
+    pub(super) container: url::Url,
 }
 
 #[cfg(feature = "azure-base")]
@@ -71,10 +70,10 @@ impl Provider for Azure {
 
     /// `object_store` deletes even one blob by a batch. That needs the permission to write the
     /// container, which a holder should not have, and OneLake refuses it.
-    fn plain_delete_url(&self, key: &Path) -> Option<Url> {
+    fn plain_delete_url(&self, key: &Path) -> Option<String> {
         let mut url = self.container.clone();
         url.path_segments_mut().expect("an endpoint has a path").extend(key.parts());
-        Some(url)
+        Some(url.into())
     }
 
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
@@ -84,7 +83,11 @@ impl Provider for Azure {
 
 #[cfg(feature = "gcp-base")]
 #[derive(Debug)]
-pub(super) struct Google;
+pub(super) struct Google {
+    /// The server to which `object_store` sends its requests.
+    pub(super) base_url: String,
+    pub(super) bucket: String,
+}
 
 #[cfg(feature = "gcp-base")]
 impl Provider for Google {
@@ -92,6 +95,18 @@ impl Provider for Google {
 
     fn condition(version: &UpdateVersion) -> (HeaderName, Option<&str>) {
         (HeaderName::from_static("x-goog-if-generation-match"), version.version.as_deref())
+    }
+
+    /// Since 0.14.3, `object_store` deletes even one object by a batch. That goes to another API,
+    /// outside the bucket's path, which gateways and emulators may lack.
+    fn plain_delete_url(&self, key: &Path) -> Option<String> {
+        use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+        // We spell the URL exactly as `object_store` does for a write. If a server took ours for
+        // another object, its 404 would pass for a deletion.
+        let bucket = utf8_percent_encode(&self.bucket, NON_ALPHANUMERIC);
+        let key = utf8_percent_encode(key.as_ref(), NON_ALPHANUMERIC);
+        Some(format!("{}/{bucket}/{key}", self.base_url))
     }
 
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
@@ -133,7 +148,7 @@ impl<P: Provider> HttpDelete for Bucket<P> {
         let Some(url) = self.provider.plain_delete_url(key) else {
             return self.built.store.delete(key).await;
         };
-        let request = plain_request(url.as_str())?;
+        let request = plain_request(&url)?;
         self.built.store.send(|| self.sign_and_send(request.clone())).await
     }
 

@@ -43,7 +43,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
     let builder = configured_builder!(GoogleCloudStorageBuilder, settings);
-    let (mut builder, address) = location::gcs::locate(url, builder, &settings)?;
+    let (mut builder, address, base_url) = location::gcs::locate(url, builder, &settings)?;
 
     // Credentials are only fetched for the first request, so missing ones are usually no error here.
     let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
@@ -64,11 +64,12 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let provider = Google { base_url, bucket: address.bucket.clone() };
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
         listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
-        deleter: Some(deleter(Google, built, settings.is_on("google_skip_signature"))),
+        deleter: Some(deleter(provider, built, settings.is_on("google_skip_signature"))),
         // Conditions compare the generation number, which is new for each write.
         backend: Backend::Cloud { has_digest_etags: false },
         // The identity tells whether two opened stores are the same. Only AWS has profiles.

@@ -1,5 +1,5 @@
 //! Each deletion is an ordinary `DELETE`. A batch needs another permission on Azure, and OneLake
-//! refuses it.
+//! refuses it. At Google it goes to another API, which a gateway may not offer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

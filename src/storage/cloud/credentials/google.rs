@@ -26,6 +26,12 @@ use crate::storage::credentials::Occasion;
 /// The values of `type` in the files that we read here.
 const TYPES: [&str; 2] = ["external_account", "impersonated_service_account"];
 
+/// The server that a service account's key names. The builder reports a key that is not valid.
+pub(in crate::storage::cloud) fn base_url_in(key: &str) -> Option<String> {
+    let key: serde_json::Value = serde_json::from_str(key).ok()?;
+    key.get("gcs_base_url")?.as_str().map(str::to_owned)
+}
+
 /// The exchange that a file describes.
 pub(in crate::storage::cloud) struct TokenExchange {
     path: String,

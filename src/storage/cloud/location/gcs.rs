@@ -7,6 +7,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use proto::types::error::Result;
 use url::Url;
 
+use crate::storage::cloud::credentials::google::base_url_in;
 use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, server_of, without_last_slash,
 };
@@ -17,17 +18,19 @@ const GOOGLE: &str = "storage.googleapis.com";
 /// Gives the builder its bucket and its endpoint. The builder already has the settings.
 ///
 /// The address that we return is hashed into the store's identity. Its `server` does not direct any
-/// request, but tells a quorum whether two of its members are the same store.
+/// request, but tells a quorum whether two of its members are the same store. We also return the
+/// endpoint, for the requests that we send ourselves.
 ///
 /// # Errors
 /// The URL and the endpoint could mean two places.
 pub(in crate::storage::cloud) fn locate(
     url: &Url,
-    mut builder: GoogleCloudStorageBuilder,
+    builder: GoogleCloudStorageBuilder,
     settings: &Settings<GoogleConfigKey>,
-) -> Result<(GoogleCloudStorageBuilder, StoreAddress)> {
+) -> Result<(GoogleCloudStorageBuilder, StoreAddress, String)> {
     let host = url.host_str().unwrap_or_default();
     let mut address = StoreAddress::new(url, GOOGLE.to_owned(), host, url.path())?;
+    let mut base_url = format!("https://{GOOGLE}");
 
     if let Some(endpoint) = settings.get("google_base_url") {
         let endpoint = parse_endpoint(url, endpoint)?;
@@ -42,18 +45,21 @@ pub(in crate::storage::cloud) fn locate(
         }
         // The builder adds a slash of its own. With two, this spelling of the endpoint would
         // request other paths, and not find the records that other processes use.
-        builder = builder.with_config(GoogleConfigKey::BaseUrl, without_last_slash(&endpoint));
+        base_url = without_last_slash(&endpoint);
     } else if let Some(key) = service_account_key(settings)
-        && key.contains("gcs_base_url")
+        && let Some(server) = base_url_in(&key)
     {
-        // The key for an emulator names its server, which the builder uses unless the setting above
+        // The key for an emulator names its server, which applies unless the setting above
         // names one. We let the whole key stand for that server. Otherwise two emulators with the
         // same bucket would both count as Google's, and a quorum would refuse them as one store
         // listed twice. The key is secret, but `server` is only hashed and never printed. A key
         // without that field leads to Google, where two keys must not make two stores.
         address.server = key;
+        base_url = server;
     }
-    Ok((builder.with_bucket_name(&address.bucket), address))
+    // The builder is always told the endpoint, so that its requests and ours cannot go to two places.
+    let builder = builder.with_base_url(&base_url).with_bucket_name(&address.bucket);
+    Ok((builder, address, base_url))
 }
 
 /// The JSON of the service account's key, from its file or else from the setting that holds it. It
