@@ -242,146 +242,6 @@ impl Store {
         &self.client.url
     }
 
-    /// Whether a name certainly means the same lock in both stores. That is so for clones, and for
-    /// stores with the same location, prefix, settings and provider of credentials.
-    ///
-    /// `false` proves nothing: a bucket has many addresses, and other credentials may or may not
-    /// lead to another tenant's bucket.
-    pub fn has_same_records(&self, other: &Self) -> bool {
-        self.client.store.has_same_records(&other.client.store)
-    }
-
-    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It
-    /// sends no request.
-    pub fn is_being_checked(&self) -> bool {
-        self.client.store.is_being_checked()
-    }
-
-    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
-    /// no request.
-    ///
-    /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
-    /// next waiters need not wait for the tickets to expire.
-    pub fn tickets(&self) -> Vec<HolderId> {
-        self.client.tickets()
-    }
-
-    /// Whether the store has answered a read of this handle or its clones. It sends no request.
-    ///
-    /// This tells two causes of [`Unavailable`](crate::ErrorKind::Unavailable) apart. After an
-    /// answer, the cause is an outage, and trying again makes sense. Before the first answer, it
-    /// may just as well be a wrong address, which no amount of waiting corrects.
-    pub fn has_answered(&self) -> bool {
-        self.client.store.has_answered()
-    }
-
-    /// Checks that `name` is valid in this store, by the rules at [`lock`](Self::lock). It sends no
-    /// request. Use it to refuse a bad name before hours of work, and not at its first use.
-    ///
-    /// The rules are the same for each `kind`, which only says what the message calls the name. A run
-    /// also refuses a key that [seems to be made from a missing value](crate::once::check_key).
-    ///
-    /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
-    pub fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
-        key::key_of(kind, self.prefix(), name)?;
-        Ok(())
-    }
-
-    /// The record of `name` as this handle or its clones have last read or written it in order to hold
-    /// it. It sends no request, so it may be of any age, and shows neither waiters nor expiry.
-    ///
-    /// Right after an acquisition, it has the payload that the last holder has left. Right after a
-    /// run, it has the result if the store has acknowledged that. It is `None` if there was no readable
-    /// record, and may become so once the name is no longer in use here.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// let guard = store.lock("etl/nightly").acquire().await?;
-    /// let checkpoint = store.last_seen(guard.name()).and_then(|info| info.payload);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn last_seen(&self, name: &str) -> Option<LockInfo> {
-        // All kinds of one name share a record.
-        let record = self.client.record(Kind::Lock, name).ok()?.last_seen()?;
-        Some(LockInfo::from_record(name, &record, None, None))
-    }
-
-    /// Whether the calling code is a part of the work of one of the holders in `info`, and so would
-    /// wait for itself if it waited for that holder. It sends no request.
-    ///
-    /// That is so within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task that
-    /// they have spawned, and in a program that `leaselock run` has started. Ask it before you poll a
-    /// lock that was [busy](Error::lock_info). The library's own waits fail with
-    /// [`Deadlock`](ErrorKind::Deadlock) within such work.
-    pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
-        let Some(kind) = info.kind else { return false };
-        // After a hand-off, the record shows another token than the caller has.
-        self.client.target(kind, &info.name).nesting().is_some()
-            || info.holders.iter().any(|it| self.client.is_held_by_caller(&info.name, it.token))
-    }
-
-    /// The time from which to calculate ages in `info`, which you have just read. It sends no request.
-    ///
-    /// It is the store's time, which compares with [`LockInfo::last_modified`] and
-    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket has
-    /// told it with the read, and it may lag by a few seconds. A directory tells it by a temporary file.
-    /// If the store does not tell it, it is the time of this host.
-    ///
-    /// # Errors
-    /// [`Internal`](ErrorKind::Internal): the [runtime](StoreBuilder::runtime) of the store has ended.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn time_of_read(&self, info: &LockInfo) -> Result<SystemTime> {
-        let time = match info.read_at {
-            Some(time) => time,
-            None => self.client.time_for_readers().await?,
-        };
-        Ok(time.into())
-    }
-
-    /// The clocks of this host by which the handle measures its leases: the system's, unless they were
-    /// [replaced](StoreBuilder::clock). Code that takes its time from here follows the clock of a test,
-    /// such as that of a [fake store](crate::testing).
-    pub fn clock(&self) -> &dyn Clock {
-        &*self.client.store.clock
-    }
-
-    /// Waits for at least `time` by the monotonic [clock](Self::clock), which also counts while the
-    /// host is suspended. It works on any executor, and suits the pause between two polls.
-    ///
-    /// # Errors
-    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn sleep(&self, time: Duration) -> Result<()> {
-        self.client.sleep_until(self.clock().now().boot.plus(time)).await
-    }
-
-    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
-    /// time, or try names in the same order, collide again and again.
-    ///
-    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
-    /// it, and a simulation does.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
-    /// store.sleep(Duration::from_secs(2).mul_f64(store.random())).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn random(&self) -> f64 {
-        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
-        let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
-        (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
-    }
-
     /// Checks whether this store can hold locks. It takes some seconds and up to 800 writes to
     /// scratch objects, which it removes, along with those that checks left an hour ago or more.
     ///
@@ -521,6 +381,156 @@ impl Store {
     }
 }
 
+/// # For tools that are built on locks
+///
+/// Elections and batches are made with these, and your own tools can be too.
+impl Store {
+    /// Whether the store has answered a read of this handle or its clones. It sends no request.
+    ///
+    /// This tells two causes of [`Unavailable`](crate::ErrorKind::Unavailable) apart. After an
+    /// answer, the cause is an outage, and trying again makes sense. Before the first answer, it
+    /// may just as well be a wrong address, which no amount of waiting corrects.
+    pub fn has_answered(&self) -> bool {
+        self.client.store.has_answered()
+    }
+
+    /// Checks that `name` is valid in this store, by the rules at [`lock`](Self::lock). It sends no
+    /// request. Use it to refuse a bad name before hours of work, and not at its first use.
+    ///
+    /// The rules are the same for each `kind`, which only says what the message calls the name. A run
+    /// also refuses a key that [seems to be made from a missing value](crate::once::check_key).
+    ///
+    /// # Errors
+    /// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
+    pub fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
+        key::key_of(kind, self.prefix(), name)?;
+        Ok(())
+    }
+
+    /// The record of `name` as this handle or its clones have last read or written it in order to hold
+    /// it. It sends no request, so it may be of any age, and shows neither waiters nor expiry.
+    ///
+    /// Right after an acquisition, it has the payload that the last holder has left. Right after a
+    /// run, it has the result if the store has acknowledged that. It is `None` if there was no readable
+    /// record, and may become so once the name is no longer in use here.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let guard = store.lock("etl/nightly").acquire().await?;
+    /// let checkpoint = store.last_seen(guard.name()).and_then(|info| info.payload);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn last_seen(&self, name: &str) -> Option<LockInfo> {
+        // All kinds of one name share a record.
+        let record = self.client.record(Kind::Lock, name).ok()?.last_seen()?;
+        Some(LockInfo::from_record(name, &record, None, None))
+    }
+
+    /// Whether the calling code is a part of the work of one of the holders in `info`, and so would
+    /// wait for itself if it waited for that holder. It sends no request.
+    ///
+    /// That is so within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task that
+    /// they have spawned, and in a program that `leaselock run` has started. Ask it before you poll a
+    /// lock that was [busy](Error::lock_info). The library's own waits fail with
+    /// [`Deadlock`](ErrorKind::Deadlock) within such work.
+    pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
+        let Some(kind) = info.kind else { return false };
+        // After a hand-off, the record shows another token than the caller has.
+        self.client.target(kind, &info.name).nesting().is_some()
+            || info.holders.iter().any(|it| self.client.is_held_by_caller(&info.name, it.token))
+    }
+
+    /// The time from which to calculate ages in `info`, which you have just read. It sends no request.
+    ///
+    /// It is the store's time, which compares with [`LockInfo::last_modified`] and
+    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket has
+    /// told it with the read, and it may lag by a few seconds. A directory tells it by a temporary file.
+    /// If the store does not tell it, it is the time of this host.
+    ///
+    /// # Errors
+    /// [`Internal`](ErrorKind::Internal): the [runtime](StoreBuilder::runtime) of the store has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn time_of_read(&self, info: &LockInfo) -> Result<SystemTime> {
+        let time = match info.read_at {
+            Some(time) => time,
+            None => self.client.time_for_readers().await?,
+        };
+        Ok(time.into())
+    }
+
+    /// The clocks of this host by which the handle measures its leases: the system's, unless they were
+    /// [replaced](StoreBuilder::clock). Code that takes its time from here follows the clock of a test,
+    /// such as that of a [fake store](crate::testing).
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.client.store.clock
+    }
+
+    /// Waits for at least `time` by the monotonic [clock](Self::clock), which also counts while the
+    /// host is suspended. It works on any executor, and suits the pause between two polls.
+    ///
+    /// # Errors
+    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn sleep(&self, time: Duration) -> Result<()> {
+        self.client.sleep_until(self.clock().now().boot.plus(time)).await
+    }
+
+    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
+    /// time, or try names in the same order, collide again and again.
+    ///
+    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
+    /// it, and a simulation does.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
+    /// store.sleep(Duration::from_secs(2).mul_f64(store.random())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn random(&self) -> f64 {
+        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
+        let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
+        (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+impl Store {
+    /// Whether a name certainly means the same lock in both stores. That is so for clones, and for
+    /// stores with the same location, prefix, settings and provider of credentials.
+    ///
+    /// `false` proves nothing: a bucket has many addresses, and other credentials may or may not
+    /// lead to another tenant's bucket.
+    pub fn has_same_records(&self, other: &Self) -> bool {
+        self.client.store.has_same_records(&other.client.store)
+    }
+
+    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It
+    /// sends no request.
+    pub fn is_being_checked(&self) -> bool {
+        self.client.store.is_being_checked()
+    }
+
+    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
+    /// no request.
+    ///
+    /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
+    /// next waiters need not wait for the tickets to expire.
+    pub fn tickets(&self) -> Vec<HolderId> {
+        self.client.tickets()
+    }
+}
+
 impl StoreBuilder {
     fn new(location: StoreLocation) -> Self {
         Self {
@@ -592,18 +602,6 @@ impl StoreBuilder {
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.options.root_certificates.push(pem.into());
         self
-    }
-
-    /// Whether this is a cloud store on a host without root certificates, such as a slim container.
-    ///
-    /// A program that brings [its own](Self::root_certificates) can ask this first, and so spare
-    /// all other hosts the time to load them. The answer depends on the
-    /// [environment](Self::environment). It blocks to look for a few files, but reads none.
-    pub fn lacks_root_certificates(&self) -> bool {
-        match &self.location {
-            StoreLocation::Url(url) => open::lacks_root_certificates(url, &self.variables()),
-            StoreLocation::Objects(_) => false,
-        }
     }
 
     fn variables(&self) -> Variables {
@@ -783,6 +781,23 @@ impl StoreBuilder {
 
         let client = Client::new(store, url, tasks, self.allows_late_renewals, &variables);
         Ok(Store::with_client(client))
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need this. Other programs rarely do.
+impl StoreBuilder {
+    /// Whether this is a cloud store on a host without root certificates, such as a slim container.
+    ///
+    /// A program that brings [its own](Self::root_certificates) can ask this first, and so spare
+    /// all other hosts the time to load them. The answer depends on the
+    /// [environment](Self::environment). It blocks to look for a few files, but reads none.
+    pub fn lacks_root_certificates(&self) -> bool {
+        match &self.location {
+            StoreLocation::Url(url) => open::lacks_root_certificates(url, &self.variables()),
+            StoreLocation::Objects(_) => false,
+        }
     }
 }
 

@@ -260,44 +260,6 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
-    /// Reads the lock's record after each renewal that has not touched it, and completes when the
-    /// lease has ended.
-    ///
-    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
-    /// record was deleted or replaced. That loss then shows like any other. For all other leases
-    /// this sends nothing, because their renewals write that record.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// # let long_query = async || ();
-    /// let guard = store.rwlock("tables/orders").reader().acquire().await?;
-    /// tokio::spawn(guard.confirm_at_each_renewal());
-    /// guard.run(long_query()).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Cancel safety
-    /// Cancel safe. The future does not keep the lock held.
-    pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut watch = self.watch();
-        let backend = Arc::downgrade(&self.backend);
-
-        async move {
-            let mut status = watch.status();
-            while status.phase.is_live() {
-                let confirmed = status.renewals;
-                status = watch.changed().await;
-                // The watch also wakes us for a warning or a waiter, which need no read.
-                if status.renewals != confirmed && watch.is_under_ticket() {
-                    read_record(&backend).await;
-                }
-            }
-        }
-    }
-
     /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
     /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
     ///
@@ -731,6 +693,114 @@ impl LockGuard {
         }
     }
 
+    /// As [`release_unused`](Self::release_unused), for a guard that the library has never given to
+    /// its caller, as when a quorum or `lock_all` got only some of its locks.
+    pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.release_as(ReleaseKind::Abandon)
+    }
+
+    /// Ends the guard and its renewals without a write, so that the caller can replace its entry by
+    /// the result of work that runs once. Returns the reason if the lease had been lost.
+    pub(crate) fn leave_entry(self) -> Option<LossReason> {
+        self.state.begin_release();
+        // Otherwise the drop of a broken guard would release the entry.
+        self.state.acknowledge_break();
+        self.state.loss()
+    }
+
+    /// Ends the lease for this guard and submits its release at once, even if the returned future
+    /// is never polled. The future only reports the outcome.
+    pub(crate) fn release_as(
+        &self,
+        kind: ReleaseKind,
+    ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let kind = match kind {
+            ReleaseKind::Release => ReleaseKind::after(self.state.explanation()),
+            other => other,
+        };
+
+        // The guard must be invalid before the write is sent, because the next holder may acquire
+        // the lock before the store's response reaches us.
+        let loss = match self.state.begin_release() {
+            // A shutdown may have released the lease already. The
+            // backend writes no second release. It normally drops our command, and the outcome is
+            // then `Unconfirmed`.
+            BeginRelease::Started | BeginRelease::AlreadyReleased => None,
+            BeginRelease::Lost(reason) => Some(reason),
+        };
+
+        // A lost lease is not released, because its entry is gone, will expire, or is removed by
+        // the backend. But after a break, waiters wait for this release. `acknowledge_break` is
+        // true only for a broken lease, and only once.
+        let needs_release = match loss {
+            None => true,
+            Some(_) => self.state.acknowledge_break(),
+        };
+        let (reply_to, reply) = oneshot::channel();
+        if needs_release {
+            let command = GuardCommand::Release(kind, Some(reply_to));
+            Arc::clone(&self.backend).submit(command, Spawn::Inline);
+        } else {
+            self.backend.handle_loss();
+        }
+
+        async move {
+            // There is no reply if we submitted nothing, or if the backend dropped the command.
+            let reply = reply.await.ok();
+            match (loss, reply) {
+                (None, Some(outcome)) => outcome,
+                // The backend dropped the command, so we cannot tell whether the lock is free.
+                (None, None) => Ok(ReleaseOutcome::Unconfirmed),
+                // A loss is reported even if the release of a broken entry has succeeded. The caller
+                // must not conclude that it held the lock until now.
+                (Some(reason), _) => Err(lost(&reason)),
+            }
+        }
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+impl LockGuard {
+    /// Reads the lock's record after each renewal that has not touched it, and completes when the
+    /// lease has ended.
+    ///
+    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
+    /// record was deleted or replaced. That loss then shows like any other. For all other leases
+    /// this sends nothing, because their renewals write that record.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let long_query = async || ();
+    /// let guard = store.rwlock("tables/orders").reader().acquire().await?;
+    /// tokio::spawn(guard.confirm_at_each_renewal());
+    /// guard.run(long_query()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The future does not keep the lock held.
+    pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut watch = self.watch();
+        let backend = Arc::downgrade(&self.backend);
+
+        async move {
+            let mut status = watch.status();
+            while status.phase.is_live() {
+                let confirmed = status.renewals;
+                status = watch.changed().await;
+                // The watch also wakes us for a warning or a waiter, which need no read.
+                if status.renewals != confirmed && watch.is_under_ticket() {
+                    read_record(&backend).await;
+                }
+            }
+        }
+    }
+
     /// As [`release`](Self::release), for a guard that tasks share. The guard is invalid for all of
     /// them at once. Only the first call writes, and every later release gives the same outcome.
     ///
@@ -805,71 +875,6 @@ impl LockGuard {
             return future::err(Error::new(ErrorKind::InvalidOptions, message)).boxed().shared();
         }
         self.shared_release.get_or_init(|| self.release_as(kind).boxed().shared()).clone()
-    }
-
-    /// As [`release_unused`](Self::release_unused), for a guard that the library has never given to
-    /// its caller, as when a quorum or `lock_all` got only some of its locks.
-    pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        self.release_as(ReleaseKind::Abandon)
-    }
-
-    /// Ends the guard and its renewals without a write, so that the caller can replace its entry by
-    /// the result of work that runs once. Returns the reason if the lease had been lost.
-    pub(crate) fn leave_entry(self) -> Option<LossReason> {
-        self.state.begin_release();
-        // Otherwise the drop of a broken guard would release the entry.
-        self.state.acknowledge_break();
-        self.state.loss()
-    }
-
-    /// Ends the lease for this guard and submits its release at once, even if the returned future
-    /// is never polled. The future only reports the outcome.
-    pub(crate) fn release_as(
-        &self,
-        kind: ReleaseKind,
-    ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        let kind = match kind {
-            ReleaseKind::Release => ReleaseKind::after(self.state.explanation()),
-            other => other,
-        };
-
-        // The guard must be invalid before the write is sent, because the next holder may acquire
-        // the lock before the store's response reaches us.
-        let loss = match self.state.begin_release() {
-            // A shutdown may have released the lease already. The
-            // backend writes no second release. It normally drops our command, and the outcome is
-            // then `Unconfirmed`.
-            BeginRelease::Started | BeginRelease::AlreadyReleased => None,
-            BeginRelease::Lost(reason) => Some(reason),
-        };
-
-        // A lost lease is not released, because its entry is gone, will expire, or is removed by
-        // the backend. But after a break, waiters wait for this release. `acknowledge_break` is
-        // true only for a broken lease, and only once.
-        let needs_release = match loss {
-            None => true,
-            Some(_) => self.state.acknowledge_break(),
-        };
-        let (reply_to, reply) = oneshot::channel();
-        if needs_release {
-            let command = GuardCommand::Release(kind, Some(reply_to));
-            Arc::clone(&self.backend).submit(command, Spawn::Inline);
-        } else {
-            self.backend.handle_loss();
-        }
-
-        async move {
-            // There is no reply if we submitted nothing, or if the backend dropped the command.
-            let reply = reply.await.ok();
-            match (loss, reply) {
-                (None, Some(outcome)) => outcome,
-                // The backend dropped the command, so we cannot tell whether the lock is free.
-                (None, None) => Ok(ReleaseOutcome::Unconfirmed),
-                // A loss is reported even if the release of a broken entry has succeeded. The caller
-                // must not conclude that it held the lock until now.
-                (Some(reason), _) => Err(lost(&reason)),
-            }
-        }
     }
 }
 

@@ -94,14 +94,6 @@ impl Holding {
         self
     }
 
-    /// Adds locks that another process holds until this one has ended. Only
-    /// [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and so a batch, goes by these. It
-    /// also knows those in the variable `LEASELOCK_HELD` by itself.
-    pub fn inherited(mut self, locks: impl IntoIterator<Item = HeldLock>) -> Self {
-        self.inherited.extend(locks);
-        self
-    }
-
     /// Runs `work`. The acquisitions that it awaits count as made while holding these locks, and those
     /// of any scope around this one. The tasks that it spawns do not.
     ///
@@ -159,6 +151,19 @@ impl Holding {
         let leases =
             leases.map(|state| HeldLock { name: state.name.to_string(), token: state.token });
         self.inherited.iter().cloned().chain(leases)
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need this. Other programs rarely do.
+impl Holding {
+    /// Adds locks that another process holds until this one has ended. Only
+    /// [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and so a batch, goes by these. It
+    /// also knows those in the variable `LEASELOCK_HELD` by itself.
+    pub fn inherited(mut self, locks: impl IntoIterator<Item = HeldLock>) -> Self {
+        self.inherited.extend(locks);
+        self
     }
 }
 

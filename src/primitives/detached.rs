@@ -51,6 +51,7 @@ pub struct DetachedLease {
     pub deadline: SystemTime,
 }
 
+/// # Passing the lease to another process
 impl LockGuard {
     /// Leaves the lease in the record for another process, such as the next step of a pipeline. It
     /// waits for a write that has begun. It only sends a request of its own if the lease has come

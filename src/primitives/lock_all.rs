@@ -452,7 +452,12 @@ impl MultiLockGuard {
     pub async fn release(self) -> Result<ReleaseOutcome> {
         self.release_shared().await
     }
+}
 
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+impl MultiLockGuard {
     /// As [`release`](Self::release), for a guard that tasks share: see
     /// [`LockGuard::release_shared`].
     ///

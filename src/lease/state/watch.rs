@@ -90,31 +90,6 @@ impl LeaseWatch {
         }
     }
 
-    /// Whether a lease is renewed in its ticket instead of the lock's record, as that of a reader
-    /// or a permit among more than four holders is. Of several leases, one is
-    /// enough. Such renewals do not show that the lock's record was deleted or replaced, but
-    /// [`confirm`](crate::LockGuard::confirm) does.
-    pub fn is_under_ticket(&self) -> bool {
-        self.states().any(|state| state.ticket().is_some())
-    }
-
-    /// The ids under which the store knows this lease: those of its entries and of its tickets.
-    ///
-    /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
-    /// that process stops the work and passes the ids to [`Lock::expire`](crate::Lock::expire), so
-    /// that the next holder need not wait for the TTL.
-    ///
-    /// Treat the list as a whole, because its order and its length mean nothing. It can differ from
-    /// [`LockGuard::id`](crate::LockGuard::id) after a hand-off. For a quorum it changes as members
-    /// leave and join, so ask again after each [change](Self::changed).
-    pub fn holders(&self) -> Vec<HolderId> {
-        let mut ids = Vec::new();
-        for state in self.states() {
-            state.collect_holder_ids(&mut ids);
-        }
-        ids
-    }
-
     /// Whether all leases are held right now, by the clocks and without a request. The work needs
     /// all of them, so one that has ended or is overdue makes this false.
     pub fn is_held(&self) -> bool {
@@ -226,6 +201,36 @@ impl LeaseWatch {
     fn last_status(&self) -> LeaseStatus {
         let statuses = self.states().map(LeaseState::status);
         statuses.reduce(LeaseStatus::combine).expect("a watch has at least one lease")
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+impl LeaseWatch {
+    /// Whether a lease is renewed in its ticket instead of the lock's record, as that of a reader
+    /// or a permit among more than four holders is. Of several leases, one is
+    /// enough. Such renewals do not show that the lock's record was deleted or replaced, but
+    /// [`confirm`](crate::LockGuard::confirm) does.
+    pub fn is_under_ticket(&self) -> bool {
+        self.states().any(|state| state.ticket().is_some())
+    }
+
+    /// The ids under which the store knows this lease: those of its entries and of its tickets.
+    ///
+    /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
+    /// that process stops the work and passes the ids to [`Lock::expire`](crate::Lock::expire), so
+    /// that the next holder need not wait for the TTL.
+    ///
+    /// Treat the list as a whole, because its order and its length mean nothing. It can differ from
+    /// [`LockGuard::id`](crate::LockGuard::id) after a hand-off. For a quorum it changes as members
+    /// leave and join, so ask again after each [change](Self::changed).
+    pub fn holders(&self) -> Vec<HolderId> {
+        let mut ids = Vec::new();
+        for state in self.states() {
+            state.collect_holder_ids(&mut ids);
+        }
+        ids
     }
 }
 

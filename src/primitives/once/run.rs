@@ -88,21 +88,6 @@ impl Run {
         self.record_payload(Payload::result_of(result).map_err(reason_of)).await.outcome
     }
 
-    /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
-    /// lease.
-    ///
-    /// `result` is JSON text, which later callers get as it is, less its white space. Or else it is
-    /// the reason why there is none to store, for example because your encoder has failed. Later
-    /// callers are told that reason, which is cut after 1,024 bytes. A text that is not JSON, or is
-    /// too large, counts as missing too.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the write.
-    pub async fn record(self, result: Result<&str, String>) -> Recording {
-        let payload = result.and_then(|json| Payload::result_from_json(json).map_err(reason_of));
-        self.record_payload(payload).await
-    }
-
     async fn record_payload(self, result: Result<Payload, String>) -> Recording {
         let completion = self.completion(result);
         let Self { guard, settings } = self;
@@ -164,20 +149,6 @@ impl Run {
         self.guard.release().await
     }
 
-    /// Releases the lease of work that has not begun, for example because its caller has gone.
-    ///
-    /// For the next run, it is as if this one had never started: that run has the same
-    /// [`attempt`](Self::attempt) and the same [`previous`](LockGuard::previous).
-    ///
-    /// # Errors
-    /// As [`LockGuard::release`].
-    ///
-    /// # Cancel safety
-    /// The release begins with this call, and dropping the future does not stop it.
-    pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        self.guard.abandon()
-    }
-
     /// As [`fail`](Self::fail), but a mark that the work has left on its guard comes first.
     pub(super) async fn release_as_failed(self, reason: &str) -> Result<ReleaseOutcome> {
         self.guard.state.mark_by_default(Explanation::failed(reason));
@@ -196,6 +167,40 @@ impl Run {
             fingerprint: self.settings.fingerprint.clone(),
             retention: self.settings.retention,
         }
+    }
+}
+
+/// # For the command and the bindings
+///
+/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+impl Run {
+    /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
+    /// lease.
+    ///
+    /// `result` is JSON text, which later callers get as it is, less its white space. Or else it is
+    /// the reason why there is none to store, for example because your encoder has failed. Later
+    /// callers are told that reason, which is cut after 1,024 bytes. A text that is not JSON, or is
+    /// too large, counts as missing too.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write.
+    pub async fn record(self, result: Result<&str, String>) -> Recording {
+        let payload = result.and_then(|json| Payload::result_from_json(json).map_err(reason_of));
+        self.record_payload(payload).await
+    }
+
+    /// Releases the lease of work that has not begun, for example because its caller has gone.
+    ///
+    /// For the next run, it is as if this one had never started: that run has the same
+    /// [`attempt`](Self::attempt) and the same [`previous`](LockGuard::previous).
+    ///
+    /// # Errors
+    /// As [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// The release begins with this call, and dropping the future does not stop it.
+    pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.guard.abandon()
     }
 }
 
