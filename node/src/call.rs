@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use futures::future::{FutureExt, LocalBoxFuture, pending, poll_fn};
+use futures::future::{FutureExt, LocalBoxFuture, poll_fn};
 use leaselock::ErrorKind;
 use napi::Env;
 use napi::bindgen_prelude::{ToNapiValue, Unknown};
 use napi_derive::napi;
 use serde::Serialize;
 
+use crate::errors;
 use crate::listener::{Listener, Notifier, notifier};
 use crate::thread::{self, Owned};
-use crate::{errors, options};
 
 /// How long an aborted call waits for its cleanup, which goes on in the background after that.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,24 +110,18 @@ impl Call {
     }
 }
 
-/// Waits for this long, and in any case until the listener has been called once.
+/// Waits for a turn of the event loop. Unlike `setImmediate`, the fake timers of tests do not affect it.
 #[napi(catch_unwind)]
-pub fn sleep(ms: f64) -> Call {
+pub fn next_turn() -> Call {
     let mut has_yielded = false;
-    let next_turn = poll_fn(move |context| {
+    Call::new(poll_fn(move |context| {
         if has_yielded {
-            return Poll::Ready(());
+            return Poll::Ready(Ok(()));
         }
         has_yielded = true;
         context.waker().wake_by_ref();
         Poll::Pending
-    });
-
-    Call::new(async move {
-        next_turn.await;
-        thread::at_most(options::duration(ms), pending::<()>()).await;
-        Ok(())
-    })
+    }))
 }
 
 /// The library may keep a waker long after the call. The listener can therefore be taken out of it,

@@ -59,7 +59,7 @@ test("an abort ends a campaign at once, but a leader leads until its work has en
   const options = { signal: controller.signal };
 
   const result = await one.election("cron").lead(async ({ signal, token }) => {
-    const standby = other.election("cron").lead(never, options);
+    const standby = other.election("cron").lead(never, { ...options, timeoutMs: 600_000 });
     controller.abort();
     await assert.rejects(standby, { name: "AbortError" });
     await aborted(signal);

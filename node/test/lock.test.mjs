@@ -172,7 +172,7 @@ test("a shutdown ends waits, and tells the work that its lock is gone", async (t
   let waiting;
 
   const running = here.lock("a").run(async ({ signal }) => {
-    waiting = assert.rejects(here.lock("a").acquire(), withCode("ShutDown"));
+    waiting = assert.rejects(here.lock("a").acquire({ timeoutMs: 600_000 }), withCode("ShutDown"));
     await here[Symbol.asyncDispose]();
     assert.equal((await aborted(signal)).reason, "released");
   });

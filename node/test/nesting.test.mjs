@@ -1,9 +1,9 @@
 // Work that asks for a name which it holds.
 import assert from "node:assert/strict";
-import { once as event } from "node:events";
 import { test } from "node:test";
-import { setImmediate, setTimeout } from "node:timers/promises";
+import { setImmediate } from "node:timers/promises";
 import { open, Quorum } from "leaselock";
+import pLimit from "p-limit";
 import { directory, fakeStore, gate, never, twoProcesses, until, withCode } from "./support.mjs";
 
 const isDeadlock = withCode("Deadlock", /"job\/a" asks for that name again.*use another name/);
@@ -36,26 +36,24 @@ for (const [method, hold] of Object.entries(exclusive)) {
 test("it does not matter how the work awaits the call", async () => {
   const lock = open("memory:///").lock("job/a");
   const ask = () => lock.run(never);
-  const deep = async (levels) => await (levels === 0 ? ask() : deep(levels - 1));
-  const { prepareStackTrace, stackTraceLimit } = Error;
+  const limit = pLimit(1);
 
   for (const work of [
     ask,
     async () => ask(),
     () => [ask()],
-    () => deep(2 * stackTraceLimit),
+    () => Promise.all([limit(setImmediate), limit(ask)]),
     () => Promise.all([setImmediate().then(ask), setImmediate()]),
     () => new Promise((resolve, reject) => globalThis.setTimeout(() => ask().then(resolve, reject))),
     async () => {
-      const asking = lock.run(never, { signal: new AbortController().signal });
-      await setTimeout(50);
+      const asking = ask();
+      asking.catch(() => {});
+      await setImmediate();
       await asking;
     },
   ]) {
     await assert.rejects(lock.run(work), isDeadlock);
   }
-
-  assert.deepEqual([Error.prepareStackTrace, Error.stackTraceLimit], [prepareStackTrace, stackTraceLimit]);
 });
 
 test("a writer excludes its own readers, and a reader its own writer", async () => {
@@ -115,31 +113,21 @@ test("permits, the holder of a bare guard, and work that has lost its lock may w
   assert.ok(hasRun);
 });
 
-test("a task that the work does not await gets its turn, with a warning if that takes long", async (t) => {
+test("a task that the work does not await needs a timeout, unless it begins after the work", async (t) => {
   const [one, other] = twoProcesses(t);
-  const controller = new AbortController();
   const finished = gate();
+  let refused;
   let early;
   let late;
 
   await one.lock("job/a").run(async () => {
-    const warned = event(process, "warning");
-    early = other.lock("job/a", { fair: true }).run(() => "early");
+    refused = assert.rejects(one.lock("job/a").run(never), withCode("Deadlock", /give the call a finite timeoutMs/));
+    early = other.lock("job/a", { fair: true }).run(() => "early", { timeoutMs: 600_000 });
     late = finished.then(() => one.lock("job/a").run(() => "late"));
     await until(async () => (await one.lock("job/a").inspect()).waiters.length > 0);
-    const [warning] = await warned;
-    assert.equal(warning.code, "LEASELOCK_NESTING");
-
-    const stopped = gate();
-    one
-      .lock("job/a")
-      .run(never, { signal: controller.signal })
-      .catch((reason) => stopped.open(reason));
-    await setTimeout(20);
-    controller.abort("enough");
-    assert.equal(await stopped, "enough");
   });
   finished.open();
 
+  await refused;
   assert.deepEqual(await Promise.all([early, late]), ["early", "late"]);
 });

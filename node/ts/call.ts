@@ -47,13 +47,8 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
     stopListening();
     operation.close();
     // Node.js prints a warning in the next tick, and the caller may exit before that.
-    if (emitWarnings()) await sleep(0);
+    if (emitWarnings()) await call(() => native.nextTurn());
   }
-}
-
-/** Waits for this long, and at least for a turn of the event loop. The fake timers of tests do not affect it. */
-export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  await call(() => native.sleep(ms), { signal });
 }
 
 /** Our listeners of each signal. */

@@ -1,19 +1,14 @@
 // Finds a call that asks for a name inside the work that holds it.
 //
 // If the work awaits that call, each waits for the other. The lease is renewed in the background, so not even a TTL
-// would end that. But the work may also have started a task that it does not await, such as a timer or the listener of
-// an event, and that task simply gets its turn when the work has ended.
-//
-// An `AsyncLocalStorage` shows which work has started the current code. Whether that work also awaits it shows only in
-// the stack trace, in which V8 lists the async functions that are suspended on it. We therefore run each work inside a
-// function with a unique name, and look for that name.
+// would end that. An `AsyncLocalStorage` shows which work has started the current code, but nothing shows reliably
+// whether that work also awaits it. An error is better than a wait that may never end, so we assume that it does.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { call, onAbort, sleep } from "./call.js";
+import { call } from "./call.js";
 import { LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import type { NativeCall, NativeStore } from "./native.js";
-import { warn } from "./warnings.js";
 
 /** What a call asks for, and then holds. */
 export interface Target {
@@ -36,23 +31,17 @@ const EXCLUDES: Record<Target["kind"], readonly Target["kind"][]> = {
   permits: [],
 };
 
-/** Work may begin to await a call long after it has made it, so we look again this often. */
-const LOOK_EVERY_MS = 100;
-/** After this many looks we warn, because a stack trace does not show every way to wait for a promise. */
-const LOOKS_BEFORE_WARNING = 10;
+const USE_ANOTHER_NAME = "locks and keys share their names, so use another name for the inner one";
 
 /** Work that runs under a lease. */
 interface Holder {
   target: Target;
   lease: Lease;
-  /** The name of the function that awaits the work. */
-  frame: string;
   isWorking: boolean;
 }
 
 /** The holders whose work has started the current code. */
 const enclosing = new AsyncLocalStorage<readonly Holder[]>();
-let holdersSoFar = 0;
 
 /** A timer inherits the context of the work that has set it, and can outlive that work. */
 function enclosingHolders(): Holder[] {
@@ -61,17 +50,15 @@ function enclosingHolders(): Holder[] {
 
 /** Runs `work`, and lets the calls that it makes know that it holds `target`. */
 export async function runAsHolder<T>(target: Target, lease: Lease, work: () => Promise<T>): Promise<T> {
-  holdersSoFar += 1;
-  const holder = { target, lease, frame: `leaselockWork${holdersSoFar}`, isWorking: true };
-  const awaitWork = Object.defineProperty(async () => await work(), "name", { value: holder.frame });
+  const holder = { target, lease, isWorking: true };
   try {
-    return await enclosing.run([...enclosingHolders(), holder], awaitWork);
+    return await enclosing.run([...enclosingHolders(), holder], work);
   } finally {
     holder.isWorking = false;
   }
 }
 
-/** As `call`, for an operation that waits for `target`. It fails with the code "Deadlock" if that could never end. */
+/** As `call`, for an operation that waits for `target`. It fails with the code "Deadlock" if that might never end. */
 export async function waitFor<T>(
   target: Target,
   start: () => NativeCall<T>,
@@ -80,41 +67,13 @@ export async function waitFor<T>(
   // Work that calls its own key is a mistake in any case, because the inner work could never be the one that runs.
   const attempts = enclosingHolders().filter((holder) => holder.target.kind === "key");
   const ownKey = target.kind === "key" ? blockedName(target, attempts) : undefined;
-  if (ownKey !== undefined) throw deadlock(ownKey);
+  if (ownKey !== undefined) throw deadlock(ownKey, USE_ANOTHER_NAME);
 
-  if (timeoutMs !== undefined || blockedName(target, enclosingHolders()) === undefined) {
-    return await call(start, { signal });
+  const name = timeoutMs === undefined ? blockedName(target, enclosingHolders()) : undefined;
+  if (name !== undefined) {
+    throw deadlock(name, `${USE_ANOTHER_NAME}; if the work does not await this call, give the call a finite timeoutMs`);
   }
-
-  // The caller can only await us once we have returned our promise. After a pause, the stack trace shows whether it does.
-  await sleep(0, signal);
-  const name = blockedName(target, awaitingHolders());
-  if (name !== undefined) throw deadlock(name);
-  return await waitAndWatch(target, start, signal);
-}
-
-/** Waits in a task that the holder of `target` has started, and gives up if that holder begins to await it. */
-async function waitAndWatch<T>(target: Target, start: () => NativeCall<T>, signal?: AbortSignal): Promise<T> {
-  if (signal?.aborted) throw signal.reason;
-  const controller = new AbortController();
-  const stopListening = onAbort(signal, () => controller.abort(signal?.reason));
-  const waiting = call(start, { signal: controller.signal }).finally(stopListening);
-  const ending = new AbortController();
-  Promise.allSettled([waiting]).then(() => ending.abort());
-
-  for (let looks = 1; ; looks++) {
-    await sleep(LOOK_EVERY_MS, ending.signal).catch(() => {});
-    const name = blockedName(target, enclosingHolders());
-    if (ending.signal.aborted || name === undefined) return await waiting;
-
-    const awaitedName = blockedName(target, awaitingHolders());
-    if (awaitedName !== undefined) {
-      controller.abort(deadlock(awaitedName));
-    } else if (looks === LOOKS_BEFORE_WARNING) {
-      const task = `a task that the holder of ${JSON.stringify(name)} has started waits for that name`;
-      warn(`${task}: if the holder waits for that task too, both wait forever`, "LEASELOCK_NESTING");
-    }
-  }
+  return await call(start, { signal });
 }
 
 /** A name of `target` that nobody can get for as long as these holders work. */
@@ -132,31 +91,7 @@ function blockedName(target: Target, holders: readonly Holder[]): string | undef
   return undefined;
 }
 
-/** The enclosing holders whose work awaits the caller, which must have been resumed from an `await` just now. */
-function awaitingHolders(): Holder[] {
-  const frames = functionsOnStack();
-  // If we cannot tell, an error is better than a wait that may never end.
-  return enclosingHolders().filter((holder) => frames?.includes(holder.frame) ?? true);
-}
-
-/** The names of all functions in the stack trace, or undefined if this runtime does not give us all of them. */
-function functionsOnStack(): (string | null)[] | undefined {
-  // Bun does not use V8, and leaves most of the async functions out.
-  if (process.versions.bun) return undefined;
-
-  // `Reflect.set` does not throw if `Error` is frozen. The stack is then ordinary text.
-  const { prepareStackTrace, stackTraceLimit } = Error;
-  Reflect.set(Error, "stackTraceLimit", Number.POSITIVE_INFINITY);
-  Reflect.set(Error, "prepareStackTrace", (_: Error, sites: NodeJS.CallSite[]) => sites);
-  const sites: unknown = new Error().stack;
-  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
-  Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
-
-  return Array.isArray(sites) ? sites.map((site: NodeJS.CallSite) => site.getFunctionName()) : undefined;
-}
-
-function deadlock(name: string): LeaselockError {
+function deadlock(name: string, hint: string): LeaselockError {
   const message = `the work that holds ${JSON.stringify(name)} asks for that name again, and would wait for itself`;
-  const hint = "locks and keys share their names, so use another name for the inner one";
   return new LeaselockError(`${message} (hint: ${hint})`, "Deadlock");
 }

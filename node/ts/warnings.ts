@@ -4,14 +4,10 @@ import { native } from "./native.js";
 
 let isListening = false;
 
-export function warn(message: string, code: string): void {
-  process.emitWarning(message, { type: "LeaselockWarning", code });
-}
-
 /** Emits the warnings that have come since the last call, and returns whether there were any. */
 export function emitWarnings(): boolean {
   const warnings = native.takeWarnings();
-  for (const { message, code } of warnings) warn(message, code);
+  for (const { message, code } of warnings) process.emitWarning(message, { type: "LeaselockWarning", code });
   return warnings.length > 0;
 }
 

@@ -154,19 +154,18 @@ hazard("a worker gets its warnings, and still ends by itself", async ({ start })
   assert.equal(await scene.result(), 0);
 });
 
-hazard("work that awaits its own lock gets an error, and its task a turn", async ({ start, runtime }) => {
+hazard("work that awaits its own lock gets an error, and its task with a timeout a turn", async ({ start }) => {
   const scene = start(async ({ store, name, outcome }) => {
     const lock = store.lock(name);
-    const ask = () => outcome(() => lock.run(() => {}));
+    const ask = (options) => outcome(() => lock.run(() => {}, options));
     let task;
     const [awaited] = await lock.run(() => {
-      task = ask();
+      task = ask({ timeoutMs: 600_000 });
       return Promise.all([ask(), lock.inspect()]);
     });
     return { awaited, task: await task };
   });
-  // Bun does not show who awaits a call.
-  assert.deepEqual(await scene.result(), { awaited: "Deadlock", task: runtime === "bun" ? "Deadlock" : "fine" });
+  assert.deepEqual(await scene.result(), { awaited: "Deadlock", task: "fine" });
 });
 
 // --- credentials
