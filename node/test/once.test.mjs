@@ -506,6 +506,54 @@ test("a wait ends with its period, and names the holder", async (t) => {
   });
 });
 
+test("a scheduled job succeeds with a result that cannot be stored, and later calls get undefined", async (t) => {
+  const fake = fakeStore(t);
+  const cycle = {};
+  cycle.self = cycle;
+  const results = {
+    date: new Date(),
+    member: { rows: [1n] },
+    number: Number.NaN,
+    function: never,
+    cycle,
+    large: "a".repeat(100_000),
+    deep: JSON.parse("[".repeat(190) + "]".repeat(190)),
+    surrogate: "\ud800",
+    getter: Object.defineProperty({}, "rows", { enumerable: true, get: assert.fail }),
+  };
+
+  for (const [key, result] of Object.entries(results)) {
+    const job = (store) => store.oncePer(key, DECADE, { zone: "UTC" });
+
+    assert.equal(await job(fake.store).run(() => result), result, key);
+    assert.equal(await job(fake.otherProcess).run(never), undefined, key);
+    assert.equal((await fake.store.status([key])).ok, true, key);
+  }
+});
+
+test("a scheduled job succeeds if its encode throws, and the next period has a result again", async (t) => {
+  const fake = fakeStore(t);
+  const codec = { encode: (date) => date.toISOString(), decode: (text) => new Date(text) };
+  const job = fake.store.oncePer("job", DECADE, { zone: "UTC", ...codec });
+
+  assert.equal(await job.run(() => "no date"), "no date");
+  assert.equal(await job.run(never), undefined);
+
+  await fake.advance(3650 * DAY);
+  await job.run(() => new Date(0));
+  assert.deepEqual(await job.run(never), new Date(0));
+});
+
+test("a scheduled job still fails by the missing result of a key that its work calls", async () => {
+  const store = open("memory:///");
+  const job = store.oncePer("job", DECADE, { zone: "UTC" });
+  const work = () => store.once("inner").run(() => new Date());
+
+  await assert.rejects(job.run(work), ResultMissingError);
+
+  assert.deepEqual(await ends(job), ["failed"]);
+});
+
 test("a call fails if the store's clock names another period", async (t) => {
   const bucket = createServer((_, response) => {
     response.writeHead(404, { date: "Mon, 01 Jan 2001 00:00:00 GMT", "content-type": "application/xml" });

@@ -47,8 +47,6 @@ class Secretive {
 }
 // @ts-expect-error: or without its private fields.
 await once.run(async () => [new Secretive()]);
-// @ts-expect-error: the same with a schedule.
-await store.oncePer("a", "@daily", { zone: "UTC" }).run(() => new Secretive());
 // @ts-expect-error: JSON has no maps.
 await once.run(async () => new Map<string, number>());
 // @ts-expect-error: nor bigints.
@@ -66,9 +64,14 @@ store.once("a", { encode: (date: Date) => date.toISOString() });
 store.once("a", { encode: (date: Date) => ({ date }), decode: ({ date }: { date: Date }) => date });
 
 const daily = store.oncePer("a", "@daily", { zone: "UTC" });
-exactly<string>()(await daily.run(({ period }) => period.start.toJSON()));
+// Even a string may be too long to be stored.
+exactly<string | undefined>()(await daily.run(({ period }) => period.start.toJSON()));
+exactly<Date | undefined>()(await daily.run(async () => new Date()));
+exactly<Secretive | undefined>()(await daily.run(() => new Secretive()));
+exactly<null | undefined>()(await daily.run(async () => {}));
 const coded = store.oncePer("a", "10m", { encode: (date: Date) => date.getTime(), decode: (ms) => new Date(ms) });
-exactly<Date>()(await coded.run(({ period }) => period.start));
+exactly<Date | undefined>()(await coded.run(({ period }) => period.start));
+// @ts-expect-error: a `Once` promises a result to every caller.
 export const anyKey: Once = daily;
 // @ts-expect-error: work without a schedule has no period.
 await once.run(({ period }) => period.start.toJSON());

@@ -44,7 +44,7 @@ export type {
 export type { Plain } from "./json.js";
 export { version } from "./load.js";
 export { Lock } from "./lock.js";
-export type { Codec, CodedOnce, Forgotten, Once, OnceOptions, OncePerOptions } from "./once.js";
+export type { Codec, CodedOnce, Forgotten, Once, OnceOptions, OncePer, OncePerOptions } from "./once.js";
 export { type OpenOptions, open } from "./open.js";
 export type { CallOptions, ForgetOptions, LeaseOptions, LockOptions } from "./options.js";
 export type { Overview, StatusOptions, Verdict } from "./status.js";

@@ -2,12 +2,12 @@
 
 import { isAsyncFunction, isUint8Array } from "node:util/types";
 import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
-import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
+import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run, type ScheduledRun } from "./attempt.js";
 import { call } from "./call.js";
 import { attempt, LeaselockError, ResultMissingError } from "./errors.js";
 import { type Completed, fromJson, type LockInfo } from "./info.js";
 import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } from "./json.js";
-import { type NativeOnce, type NativeStore, native } from "./native.js";
+import { type NativeAttempt, type NativeOnce, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
 import { CALL_OPTIONS, type CallOptions, FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
 import { checkWork } from "./work.js";
@@ -49,8 +49,8 @@ export interface Codec<T, Stored> {
   decode: (stored: Stored) => T;
 }
 
-/** Work that runs once under a key. `Store.once` and `Store.oncePer` make it. */
-export interface Once<R extends Run = Run> {
+/** Work that runs once under a key. `Store.once` makes it. */
+export interface Once {
   /** The key of the work. */
   readonly key: string;
 
@@ -88,7 +88,7 @@ export interface Once<R extends Run = Run> {
    * that is being written. That is a failed attempt.
    */
   run<T>(
-    work: ((run: R) => T | PromiseLike<T>) & ((run: R) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
+    work: ((run: Run) => T | PromiseLike<T>) & ((run: Run) => NoInfer<Plain<T> | PromiseLike<Plain<T>>>),
     options?: CallOptions,
   ): Promise<T extends void ? null : T>;
 
@@ -111,10 +111,19 @@ export interface Forgotten extends Partial<Completed> {
   attempts: number;
 }
 
-/** A `Once` with `encode` and `decode`, whose work returns a `T`. */
+/** A scheduled job, which `Store.oncePer` makes. */
+export interface OncePer extends Omit<Once, "run"> {
+  /** As `Once.run`, but a result that cannot be stored is no error. Later calls of that period get `undefined`. */
+  run<T>(
+    work: (run: ScheduledRun) => T | PromiseLike<T>,
+    options?: CallOptions,
+  ): Promise<(T extends void ? null : T) | undefined>;
+}
+
+/** A `Once` or `OncePer` with `encode` and `decode`, whose work returns a `T`. */
 export interface CodedOnce<T, R extends Run = Run> extends Omit<Once, "run"> {
-  /** As `Once.run`. */
-  run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<T>;
+  /** As their `run`. */
+  run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<R extends ScheduledRun ? T | undefined : T>;
 }
 
 const { retentionMs, ...ATTEMPT_OPTIONS_IN_PERIOD } = ATTEMPT_OPTIONS;
@@ -152,12 +161,13 @@ function checkEncode(value: unknown, what: string): (result: unknown) => unknown
   return checkFunction(value, what);
 }
 
-/** @internal The one class behind `Once` and `CodedOnce`, which differ only in their types. */
+/** @internal The one class behind `Once`, `OncePer` and `CodedOnce`. */
 export class AnyOnce implements CodedOnce<unknown> {
   readonly key: string;
   readonly #store: NativeStore;
   readonly #native: NativeOnce;
   readonly #timeoutMs: number | undefined;
+  readonly #isScheduled: boolean;
   readonly #keepsOutput: boolean;
   readonly #encode: ((result: unknown) => unknown) | undefined;
   readonly #decode: ((stored: unknown) => unknown) | undefined;
@@ -174,6 +184,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     this.key = key;
     this.#store = store;
     this.#timeoutMs = timeoutMs;
+    this.#isScheduled = options.schedule !== undefined;
     this.#keepsOutput = options.keepOutput ?? false;
     this.#encode = encode;
     this.#decode = decode;
@@ -189,14 +200,21 @@ export class AnyOnce implements CodedOnce<unknown> {
 
     const target: Target = { kind: "key", names: new Set([this.key]), stores: [this.#store] };
     const limitMs = nativeTimeout(timeoutMs);
-    const started = await waitFor(target, () => this.#native.start(limitMs), { signal, timeoutMs: limitMs });
-    if (typeof started === "string") return this.#fromRecord(started);
+    let started: NativeAttempt | string;
+    try {
+      started = await waitFor(target, () => this.#native.start(limitMs), { signal, timeoutMs: limitMs });
+      if (typeof started === "string") return this.#fromRecord(started);
+    } catch (error) {
+      if (this.#isHarmless(error)) return undefined;
+      throw error;
+    }
 
     const current = new Attempt(started, this.#store, signal);
     const result = await current.perform(work, this.#keepsOutput);
     try {
       await this.#record(current, result);
     } catch (error) {
+      if (this.#isHarmless(error)) return result;
       // This may be the only copy of a receipt. It is not enumerable, so that loggers leave it out.
       throw Object.defineProperty(error, "result", { value: result, writable: true, configurable: true });
     }
@@ -210,6 +228,11 @@ export class AnyOnce implements CodedOnce<unknown> {
   async forget(options: ForgetOptions): Promise<Forgotten> {
     const checked = checkOptions(options, FORGET_OPTIONS, "forget()");
     return fromJson(await call(() => this.#native.forget(JSON.stringify(checked))));
+  }
+
+  /** Few programs need the result of a scheduled job, so its lack must not make a job that is done look failed. */
+  #isHarmless(error: unknown): boolean {
+    return this.#isScheduled && error instanceof ResultMissingError;
   }
 
   async #record(current: Attempt, result: unknown): Promise<void> {

@@ -19,6 +19,7 @@ import {
   ONCE_PER_OPTIONS,
   type Once,
   type OnceOptions,
+  type OncePer,
   type OncePerOptions,
 } from "./once.js";
 import { LOCK_OPTIONS, type LockOptions, optionsJson } from "./options.js";
@@ -147,14 +148,14 @@ export class Store implements AsyncDisposable {
     key: string,
     schedule: string,
     options?: OncePerOptions & { encode?: undefined; decode?: undefined },
-  ): Once<ScheduledRun>;
+  ): OncePer;
   /** The same for a result that is not plain data. */
   oncePer<T, Stored>(
     key: string,
     schedule: string,
     options: OncePerOptions & Codec<T, Stored>,
   ): CodedOnce<T, ScheduledRun>;
-  oncePer(key: string, schedule: string, options?: unknown): Once | CodedOnce<unknown> {
+  oncePer(key: string, schedule: string, options?: unknown): OncePer | CodedOnce<unknown> {
     checkName(key, "the key of oncePer()");
     checkText(schedule, "the schedule of oncePer()");
     return new AnyOnce(this.#native, key, { ...checkOptions(options, ONCE_PER_OPTIONS, "oncePer()"), schedule });
