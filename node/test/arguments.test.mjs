@@ -141,9 +141,20 @@ test("an argument in the wrong place is told where it belongs", async () => {
     [() => store.lock("a", { signal: AbortSignal.abort() }), /run\(work, \{ signal \}\)/],
     [() => lock.run(assert.fail, { ttlMs: 5000 }), /such as lock\(\)/],
     [() => lock.run(assert.fail, { signal: new AbortController() }), /not an AbortController/],
+    [() => store.each("a", { concurrency: 4 }), /belongs to run, as in run\(items, work, \{ concurrency \}\)$/],
+    [() => store.each("a", { wait: false }), /run\(items, work, \{ wait \}\)/],
+    [() => store.each("a", { signal: AbortSignal.abort() }), /run\(items, work, \{ signal \}\)/],
     [() => store.each("a").run(pages(), assert.fail), /not an async iterable/],
     [() => new leaselock.Store("memory:///"), /open\(url\)/],
   ]) {
     await assert.rejects(async () => mistake(), withCode("InvalidOptions", advice));
+  }
+});
+
+test("work in the place of its name is told that it needs one", () => {
+  const store = open("memory:///");
+
+  for (const method of ["once", "oncePer", "each", "lock", "election"]) {
+    assert.throws(() => store[method](assert.fail), withCode("InvalidName", /name the work first/));
   }
 });

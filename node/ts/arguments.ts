@@ -32,6 +32,10 @@ export function checkText(value: unknown, what: string, code: ErrorCode = "Inval
 }
 
 export function checkName(value: unknown, what: string): string {
+  if (typeof value === "function") {
+    const hint = 'name the work first, and then pass it to run, as in store.once("payments/42").run(work)';
+    throw new LeaselockError(`${what} must be a string, not a function (hint: ${hint})`, "InvalidName");
+  }
   return checkText(value, what, "InvalidName");
 }
 
@@ -115,7 +119,7 @@ export function checkOptions<Accepted extends Checks>(
 
   for (const name of Object.keys(given)) {
     if (Object.hasOwn(accepted, name) || given[name] === undefined) continue;
-    const advice = adviceOnOption(name, accepted);
+    const advice = adviceOnOption(name, accepted, method);
     throw new LeaselockError(`${method} has no option ${JSON.stringify(name)}: ${advice}`, "InvalidOptions");
   }
 
@@ -128,8 +132,11 @@ export function checkOptions<Accepted extends Checks>(
 }
 
 /** Some options belong to a lock and others to one call of it, which is easy to mix up. */
-function adviceOnOption(name: string, accepted: Checks): string {
+function adviceOnOption(name: string, accepted: Checks, method: string): string {
   if (Object.hasOwn(accepted, `${name}Ms`)) return `did you mean ${name}Ms?`;
+  if (method === "each()" && ["concurrency", "wait", "signal"].includes(name)) {
+    return `it belongs to run, as in run(items, work, { ${name} })`;
+  }
 
   const expected = `expected one of ${Object.keys(accepted).join(", ")}`;
   const isForLock = Object.hasOwn(accepted, "ttlMs");
