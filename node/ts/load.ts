@@ -86,7 +86,7 @@ function isMissing(failure: unknown): boolean {
 function explain(name: string, failure: unknown): string {
   const ownBuild = "or build the addon from the source, and copy it to leaselock.node in the package's folder.";
   const bundlers =
-    "If you bundle your program, leave leaselock out of the bundle (esbuild: --external:leaselock, " +
+    "If you bundle your program, leave leaselock out of the bundle (esbuild: --external:leaselock, webpack: externals, " +
     "Next.js: serverExternalPackages) and install it beside that, or use esbuild's --loader:.node=copy.";
 
   if (failure === undefined) {

@@ -4,10 +4,12 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join, relative } from "node:path";
 import { describe, test } from "node:test";
+import { promisify } from "node:util";
 import { build } from "esbuild";
 
 import { listen, newFolder, Program, project, RUNTIMES, rival, url } from "./harness.mjs";
@@ -27,12 +29,20 @@ function writeFiles(folder, files) {
   }
 }
 
-describe("esbuild", () => {
-  const PROGRAM = `
-    import { open } from "leaselock";
-    const lock = open(process.env.STORE).lock(process.env.NAME);
-    lock.run(() => lock.acquire({ timeoutMs: 0 }).catch((error) => console.log(error.name)));`;
+const PROGRAM = `
+  import { open } from "leaselock";
+  const lock = open(process.env.STORE).lock(process.env.NAME);
+  lock.run(() => lock.acquire({ timeoutMs: 0 }).catch((error) => console.log(error.name)));`;
 
+const start = (t, file) => new Program(t, [...node, file], { env: { STORE: url, NAME: randomUUID() } });
+
+async function assertWorks(t, file) {
+  const program = start(t, file);
+  await program.ends();
+  assert.equal(program.output, "BusyError\n");
+}
+
+describe("esbuild", () => {
   /** Returns the path of the bundle. */
   async function bundle(t, options) {
     const outfile = join(newDeployment(t), options.format === "esm" ? "program.mjs" : "program.cjs");
@@ -40,14 +50,6 @@ describe("esbuild", () => {
     const common = { stdin, outfile, bundle: true, minify: true, platform: "node", logLevel: "silent" };
     assert.deepEqual((await build({ ...common, ...options })).warnings, []);
     return outfile;
-  }
-
-  const start = (t, file) => new Program(t, [...node, file], { env: { STORE: url, NAME: randomUUID() } });
-
-  async function assertWorks(t, file) {
-    const program = start(t, file);
-    await program.ends();
-    assert.equal(program.output, "BusyError\n");
   }
 
   const copy = { loader: { ".node": "copy" } };
@@ -86,6 +88,33 @@ describe("esbuild", () => {
 
   test("ESM output without the banner fails as for any package in CommonJS", async (t) => {
     await assertFails(t, await bundle(t, { ...copy, format: "esm" }), /Dynamic require of/);
+  });
+});
+
+describe("webpack", () => {
+  const webpack = promisify(createRequire(join(project, "package.json"))("webpack"));
+
+  /** Returns the path of the bundle. */
+  async function bundle(t, { isModule = false, externals }) {
+    const context = newFolder();
+    writeFiles(context, { "program.mjs": PROGRAM });
+    const output = { path: newDeployment(t), filename: isModule ? "program.mjs" : "program.cjs", module: isModule };
+    const common = { mode: "production", target: "node", context, entry: "./program.mjs" };
+    const stats = await webpack({ ...common, output, externals, experiments: { outputModule: isModule } });
+    if (stats.hasErrors() || stats.hasWarnings()) throw new Error(stats.toString("errors-warnings"));
+    return join(output.path, output.filename);
+  }
+
+  for (const isModule of [false, true]) {
+    test(`externals with ${isModule ? "ESM" : "CommonJS"} output`, async (t) => {
+      const file = await bundle(t, { isModule, externals: { leaselock: "node-commonjs leaselock" } });
+      cpSync(join(project, "node_modules"), join(dirname(file), "node_modules"), { recursive: true });
+      await assertWorks(t, file);
+    });
+  }
+
+  test("without a recipe, the build fails", async (t) => {
+    await assert.rejects(bundle(t, {}), /ERROR in .*leaselock\.node/);
   });
 });
 

@@ -44,8 +44,8 @@ for part; do
             LEASELOCK_RUNTIMES=$part test_in_project node-neighbours runtimes.test.mjs
             ;;
         bundlers)
-            from_npm next next@16.5.3 react@19.3.1 react-dom@19.3.1
-            test_in_project next bundlers.test.mjs
+            from_npm bundlers next@16.5.3 react@19.3.1 react-dom@19.3.1 webpack@5.114.5
+            test_in_project bundlers bundlers.test.mjs
             ;;
         lambda)
             # The client compiles curl and an addon. It would download the headers of Node.js, which conda-forge's has,
