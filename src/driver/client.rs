@@ -308,6 +308,12 @@ impl LockTarget {
         Ok(())
     }
 
+    /// The `wait` of a call that began at `called`, for its next step. The check of the store, which an
+    /// earlier step may have waited for, does not count.
+    pub(crate) fn wait_without_check(&self, wait: Wait, called: BootTime) -> Wait {
+        wait.extended_by(self.client.store.check_time_since(called))
+    }
+
     /// As [`acquire`](Self::acquire), for a primitive that stores no results. A busy lock is an
     /// error.
     pub(crate) async fn guard(&self, options: &LockOptions, wait: Wait) -> Result<LockGuard> {

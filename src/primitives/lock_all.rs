@@ -37,7 +37,7 @@ use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::lease::state::LeaseWatch;
-use crate::runtime::clock::{Clock, timeout};
+use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::storage::key;
 
 /// How many names are tried at once after a wait, and the factor by which that number grows.
@@ -123,9 +123,10 @@ impl MultiLock {
     async fn contend(&self, wait: Wait) -> Result<MultiLockGuard> {
         let config = self.check()?;
         let allowance = config.request_allowance();
+        let called = self.clock().now().boot;
         loop {
             let mut held = Unused::default();
-            match self.attempt(wait, allowance, &mut held).await {
+            match self.attempt(wait, called, allowance, &mut held).await {
                 Ok(Attempt::AllHeld) => return Ok(MultiLockGuard { guards: held.into_guards() }),
                 Ok(Attempt::OneLost) => self.abandon(held, allowance).await,
                 Err(error) => {
@@ -151,7 +152,13 @@ impl MultiLock {
 
     /// Acquires all locks, and adds their guards to `held`. They stay there after a failure too, for
     /// the caller to release.
-    async fn attempt(&self, wait: Wait, allowance: Duration, held: &mut Unused) -> Result<Attempt> {
+    async fn attempt(
+        &self,
+        wait: Wait,
+        called: BootTime,
+        allowance: Duration,
+        held: &mut Unused,
+    ) -> Result<Attempt> {
         // Each lock gets an entry and a lease of its own: it is not handed over by another task.
         let options = LockOptions { local_handoff: false, ..self.options.clone() };
         let target = |name: &String| LockTarget { name: name.clone(), ..self.target.clone() };
@@ -164,6 +171,7 @@ impl MultiLock {
         while held.guards.len() < targets.len() {
             let start = held.guards.len();
             let window = start..targets.len().min(start + width);
+            let wait = self.target.wait_without_check(wait, called);
 
             // For a single name we may wait, because we hold only earlier ones. Several get a
             // deadline that has passed. Unlike a `Try`, that does not retry in an outage, which

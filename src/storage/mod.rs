@@ -526,6 +526,14 @@ impl RecordStore {
         self.capabilities.is_being_checked()
     }
 
+    /// How much of the time after `since` has gone into the latest check that the store has passed.
+    ///
+    /// That time counts towards no timeout. The machine sees to this within one acquisition, but a
+    /// call that takes several steps has to extend the wait of each later step by it.
+    pub(crate) fn check_time_since(&self, since: BootTime) -> Duration {
+        self.capabilities.check_time_since(since)
+    }
+
     /// Checks the store, unless that has been done. Call it before a write that admits a holder.
     ///
     /// The check lets writers race on scratch objects, with hundreds of requests, because a store

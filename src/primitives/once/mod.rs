@@ -755,7 +755,9 @@ impl Once {
             return Box::pin(self.contend_in_period(schedule, wait)).await;
         }
 
+        let called = self.target.client.store.clock.now().boot;
         loop {
+            let wait = self.target.wait_without_check(wait, called);
             let seen = self.wait_until_allowed(wait, None).await?;
             let round = self.acquire(wait, seen).await?;
 
@@ -787,7 +789,6 @@ impl Once {
         }
 
         let mut call = PeriodCall::begin(&self.target, &self.options, schedule, wait).await?;
-        let wait = call.wait;
         let mut needs_marker = self.is_listed;
         loop {
             // A success that this process has yet to record must get there before its period goes.
@@ -805,6 +806,7 @@ impl Once {
                 tracing::warn!(target: WARNINGS, "{key}: `status` may not list this job: {error:#}");
             }
 
+            let wait = call.wait();
             let round = async {
                 // The failed attempts of an earlier period are no reason to give up or to wait.
                 let seen = match current {

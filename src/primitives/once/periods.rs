@@ -60,7 +60,7 @@ pub(super) struct PeriodCall<'a> {
     schedule: &'a Schedule,
     period: Period,
     /// The caller's wait, without the time for which it came early.
-    pub(super) wait: Wait,
+    wait: Wait,
     /// Our clocks when the call began, and the time that we took that moment for.
     began: ClockReading,
     began_at: WallTime,
@@ -123,11 +123,14 @@ impl<'a> PeriodCall<'a> {
         if !early_by.is_zero() {
             target.client.sleep_until(began.boot.plus(early_by)).await?;
             call.seen = None;
-            if let Wait::Until(deadline) = wait {
-                call.wait = Wait::Until(deadline.plus(early_by));
-            }
+            call.wait = wait.extended_by(early_by);
         }
         Ok(call)
+    }
+
+    /// How long the next step of the call may wait.
+    pub(super) fn wait(&self) -> Wait {
+        self.target.wait_without_check(self.wait, self.began.boot)
     }
 
     /// Finds out where the record stands. If it is behind and has no run, `may_advance` lets us
@@ -138,7 +141,7 @@ impl<'a> PeriodCall<'a> {
     /// read or written.
     pub(super) async fn enter(&mut self, may_advance: bool) -> Result<Entered> {
         loop {
-            let wait = if self.is_late { Wait::Try } else { self.wait };
+            let wait = if self.is_late { Wait::Try } else { self.wait() };
             let snapshot = match self.seen.take() {
                 Some(snapshot) => snapshot,
                 None => look(self.target, self.options, wait).await?,
@@ -172,7 +175,7 @@ impl<'a> PeriodCall<'a> {
                 return Ok(Entered::Behind);
             }
 
-            retrying(self.target, self.wait, || self.advance(&snapshot)).await?;
+            retrying(self.target, self.wait(), || self.advance(&snapshot)).await?;
             // The machine has our version now, or the one that came first. But a creation has to be
             // read back, because only a read shows whether it was applied late (hazard H65).
             let latest = self.target.record()?.snapshot();

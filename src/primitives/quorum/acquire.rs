@@ -62,6 +62,7 @@ impl Drop for Undelivered {
 struct Acquisition {
     context: Arc<QuorumContext>,
     wait: Wait,
+    called: BootTime,
     /// The round whose outcome is open.
     round: Option<Round>,
     /// The delays after rounds that found a holder.
@@ -80,6 +81,7 @@ impl Acquisition {
         Self {
             polling: Backoff::new(POLLING, Arc::clone(rng)),
             retrying: Backoff::new(RETRYING, Arc::clone(rng)),
+            called: context.clock().now().boot,
             context,
             wait,
             round: None,
@@ -91,8 +93,9 @@ impl Acquisition {
 
     async fn run(&mut self) -> Result<LockGuard> {
         loop {
+            let wait = self.wait_without_checks();
             let round = self.round.insert(Round::begin(Arc::clone(&self.context)));
-            let outcome = round.run(self.wait).await;
+            let outcome = round.run(wait).await;
             let round = self.round.take().expect("was inserted above");
             match outcome {
                 RoundOutcome::Won => match into_composite_guard(round) {
@@ -106,10 +109,18 @@ impl Acquisition {
                     self.abandon(minority).await;
 
                     let retry_at = self.on_round_lost(failure)?;
-                    self.sleep_until(self.wait.clamp_to_deadline(retry_at)).await;
+                    self.sleep_until(self.wait_without_checks().clamp_to_deadline(retry_at)).await;
                 }
             }
         }
+    }
+
+    /// The caller's wait, towards which the checks of the stores do not count. They run at the same
+    /// time, so the longest one stands for all.
+    fn wait_without_checks(&self) -> Wait {
+        let members = self.context.members.iter();
+        let longest = members.map(|member| member.store.check_time_since(self.called)).max();
+        self.wait.extended_by(longest.unwrap_or_default())
     }
 
     /// Releases the votes of an open round as unused, in the background.
@@ -122,7 +133,8 @@ impl Acquisition {
     /// Returns when to begin the next round, or the error with which the acquisition ends.
     fn on_round_lost(&mut self, failure: RoundFailure) -> Result<BootTime> {
         let now = self.context.clock().now().boot;
-        let is_over = self.wait.is_over(now);
+        let wait = self.wait_without_checks();
+        let is_over = wait.is_over(now);
 
         match failure {
             RoundFailure::Busy { info, .. } | RoundFailure::Overtaken { info: Some(info) }
@@ -164,7 +176,7 @@ impl Acquisition {
             RoundFailure::WrongKind(error) => Err(error),
             RoundFailure::Unreachable { answered, failures } => {
                 let error = no_majority(answered, self.context.members.len(), failures);
-                match self.outage.on_failure(&error, now, self.wait) {
+                match self.outage.on_failure(&error, now, wait) {
                     AfterFailure::Retry => Ok(now.plus(self.retrying.next_delay())),
                     AfterFailure::GiveUp => Err(error),
                 }

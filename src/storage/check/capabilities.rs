@@ -31,6 +31,7 @@
 //!                          Revoked
 //! ```
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ use proto::storage::{USUAL_REQUEST, Version};
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
+use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate};
 use crate::storage::check::claim::{self, Claim, Claimant, Turn};
@@ -114,6 +116,12 @@ impl Capabilities {
         self.check_turn.try_lock().is_err()
     }
 
+    /// How much of the time after `since` writes have spent waiting for the store's latest pass.
+    pub(in crate::storage) fn check_time_since(&self, since: BootTime) -> Duration {
+        let Range { start, end } = self.knowledge.lock().last_wait_for_pass;
+        end.since(start.max(since))
+    }
+
     /// The store's quirks. Until a check or the cache has shown any, we assume that it has none.
     /// Conditions are then sent with ETags as the store gave them. A trusted store stays at that
     /// unless the user has it diagnosed.
@@ -127,6 +135,7 @@ impl Capabilities {
     /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if access is denied or
     /// the result is unclear. No error is remembered, so the next call checks again.
     pub(in crate::storage) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
+        let began = transport.now();
         let _turn = self.check_turn.lock().await;
 
         // The task that had the turn before us may have saved us the check.
@@ -139,10 +148,11 @@ impl Capabilities {
             self.require_pass(transport, Depth::Full).await
         };
 
-        // The doubt was not needless, also if the check that has failed was another process's.
-        // Otherwise we would stop comparing after a mistake has been made and undone twice.
-        if result.is_err() {
-            self.knowledge.lock().needless_checks = 0;
+        match result {
+            Ok(()) => self.knowledge.lock().last_wait_for_pass = began..transport.now(),
+            // The doubt was not needless, also if the check that has failed was another process's.
+            // Otherwise we would stop comparing after a mistake has been made and undone twice.
+            Err(_) => self.knowledge.lock().needless_checks = 0,
         }
         result
     }
@@ -508,6 +518,8 @@ struct Knowledge {
     keeps_metadata: bool,
     /// See [`MAX_NEEDLESS_CHECKS`].
     needless_checks: u32,
+    /// When writes last waited for a full check that passed. It is empty if they never have.
+    last_wait_for_pass: Range<BootTime>,
 }
 
 /// Whether the store has passed the full check.

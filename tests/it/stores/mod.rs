@@ -3,6 +3,7 @@
 mod changed_bucket;
 mod check_cache;
 mod check_crowds;
+mod check_timeouts;
 mod conformance;
 mod deletions;
 mod diagnosis;

@@ -163,6 +163,14 @@ impl HandoffQueues {
         }
     }
 
+    /// The store has passed a check that began at `began`, which does not count as waiting. As after
+    /// `cancel`, `earliest_deadline` may now be too early.
+    pub(super) fn on_store_checked(&mut self, began: BootTime, now: BootTime) {
+        for waiter in self.queues.iter_mut().flat_map(|queue| &mut queue.waiters) {
+            waiter.request.exclude_from_wait(began, now);
+        }
+    }
+
     /// Takes out the task that has waited longest with this config, to give it a lease. `None` if
     /// there is none. A queue that this empties stays until `remove_empty_queues`.
     pub(super) fn pop_first(&mut self, config: &Arc<LeaseConfig>) -> Option<LocalWaiter> {

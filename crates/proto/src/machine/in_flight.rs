@@ -127,6 +127,10 @@ impl InFlight {
         self.query.is_some()
     }
 
+    pub(super) fn is_checking_store(&self) -> bool {
+        matches!(self.query.as_deref(), Some(PendingQuery { query: Query::CheckStore, .. }))
+    }
+
     /// Whether a write that we have given up on may still be applied.
     pub(super) fn has_ambiguous_write(&self) -> bool {
         self.ambiguous_write.is_some()

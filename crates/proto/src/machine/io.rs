@@ -46,6 +46,11 @@ pub struct AcquireRequest {
 }
 
 impl AcquireRequest {
+    /// Moves its deadline by as much of the time from `start` to `end` as the caller has waited through.
+    pub(super) fn exclude_from_wait(&mut self, start: BootTime, end: BootTime) {
+        self.wait = self.wait.extended_by(end.since(start.max(self.since.boot)));
+    }
+
     /// Whether its caller wants to run the work of a key.
     pub(super) fn is_run(&self) -> bool {
         self.kind == Kind::Once
@@ -95,6 +100,15 @@ impl Wait {
             Some(Duration::ZERO) => Self::Try,
             Some(timeout) => Self::Until(now.plus(timeout)),
             None => Self::Forever,
+        }
+    }
+
+    /// The same wait, but its deadline, if it has one, is later by `time`.
+    #[must_use]
+    pub fn extended_by(self, time: Duration) -> Self {
+        match self {
+            Self::Until(deadline) => Self::Until(deadline.plus(time)),
+            Self::Try | Self::Forever => self,
         }
     }
 

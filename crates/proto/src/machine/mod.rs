@@ -28,6 +28,8 @@
 //!   returned or acknowledged.
 //! - A lease is measured from before its write was sent, and a lost lease is never renewed.
 //! - An id that may have left the record is never written again (hazard H2).
+//! - A check that the store passes uses up no caller's wait. A failed one does, like any outage, or
+//!   a store that never passes could keep a caller far beyond its deadline.
 
 mod acquire;
 mod batch;
@@ -940,12 +942,14 @@ impl RecordMachine {
 
     /// Stores the answer to a query where the next decision will find it. Whoever has asked is not
     /// resumed from here, but decides again in the next `poll_action`.
-    fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &Context<'_>) {
+    fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &mut Context<'_>) {
         // Merely defensive: the driver answers each query once.
         let Some(query) = self.in_flight.on_query_finished() else { return };
         match result {
             Ok(QueryResult::StoreChecked) => {
-                self.acquirers.on_store_checked(&self.snapshot, &mut self.outbox);
+                let began = query.start.at.boot;
+                self.acquirers.on_store_checked(began, &self.snapshot, &mut self.outbox, cx);
+                self.handoff.on_store_checked(began, cx.now.boot);
             }
             Ok(QueryResult::StoreTime(time)) => self.snapshot.on_store_time(time),
             Ok(QueryResult::InitialToken(token)) => self.snapshot.on_initial_token(token),
@@ -960,7 +964,7 @@ impl RecordMachine {
     }
 
     /// Backs off after a failed query, and fails the acquisitions that cannot go on without it.
-    fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &Context<'_>) {
+    fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &mut Context<'_>) {
         let op = match failed.requester {
             Requester::Acquire(op) => op,
             // A cleanup has no caller to tell. It asks again, and would do so at once without a
@@ -974,6 +978,8 @@ impl RecordMachine {
         match failed.query {
             // A store that fails its check fails it for all who were waiting.
             Query::CheckStore => {
+                // Those whose deadline has passed meanwhile must not begin another check.
+                self.promote_local_waiters(cx);
                 self.on_acquirers_request_failed(error, SentFor::AllUpTo(failed.start.last_op), cx);
             }
             // An error that no retry will cure fails only the acquisition that has asked. The
@@ -1091,10 +1097,13 @@ impl RecordMachine {
 
     /// Sends those waiters to the store that can no longer expect a hand-off in time.
     fn promote_local_waiters(&mut self, cx: &mut Context<'_>) {
-        for index in 0..self.handoff.len() {
-            let has_predecessor = self.has_predecessor(self.handoff.config(index));
-            for waiter in self.handoff.take_contenders(index, has_predecessor, cx) {
-                self.acquirers.insert(waiter.op, waiter.request, &mut self.outbox, cx);
+        // During the check of the store they could send nothing, and a pass will move their deadlines.
+        if !self.in_flight.is_checking_store() {
+            for index in 0..self.handoff.len() {
+                let has_predecessor = self.has_predecessor(self.handoff.config(index));
+                for waiter in self.handoff.take_contenders(index, has_predecessor, cx) {
+                    self.acquirers.insert(waiter.op, waiter.request, &mut self.outbox, cx);
+                }
             }
         }
         self.handoff.remove_empty_queues();

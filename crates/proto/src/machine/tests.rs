@@ -276,6 +276,23 @@ fn caller_does_not_fail_by_a_check_of_the_store_that_began_before_it_asked() {
 }
 
 #[test]
+fn failed_check_of_the_store_ends_all_waits_that_it_has_outlasted() {
+    let mut talk = Conversation::new();
+    talk.env.is_store_verified = false;
+    let wait = Wait::Until(later(SECOND).boot);
+    talk.acquire(1, wait);
+    talk.acquire(2, wait);
+    talk.expect_read_and_return(&free());
+    assert!(matches!(talk.expect_query(), Query::CheckStore));
+    talk.pass(2 * SECOND);
+    talk.expect_no_action();
+
+    talk.respond(Response::Query(Err(unavailable())));
+
+    assert!(matches!(talk.events()[..], [Event::Reply(_, Err(_)), Event::Reply(_, Err(_))]));
+}
+
+#[test]
 fn caller_is_not_told_busy_by_a_read_that_was_sent_before_it_asked() {
     let mut talk = Conversation::new();
     talk.acquire(1, Wait::Try);

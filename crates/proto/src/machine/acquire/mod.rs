@@ -540,10 +540,21 @@ impl Acquirers {
         self.ticket_cache.insert(ticket, state);
     }
 
-    /// The store has passed its check, which can take many seconds. If we are about to create the
-    /// record, its tokens start from the store's time in the response that found it absent. We read
-    /// again rather than rely on a time that old. A ticket needs no such token.
-    pub(super) fn on_store_checked(&mut self, snapshot: &Snapshot, outbox: &mut Outbox) {
+    /// The store has passed a check that began at `began`, and may have taken many seconds.
+    pub(super) fn on_store_checked(
+        &mut self,
+        began: BootTime,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+        cx: &Context<'_>,
+    ) {
+        for acquire in &mut self.pending {
+            acquire.on_store_checked(began, cx.now.boot);
+        }
+
+        // If we are about to create the record, its tokens start from the store's time in the response
+        // that found it absent. We read again rather than rely on a time that old. A ticket needs no
+        // such token.
         let needs_token = |acquire: &PendingAcquire| acquire.request().kind != Kind::Ticket;
         if snapshot.record().is_none() && self.pending.iter().any(needs_token) {
             self.require_read(outbox);

@@ -248,6 +248,11 @@ impl PendingAcquire {
         }
     }
 
+    /// The store has passed a check that began at `began`, which does not count as waiting.
+    pub(super) fn on_store_checked(&mut self, began: BootTime, now: BootTime) {
+        self.request.exclude_from_wait(began, now);
+    }
+
     /// Its ticket could not be created. It may take another.
     pub(super) fn on_ticket_failed(&mut self) {
         self.waiter.set_ticket(None);
@@ -497,6 +502,7 @@ impl PendingAcquire {
         // be far longer than this caller meant to wait.
         if let Wait::Until(deadline) = self.request.wait
             && self.waiter.awaits_queue()
+            && !in_flight.is_checking_store()
         {
             let allowance = self.request.config.request_allowance() * 2;
             if cx.poll_deadline(deadline.max(self.snapshot_requested.boot).plus(allowance)) {
