@@ -23,8 +23,6 @@ export interface LockParts {
  * A lock, which a `Store` or a `Quorum` makes. Any number of calls can use it at the same time, and they exclude each
  * other just as other processes do. It is not reentrant: if the work of `run` starts a call that waits for its own name
  * without a timeout, that call fails with the code "Deadlock". The holder of a guard from `acquire` would wait for itself.
- *
- * Waiting for a lock keeps the process alive, and holding one does not.
  */
 export class Lock {
   /** The lock's name. For `lockAll`, the names with commas between them. */

@@ -26,8 +26,8 @@ export interface OpenOptions {
    */
   create?: boolean | undefined;
   /**
-   * Whether to test that the store is safe for locks. Default: true. The first lock on a new prefix waits for the test,
-   * which takes up to about 30 round trips. That time does not count towards its timeout.
+   * Whether to test that the store is safe for locks. Default: true. The first locks on a new prefix wait for the test,
+   * which uses up no timeout.
    */
   check?: boolean | undefined;
 }

@@ -135,9 +135,7 @@ export class Store implements AsyncDisposable {
   /**
    * Work that succeeds once in each period, which lasts from one firing time of `schedule` to the next. This starts
    * nothing: let your scheduler call `run`, on as many hosts as you like. A call that comes up to 30 s early, and within a
-   * tenth of the period, waits for the firing time even beyond its timeout. A call that is still waiting when its period
-   * ends fails with the code `Busy`. If the clocks of the host and the store are far apart and name different periods, it
-   * fails with `UnfitStore`.
+   * tenth of the period, waits for the firing time even beyond its timeout.
    *
    * If your scheduler makes up for missed runs, use `once` with the time of the run in the key, because all those calls
    * would fall into one period.
