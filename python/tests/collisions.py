@@ -8,13 +8,14 @@ import asyncio
 import contextlib
 import http.client
 import json
+import os
 import re
 import sys
 import threading
 import time
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 #: Only ends a test that hangs.
 TIMEOUT_SECONDS = 300
@@ -170,6 +171,20 @@ def kind_of(error):
 
 def expect(found, expected, what):
     assert found == expected, f"{what}: expected {expected}, found {found}"
+
+
+def emulated_file_system(protocol, use_listings_cache):
+    """A file system of fsspec for the emulator of `gs` or `az`. As in another process, it has a cache of its own."""
+    import fsspec
+
+    url = os.environ["LEASELOCK_TEST_GCS" if protocol == "gs" else "LEASELOCK_TEST_AZURITE"]
+    settings = dict(parse_qsl(urlsplit(url).query))
+    if protocol == "gs":
+        options = {"token": "anon", "endpoint_url": json.loads(settings["google_service_account_key"])["gcs_base_url"]}
+    else:
+        account = "AccountName={azure_storage_account_name};AccountKey={azure_storage_account_key}".format(**settings)
+        options = {"connection_string": f"{account};BlobEndpoint={settings['azure_storage_endpoint']}"}
+    return fsspec.filesystem(protocol, skip_instance_cache=True, use_listings_cache=use_listings_cache, **options)
 
 
 class Scenes:
@@ -622,6 +637,45 @@ class Scenes:
             return bytes(await files.read("cancelled.csv"))
 
         expect(asyncio.run(content_after()), b"half", "a cancelled upload")
+
+    def writers_on_the_other_clouds(self):
+        """Shows that the warnings about fsspec hold for gcsfs and adlfs, and that the option for listings helps."""
+        for protocol in ("gs", "az"):
+            folder = f"locks/{urlsplit(self.lake).netloc}"
+            path = f"{folder}/days"
+            for use_listings_cache, expected in [(True, b"mon wed "), (False, b"mon tue wed ")]:
+                first, second = (emulated_file_system(protocol, use_listings_cache) for _ in range(2))
+                first.pipe_file(path, b"mon ")
+                first.ls(folder)
+                for files, day in [(second, b"tue "), (first, b"wed ")]:
+                    with files.open(path) as file:
+                        days = file.read()
+                    files.pipe_file(path, days + day)
+                expect(second.cat_file(path), expected, f"turns on {protocol} with {use_listings_cache=}")
+
+            with contextlib.suppress(InterruptedError), first.open(path, "wb") as file:
+                file.write(b"half")
+                raise InterruptedError
+            expect(second.cat_file(path), b"half", f"an interrupted upload to {protocol}")
+
+    def zarr_remembered_listing(self, append, assign):
+        """A worker asks for the array's size, which lists its chunks. The other worker then begins a new chunk."""
+        import zarr
+
+        def values_after(code, group, array, length):
+            path = f"{self.lake}/{group}.zarr"
+            zarr.create_group(path).create_array(array, shape=length, chunks=(3,), dtype="int64")
+            code = code.replace("visits", group)
+            # Zarr has a file system for each set of options, and a user may ask through either.
+            for options in ("None", "options"):
+                code += f"if day == 2: zarr.open_array('{path}/{array}', storage_options={options}).nbytes_stored()\n"
+            self.take_turns(code, [{"day": day, "count": day} for day in range(5)])
+            return zarr.open_array(f"{path}/{array}")[:].tolist()
+
+        for code, array, length in [(append, "days", 0), (assign, "counts", 5)]:
+            naive = changed(code, ", storage_options=options", "")
+            expect(values_after(naive, f"cached-{array}", array, length), [0, 1, 2, 0, 4], f"{array} with the cache")
+            expect(values_after(code, f"listed-{array}", array, length), [0, 1, 2, 3, 4], array)
 
     def zarr_chunks_of_one_shard(self, code):
         import zarr

@@ -53,8 +53,16 @@ SCENES = {
     "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0), (Scenes.iceberg_late_commit, 0)],
     "Icechunk": [(Scenes.icechunk_lost_answer, 0), (Scenes.icechunk_lost_lock, 0)],
     "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_late_commit, 0, 1), (Scenes.lance_first_appends, 2)],
-    "Writers": [(Scenes.writers_that_are_interrupted, 0), (Scenes.writers_that_are_cancelled, 0)],
-    "Zarr": [(Scenes.zarr_consolidated_metadata, 0), (Scenes.zarr_chunks_of_one_shard, 1)],
+    "Writers": [
+        (Scenes.writers_that_are_interrupted, 0),
+        (Scenes.writers_that_are_cancelled, 0),
+        (Scenes.writers_on_the_other_clouds,),
+    ],
+    "Zarr": [
+        (Scenes.zarr_consolidated_metadata, 0),
+        (Scenes.zarr_chunks_of_one_shard, 1),
+        (Scenes.zarr_remembered_listing, 0, 1),
+    ],
     "dlt": [(Scenes.dlt_kept_pipelines, 0)],
 }
 #: What the scenes need besides the packages that a recipe names.
@@ -62,7 +70,7 @@ SCENE_PACKAGES = {
     # polars cleans up after a failed commit only if pyarrow is installed.
     "Delta": ["pyarrow==26.0.1"],
     "Iceberg": ["boto3==1.43.117"],
-    "Writers": ["opendal==0.47.12", "pyarrow==26.0.1"],
+    "Writers": ["adlfs==2026.8.0", "gcsfs==2026.12.0", "opendal==0.47.12", "pyarrow==26.0.1"],
 }
 #: The recipes that work with a path in place of their URL.
 IN_A_DIRECTORY = ["Delta", "Lance", "Zarr", "polars", "pyarrow"]
@@ -226,6 +234,7 @@ def table(title, blocks, lake, share, relay):
             folder = stack.enter_context(tempfile.TemporaryDirectory())
             os.mkdir(f"{folder}/locks")
             code = blocks[0].replace(f"{lake}/locks", f"file://{folder}/locks").replace(lake, folder)
+            code = re.sub(r"= .*# None for a directory", "= None", code)
             run_at_once(code, folder, folder)
 
         scenes = SCENES.get(title, [])
@@ -283,6 +292,8 @@ def main(titles):
             AIRFLOW__LOGGING__LOGGING_LEVEL="WARNING",
             DLT_DATA_DIR=share,
             DO_NOT_TRACK="1",
+            # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
+            GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT="false",
             PYICEBERG_CATALOG__DEFAULT__TYPE="sql",
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
