@@ -204,9 +204,10 @@ def cron():
             jobs.append(in_one_period(job))
     expect(variables["LEASELOCK_STORE"], BUCKET, "the store in crontab")
     expect(len(jobs), 3, "jobs in crontab")
-    # The command is where `cargo install` puts it.
-    (sandbox.folder / ".cargo/bin").mkdir(parents=True)
-    (sandbox.bin / "leaselock").rename(sandbox.folder / ".cargo/bin/leaselock")
+    # The first job finds the command where `cargo install` puts it, and the others where the installer, pipx and uv do.
+    for folder in (".cargo/bin", ".local/bin"):
+        (sandbox.folder / folder).mkdir(parents=True)
+    installed = (sandbox.bin / "leaselock").rename(sandbox.folder / ".cargo/bin/leaselock")
     variables["PATH"] = variables["PATH"].replace("/usr/local/bin", str(sandbox.bin))
 
     def run(job):
@@ -221,6 +222,7 @@ def cron():
 
     close, nightly, sync = jobs
     expect(run(nightly), 0, "the first host")
+    installed.rename(sandbox.folder / ".local/bin/leaselock")
     expect(run(nightly), 0, "another host, a little later")
     expect(sandbox.lines(), ["nightly  held=etl/nightly"], "nightly runs")
     sandbox.clear()
@@ -236,6 +238,66 @@ def cron():
     fails_and_stops(["bash", "-c", close], "close-the-day", "close", is_once=True)
     fails_and_stops(["bash", "-c", nightly], "nightly", "etl/nightly", is_once=True, is_retried=False)
     fails_and_stops(["bash", "-c", sync], "sync-orders", "sync/orders", is_once=True)
+
+
+def from_page(page, pattern):
+    """The one text of a page that matches the pattern."""
+    [found] = re.findall(pattern, (RECIPES.parent / page).read_text(), re.M)
+    return found
+
+
+#: The beginning of a scheduled job's line. Its period does not end during a check.
+SCHEDULED = "leaselock run --once-per 3650d --zone UTC"
+
+
+@recipe
+def jobs_that_share_a_lock():
+    sandbox = Sandbox()
+    for job in ("dump", "vacuum"):
+        sandbox.script(job, f"echo {job} >>ledger")
+        sandbox.run(shlex.split(f"{SCHEDULED} one-name -- ./{job}"))
+    expect(sandbox.lines(), ["dump"], "runs of two jobs with one name")
+
+    sandbox.clear()
+    line = in_one_period(from_page("tasks/cron.md", "^leaselock run database .*").replace("@daily", "1d"))
+    for job in ("dump", "vacuum", "dump"):
+        expect(sandbox.run(shlex.split(line.replace("dump", job))), 0, job)
+    expect(sandbox.lines(), ["dump", "vacuum"], "runs of two jobs with their own names")
+    fails_and_stops(shlex.split(line), "dump", "dump", is_once=True)
+
+
+@recipe
+def backup_with_a_warning():
+    tolerant = from_page("tasks/cron.md", "`-- (sh -c 'rsync .*?)`")
+    for job, code, runs in [("rsync", 24, 2), (tolerant, 24, 1), (tolerant, 23, 2)]:
+        sandbox = Sandbox()
+        sandbox.stub("rsync", code)
+        for _ in range(2):
+            sandbox.run(shlex.split(f"{SCHEDULED} backup -- {job}"))
+        expect(len(sandbox.lines()), runs, f"runs of {job} on two hosts, if rsync exits with {code}")
+
+
+@recipe
+def period_that_is_marked_as_done():
+    sandbox = Sandbox()
+    sandbox.stub("close", code=1)
+    line = shlex.split(f"{SCHEDULED} --max-attempts 1 close -- close")
+    status = ["leaselock", "status", "close"]
+    expect([sandbox.run(line), sandbox.run(status)], [1, 1], "a job that was given up, and its status")
+    expect(sandbox.run(shlex.split(f"{SCHEDULED} close -- true")), 0, "the mark")
+    expect([sandbox.run(line), sandbox.run(status)], [0, 0], "the job and its status after the mark")
+
+
+@recipe
+def script_that_locks_itself():
+    sandbox = Sandbox()
+    line = from_page("tasks/from-filelock.md", r"^\[ .* exec leaselock .*")
+    sandbox.script("report", f'{line}\necho "$1 held=$LEASELOCK_NAME" >>ledger')
+    with sandbox.held("report"):
+        expect(sandbox.run(["./report", "busy"]), 1, "the script beside a holder")
+    expect(sandbox.run(["./report", "two words"]), 0, "the script")
+    expect(sandbox.run(shlex.split("leaselock run other -- ./report nested")), 0, "the script under another lock")
+    expect(sandbox.lines(), ["two words held=report", "nested held=report"], "runs of the script")
 
 
 def exec_start(service):
