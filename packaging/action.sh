@@ -19,6 +19,7 @@ case $RUNNER_OS-$RUNNER_ARCH in
 esac
 
 version=${VERSION:-$(sed -n 's/^version = "\(.*\)"$/\1/p' "$GITHUB_ACTION_PATH/Cargo.toml")}
+[[ ${version#v} == [0-9]* ]] || fail "the version must be a number such as 0.1.0, and not '$version'"
 release=$RELEASES/v${version#v}
 archive=leaselock-$target.tar.gz
 
@@ -29,8 +30,9 @@ download() { # file
 
 cd "$(mktemp -d "$RUNNER_TEMP/leaselock.XXXXXX")"
 download "$archive"
-expected=$SHA256
-if [[ -z $expected ]]; then
+# GitHub shows the checksums of a release with this prefix.
+expected=${SHA256#sha256:}
+if [[ -z $SHA256 ]]; then
     download SHA256SUMS
     expected=$(awk -v name="$archive" '$2 == name { print $1 }' SHA256SUMS)
 fi

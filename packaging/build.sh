@@ -16,6 +16,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
+# After its step `lints`, ./test compiles with clippy, whose builds must not be shipped.
+unset RUSTC_WORKSPACE_WRAPPER
 
 target=${1:?usage: packaging/build.sh TARGET [command|python|node]…}
 shift

@@ -79,6 +79,16 @@ pack_command_for_npm() (
     npm pack --offline --loglevel=warn --pack-destination "$packages" >/dev/null
 )
 
+pack_for_pypi() {
+    local sources=$homepage/blob/v$version
+    list_licences python "$stage/extension-licences"
+    maturin sdist --manifest-path python/Cargo.toml --out "$stage/sdist"
+    packaging/finish_python.py --out "$packages/python" --readme-url "$sources/python/README.md" \
+        --licences "$stage/extension-licences" "$built"/*/leaselock-*.whl "$stage"/sdist/*.tar.gz
+    packaging/finish_python.py --out "$packages/python" --readme-url "$sources/packaging/command/README.md" \
+        --licences "$stage/LICENSES-OF-DEPENDENCIES" "$built"/*/leaselock_cli-*.whl
+}
+
 if [[ ! -e $leaselock ]]; then
     echo "packaging/pack.sh: the command is missing; first run: packaging/build.sh $(uname -m)-unknown-linux-musl" >&2
     exit 66
@@ -100,8 +110,7 @@ pack_archives
 for target in "${linux_targets[@]}"; do pack_debian "$target"; done
 pack_image
 pack_command_for_npm
-cp "$built"/*/*.whl "$packages/python"
-maturin sdist --manifest-path python/Cargo.toml --out "$packages/python"
+pack_for_pypi
 list_licences node "$stage/addon-licences"
 packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "${addons[@]}"
 

@@ -4,6 +4,7 @@
 `./test packages` makes them, and puts uv, pipx, npm, Ruby, act and the container engines in PATH.
 """
 
+import email
 import functools
 import hashlib
 import http.server
@@ -117,9 +118,55 @@ class Libraries(Newcomer):
             self.assertRegex(package.extractfile("package/LICENSE").read(), rb"\nnapi \d")
 
 
+class PythonMetadata(unittest.TestCase):
+    def dist_infos(self, project):
+        """Returns the folder with the metadata in each wheel of the project."""
+        wheels = list((PACKAGES / "python").glob(f"{project}-*.whl"))
+        self.assertTrue(wheels, f"{project} has no wheel")
+        return [zipfile.Path(wheel, f"{project}-{VERSION}.dist-info/") for wheel in wheels]
+
+    def assert_link_works(self, link):
+        """PyPI shows the link outside the repository, so it must be absolute."""
+        self.assertRegex(link, "^https://")
+        if file := re.search(r"/blob/[^/]+/([^#]+)", link):
+            self.assertTrue((ROOT / file[1]).exists(), link)
+
+    def test_the_wheels_have_the_licences_of_their_dependencies(self):
+        name = "LICENSES-OF-DEPENDENCIES"
+        for project, dependency in [("leaselock", "pyo3"), ("leaselock_cli", "clap")]:
+            for folder in self.dist_infos(project):
+                self.assertRegex((folder / "licenses" / name).read_text(), rf"\n{dependency} \d")
+                self.assertIn(f"/licenses/{name},sha256=", (folder / "RECORD").read_text())
+                metadata = email.message_from_string((folder / "METADATA").read_text())
+                self.assertIn(name, metadata.get_all("License-File"))
+
+    def test_the_links_work_on_pypi(self):
+        folders = self.dist_infos("leaselock") + self.dist_infos("leaselock_cli")
+        texts = [(folder / "METADATA").read_text() for folder in folders]
+        with tarfile.open(PACKAGES / f"python/leaselock-{VERSION}.tar.gz") as sdist:
+            texts.append(sdist.extractfile(f"leaselock-{VERSION}/PKG-INFO").read().decode())
+
+        for metadata in map(email.message_from_string, texts):
+            urls = dict(line.split(", ") for line in metadata.get_all("Project-URL", []))
+            self.assertEqual(set(urls), {"Changelog", "Documentation", "Issues", "Source"})
+            links = re.findall(r"\]\((.*?)\)", metadata.get_payload())
+            if metadata["Name"] == "leaselock":
+                self.assertTrue(links, "the description has no links")
+            for link in [*urls.values(), *links]:
+                self.assert_link_works(link)
+
+
 class Command(Newcomer):
-    def test_uvx(self):
-        self.assert_locks(block_with("uvx"))
+    def test_uv_tool(self):
+        self.assert_locks(block_with("uv tool install"))
+
+    def test_only_uvx_gives_the_job_another_python(self):
+        self.sh(block_with("uv tool install"))
+        job = "sh -c 'command -v python3'"
+        ours = self.sh(job)
+        self.assertEqual(self.sh(f".local/bin/leaselock -q run demo -- {job}"), ours)
+        uvx = "uvx -q --isolated --no-index --find-links packages/python leaselock-cli"
+        self.assertNotEqual(self.sh(f"{uvx} -q run demo -- {job}"), ours)
 
     def test_pipx(self):
         self.sh("UV_FIND_LINKS=$PWD/packages/python pipx install --backend uv leaselock-cli")
@@ -269,6 +316,14 @@ class Action(Newcomer):
         self.replace_archive()
         self.sh("cd packages && sha256sum leaselock* >SHA256SUMS")
         self.assert_refused(self.workflow(sha256=pinned), "so it was not installed")
+
+    def test_it_takes_a_checksum_as_github_shows_it(self):
+        code, output = self.workflow(sha256=f"sha256:{sha256(PACKAGES / ARCHIVE)}")
+        self.assertEqual(code, 0, output)
+        self.assert_refused(self.workflow(sha256="sha256:"), "so it was not installed")
+
+    def test_it_refuses_a_version_that_is_no_number(self):
+        self.assert_refused(self.workflow(version="latest"), "must be a number such as")
 
     def test_it_names_a_missing_release(self):
         self.assert_refused(self.workflow(version="0.0.1"), f"/v0.0.1/{ARCHIVE}; check that the release exists")

@@ -1,0 +1,72 @@
+#!/usr/bin/env python3
+"""Makes maturin's wheels and source distribution fit for PyPI. It needs the program `wheel`.
+
+A wheel gets the licences of what is compiled into it. maturin could include that file, but every machine that compiles
+would then have to build cargo-about first.
+
+The description is a README whose links are relative, so that they work in a clone and on the site. On PyPI they would
+lead nowhere, so they become absolute.
+"""
+
+import argparse
+import io
+import re
+import shutil
+import subprocess
+import tarfile
+import tempfile
+from pathlib import Path
+from urllib.parse import urljoin
+
+LICENCES = "LICENSES-OF-DEPENDENCIES"
+#: The target in Markdown's `[text](target)`.
+LINK_TARGET = re.compile(r"(?<=\]\()[^)\s]+(?=\))")
+
+
+def with_absolute_links(text, readme_url):
+    return LINK_TARGET.sub(lambda target: urljoin(readme_url, target[0]), text)
+
+
+def finish_wheel(wheel, out, readme_url, licences):
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["wheel", "unpack", "--dest", folder, wheel], check=True, stdout=subprocess.DEVNULL)
+        [dist_info] = Path(folder).glob("*/*.dist-info")
+        shutil.copy(licences, dist_info / "licenses" / LICENCES)
+
+        metadata = dist_info / "METADATA"
+        headers, description = metadata.read_text(encoding="utf-8").split("\n\n", 1)
+        description = with_absolute_links(description, readme_url)
+        metadata.write_text(f"{headers}\nLicense-File: {LICENCES}\n\n{description}", encoding="utf-8")
+
+        # This also renews the checksums in the wheel's RECORD.
+        subprocess.run(["wheel", "pack", "--dest-dir", out, dist_info.parent], check=True, stdout=subprocess.DEVNULL)
+
+
+def finish_sdist(sdist, out, readme_url):
+    """PyPI shows the description of the first file that it gets, which may be this one."""
+    with tarfile.open(sdist) as original, tarfile.open(out / sdist.name, "w:gz") as finished:
+        for member in original:
+            content = original.extractfile(member)
+            if Path(member.name).name == "PKG-INFO":
+                metadata = with_absolute_links(content.read().decode(), readme_url).encode()
+                member.size = len(metadata)
+                content = io.BytesIO(metadata)
+            finished.addfile(member, content)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--out", type=Path, required=True, help="the folder for the finished packages")
+    parser.add_argument("--readme-url", required=True, help="where the README of this version is on the web")
+    parser.add_argument("--licences", type=Path, required=True, help="the list from cargo-about")
+    parser.add_argument("packages", type=Path, nargs="+")
+    arguments = parser.parse_args()
+    for package in arguments.packages:
+        if package.suffix == ".whl":
+            finish_wheel(package, arguments.out, arguments.readme_url, arguments.licences)
+        else:
+            finish_sdist(package, arguments.out, arguments.readme_url)
+
+
+if __name__ == "__main__":
+    main()
