@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::values::{duration, interval};
+use super::values::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
@@ -19,33 +19,27 @@ pub(crate) struct LsArgs {
     /// List only the keys of `run --once`, idle ones too
     #[arg(long)]
     pub(crate) once: bool,
-    /// List only locks whose lease has expired, as after a crash
-    #[arg(long)]
-    pub(crate) stale: bool,
     /// List only keys whose last attempt has gone wrong
-    #[arg(long, conflicts_with_all = ["stale", "holder", "names"])]
+    #[arg(long, conflicts_with = "names")]
     pub(crate) failed: bool,
-    /// List only holders with TEXT in their name, host or pid
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) holder: Option<String>,
     /// List all that was used within DUR, such as 1d (fast)
     ///
-    /// Free locks and idle keys are listed too, each with its last failure in that time, and no
-    /// others are read. This can miss a lock that is held with a long TTL, or by more than four
-    /// holders, because its record is then rarely written.
+    /// Free locks and idle keys are listed too, and no others are read. This can miss a lock that
+    /// is held with a long TTL, or by more than four holders, because its record is then rarely
+    /// written. `history --since` tells how the holds have ended.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
     ///
     /// This reads no lock, and one request yields about 1,000 names.
-    #[arg(long, conflicts_with_all = ["once", "stale", "holder", "watch"])]
+    #[arg(long, conflicts_with = "once")]
     pub(crate) names: bool,
     /// List who waits in a queue, and for whom
     ///
     /// Without --fair, a waiter for a plain lock may take half of its TTL to join the queue.
     /// Waiters for a key of --once or for a lock on several stores, and standbys of `elect`, do not
     /// appear.
-    #[arg(long, conflicts_with_all = ["all", "once", "failed", "stale", "holder", "since", "names", "watch"])]
+    #[arg(long, conflicts_with_all = ["all", "once", "failed", "since", "names"])]
     pub(crate) waiters: bool,
     /// Print a line of JSON for each lock, free ones too
     ///
@@ -53,15 +47,6 @@ pub(crate) struct LsArgs {
     /// name and last_modified. With --waiters, only the locks that have waiters are printed.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Refresh the table until you press Ctrl-C
-    ///
-    /// Each refresh reads all names again, so give a PREFIX or --since in a large store.
-    #[arg(long, conflicts_with = "json")]
-    pub(crate) watch: bool,
-    /// With --watch: the pause between two refreshes; at least 500ms
-    #[arg(long, value_name = "DUR", default_value = "2s", value_parser = interval)]
-    #[arg(hide_short_help = true)]
-    pub(crate) every: Duration,
 }
 
 #[derive(Args, Debug)]

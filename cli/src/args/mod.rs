@@ -64,7 +64,7 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
 /// clap's `requires` is not enough: it is waived if the missing option conflicts with any that is
 /// given. So `--retention 1h --fair` would pass, and run the work each time.
 pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
-    const DEPENDENCIES: [(&str, &str); 8] = [
+    const DEPENDENCIES: [(&str, &str); 7] = [
         ("retention", "once"),
         ("max-attempts", "once"),
         ("retry-after", "once"),
@@ -72,7 +72,6 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
         ("trust-key", "once"),
         ("zone", "once-per"),
         ("permits", "limit"),
-        ("every", "watch"),
     ];
 
     let Some((subcommand, matches)) = matches.subcommand() else { return Ok(()) };

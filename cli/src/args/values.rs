@@ -16,16 +16,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
 }
 
-/// The pause between two listings of `ls --watch`. It has a minimum, because each listing costs a
-/// request for every lock, and a tiny pause would flood the store. The value is a judgment call.
-pub(super) fn interval(text: &str) -> Result<Duration, String> {
-    let interval = duration(text)?;
-    if interval < Duration::from_millis(500) {
-        return Err("at least 500ms is expected".to_owned());
-    }
-    Ok(interval)
-}
-
 /// Refuses any value, for an option that Windows lacks.
 #[cfg(windows)]
 pub(super) fn unix_only(_text: &str) -> Result<String, String> {

@@ -7,8 +7,7 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use leaselock::inspect::{
-    EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo,
-    this_host,
+    EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, WaiterInfo, this_host,
 };
 use leaselock::quorum::QuorumInfo;
 #[cfg(unix)]
@@ -266,7 +265,7 @@ pub(crate) fn columns_or_default(columns: u16) -> usize {
 }
 
 /// As much of a line as fits into a terminal that reports `columns`.
-pub(crate) fn cut(mut line: String, columns: u16) -> String {
+fn cut(mut line: String, columns: u16) -> String {
     while line.width() > columns_or_default(columns) {
         line.pop();
     }
@@ -315,7 +314,7 @@ pub(crate) fn wrap<'a>(
 
 /// The width that a table has to fit into.
 pub(crate) fn stdout_width() -> usize {
-    screen::size(io::stdout()).map_or(DEFAULT_COLUMNS, |size| columns_or_default(size.columns))
+    columns_or_default(screen::columns(io::stdout()))
 }
 
 /// Breaks `line` at spaces so that it fits into `width`, and indents the further lines.
@@ -474,15 +473,6 @@ pub(crate) fn end_word(ended: &EndReason) -> &str {
 /// The word for a state. A key that `--json` calls `done` has the same word as its run.
 pub(crate) fn state_word(state: LockState) -> &'static str {
     if state == LockState::Done { "succeeded" } else { state.as_str() }
-}
-
-/// How a hold has ended, with the reason if there is one, such as `failed: exit 3`.
-pub(crate) fn ending(past: &PastHolder) -> String {
-    let word = end_word(&past.ended);
-    match &past.reason {
-        Some(reason) => printable(&format!("{word}: {reason}")),
-        None => printable(word),
-    }
 }
 
 #[cfg(test)]

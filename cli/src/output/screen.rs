@@ -5,23 +5,15 @@
 
 use std::io;
 
-/// The size of a terminal, in characters. Either number is 0 if the terminal does not report it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
-    pub(crate) columns: u16,
-    pub(crate) rows: u16,
-}
-
-/// `None` if `stream` is no terminal.
+/// The width of the terminal. It is 0 if `stream` is no terminal, or one that does not report it.
 #[cfg(unix)]
-pub(crate) fn size(stream: impl std::os::fd::AsFd) -> Option<Size> {
-    let size = rustix::termios::tcgetwinsize(stream).ok()?;
-    Some(Size { columns: size.ws_col, rows: size.ws_row })
+pub(crate) fn columns(stream: impl std::os::fd::AsFd) -> u16 {
+    rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col)
 }
 
 #[cfg(windows)]
-pub(crate) fn size(_stream: impl io::Write) -> Option<Size> {
-    None
+pub(crate) fn columns(_stream: impl io::Write) -> u16 {
+    0
 }
 
 /// Whether stderr is a terminal that we may draw on. A dumb one would print the escape sequences.

@@ -43,7 +43,7 @@ impl Spinner {
 
         // If the line wrapped, the next frame would erase only its last row. A width of 0 means
         // unknown, for which we assume 80 columns.
-        let columns = screen::size(io::stderr()).map_or(0, |size| size.columns);
+        let columns = screen::columns(io::stderr());
         let line = format::cut_before_times(line, columns);
 
         // We move the cursor back, because at the right edge the terminal would print ^C on a new

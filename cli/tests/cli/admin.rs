@@ -62,7 +62,6 @@ fn empty_ls_names_the_store() {
     for (arguments, expected) in [
         (&["ls", "elt"][..], "there are no locks with the prefix \"elt\" in file://"),
         (&["ls", "etl/free"], "no locks are held with the prefix \"etl/free\" in file://"),
-        (&["ls", "--holder", "nobody"], "no locks match in file://"),
         (&["ls", "--once", "etl"], "there are no keys of --once with the prefix \"etl\" in file"),
     ] {
         let output = sandbox.output(arguments);

@@ -243,7 +243,4 @@ fn option_that_needs_another_is_refused_without_it_beside_any_third() {
         refuses(format!("hold --retention 1h {third} a"), "--once");
         refuses(format!("hold --fingerprint f {third} a"), "--once");
     }
-    for third in ["", "--json", "--names"] {
-        refuses(format!("ls --every 5s {third}"), "--watch");
-    }
 }

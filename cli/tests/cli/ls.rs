@@ -7,12 +7,10 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::pty::openpty;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
-use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded, wait_for};
+use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded};
 
 /// The sorted names in the output of `ls` with these options.
 fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
@@ -23,36 +21,6 @@ fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
     let mut names: Vec<_> = text.lines().map(name).map(|name| name.replace('"', "")).collect();
     names.sort();
     names
-}
-
-#[test]
-fn ls_filters_by_state_and_holder() {
-    let sandbox = Sandbox::new();
-    let mut holders = Vec::new();
-    for (lock, owner, ttl) in
-        [("a", "crew one", "30s"), ("b", "crew two", SHORT_TTL_ARG), ("c", "bob", SHORT_TTL_ARG)]
-    {
-        let mut command = sandbox.leaselock(&["run", "--owner", owner, "--ttl", ttl, lock, "--"]);
-        // A killed watchdog takes only its own child with it, so without `exec` a `sleep` would stay.
-        let script = format!("echo > ready-{lock}; exec sleep 1000");
-        holders.push(Running::start(command.args(["sh", "-c", &script])));
-        line_of(&sandbox.file(&format!("ready-{lock}")));
-    }
-    assert_code(&sandbox.output(&["run", "d", "--", "true"]), 0);
-    assert_eq!(listed(&sandbox, &["--stale"]), [""; 0], "no lease has expired");
-    holders[1].kill_with_watchdog();
-    holders[2].kill_with_watchdog();
-    for lock in ["b", "c"] {
-        wait_for("the lease to run out", || Some(sandbox.state(lock)).filter(|it| it == "expired"));
-    }
-    assert_eq!(listed(&sandbox, &[]), ["a", "b", "c", "d"]);
-    assert_eq!(listed(&sandbox, &["--stale"]), ["b", "c"]);
-    assert_eq!(listed(&sandbox, &["--holder", "crew"]), ["a", "b"]);
-    assert_eq!(listed(&sandbox, &["--holder", "crew", "--stale"]), ["b"]);
-    assert_eq!(listed(&sandbox, &["--holder", "Crew"]), [""; 0]);
-    let text = unfolded(&sandbox.output(&["ls", "--stale"]));
-    assert_eq!(text.lines().count(), 3, "with a heading: {text}");
-    assert_eq!(stdout(&sandbox.output(&["ls", "--holder", "nobody"])), "", "and without");
 }
 
 /// Creates `count` locks with a full history.
@@ -196,10 +164,8 @@ fn names_are_those_of_all_locks_and_keys() {
     let none = names(&["pay/2"]);
     assert_code(&none, 0);
     assert!(stderr(&none).contains("there are no locks with the prefix"), "{}", stderr(&none));
-    // These need the state of each lock.
-    assert_code(&names(&["--stale"]), 64);
+    // This needs the state of each lock.
     assert_code(&names(&["--once"]), 64);
-    assert_code(&names(&["--holder", "ana"]), 64);
 
     let _outage = sandbox.outage();
     assert_ne!(names(&[]).status.code(), Some(0));
@@ -233,37 +199,4 @@ fn since_lists_what_was_used_lately_even_if_it_is_idle() {
 
     let none = stderr(&sandbox.output(&["ls", "--since", "1d", "old"]));
     assert!(none.contains("no locks were used within 1day with the prefix \"old\""), "{none}");
-}
-
-#[test]
-#[ignore = "needs tmux"]
-fn watch_replaces_the_table_and_outlasts_an_outage() {
-    let sandbox = Sandbox::new();
-    let terminal = Terminal::open(&sandbox);
-    many(&sandbox, "many", 30);
-    terminal.run("leaselock ls --all --watch --every 500ms");
-    terminal.wait_to_see("10 more");
-    let outage = sandbox.outage();
-    terminal.wait_to_see("leaselock: ");
-    drop(outage);
-    let _held = hold(&sandbox, "a", &[]);
-    // A long host name continues on a line of its own, so we do not count the lines.
-    let screen = terminal.wait_to_see(" held ");
-    let names: Vec<_> = screen.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(names[..2], ["NAME", "a"], "{screen}");
-    terminal.press("C-c");
-    terminal.wait_to_see("$");
-}
-
-#[test]
-fn watch_repeats_the_table_in_a_pipe_until_its_reader_leaves() {
-    let sandbox = Sandbox::new();
-    assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);
-    let twice = (stdout(&sandbox.output(&["ls", "--all"])) + "\n").repeat(2);
-    let mut command = sandbox.leaselock(&["ls", "--all", "--watch", "--every", "500ms"]);
-    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    assert_eq!(lines.take(6).map(|line| line.unwrap() + "\n").collect::<String>(), twice);
-    assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert_code(&sandbox.output(&["ls", "--watch", "--every", "499ms"]), 64);
 }

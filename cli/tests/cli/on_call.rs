@@ -1,4 +1,4 @@
-//! `status`, `history --since`, and what `ls` says about last night and about waiters.
+//! `status`, `history --since`, and what `ls` says about waiters.
 
 use std::fs;
 
@@ -114,7 +114,7 @@ fn status_fits_80_columns_and_passes_no_escape_sequence() {
 }
 
 #[test]
-fn history_and_ls_show_the_failures_of_the_night() {
+fn history_shows_the_failures_of_the_night() {
     let sandbox = Sandbox::new();
     run(&sandbox, &["etl/good"], 0);
     run(&sandbox, &["etl/bad"], 3);
@@ -143,13 +143,6 @@ fn history_and_ls_show_the_failures_of_the_night() {
         [20, 1, 1]
     );
     assert_code(&sandbox.output(&["history"]), 64);
-
-    let table = unfolded(&sandbox.output(&["ls", "--since", "12h", "etl/"]));
-    let row = |name| table.lines().find(|line| line.starts_with(name)).unwrap();
-    assert!(!row("etl/good").contains("failed") && row("etl/good").contains("pid"), "{table}");
-    assert!(row("etl/bad").ends_with("ago failed: exit 3]"), "{table}");
-    assert!(row("etl/key").contains("exit 4"), "{table}");
-    assert!(row("etl/often").ends_with("failed: exit 5; has succeeded since]"), "{table}");
 }
 
 #[test]

@@ -56,7 +56,6 @@ fn every_table_fits_80_columns_and_loses_nothing() {
     assert_fits(&sandbox, &["ls"], &[NAME, OWNER, HOST, "1 in the queue"]);
     assert_fits(&sandbox, &["ls", "--all"], &[NAME, OWNER, HOST, "exit 1"]);
     assert_fits(&sandbox, &["ls", "--failed"], &[OWNER, "exit 1"]);
-    assert_fits(&sandbox, &["ls", "--since", "1h"], &[NAME, OWNER, HOST, REASON]);
     assert_fits(&sandbox, &["ls", "--waiters"], &[NAME, OWNER, HOST]);
     assert_fits(&sandbox, &["history", NAME], &[OWNER, HOST, REASON]);
     assert_fits(&sandbox, &["history", "--since", "1h"], &[NAME, OWNER, HOST, REASON]);

@@ -105,11 +105,7 @@ impl<'a> Listing<'a> {
             let Some(info) = self.next_record().await else { break };
             if let Some(mut shown) = self.show_or_count(info) {
                 self.unescape_item(&mut shown).await;
-                let row = Row::new(&shown);
-                rows.push(match self.args.since {
-                    Some(age) => row.with_outcomes(&shown, age),
-                    None => row,
-                });
+                rows.push(Row::new(&shown));
             }
         }
         Some(rows)
@@ -155,24 +151,18 @@ impl<'a> Listing<'a> {
 
     fn on_record_read(&mut self) {
         self.records_read += 1;
-        // The advice comes now, while it can still save the user the wait. `--watch` would clear
-        // it from the screen, so there it is one of the notes.
-        if self.records_read == MANY_RECORDS + 1
-            && !self.quiet
-            && !self.args.watch
-            && let Some(advice) = self.advice()
-        {
+        // The advice comes now, while it can still save the user the wait.
+        if self.records_read == MANY_RECORDS + 1 && !self.quiet && self.args.since.is_none() {
             self.hide_spinner();
-            format::print_status(&advice);
+            format::print_status(&format!(
+                "over {MANY_RECORDS} records to read: --since 1d and --names are faster, and \
+                 `leaselock prune` removes old records"
+            ));
         }
     }
 
     fn on_error(&mut self, error: CliError) {
-        let earlier = self.last_error.replace(error);
-        // For `--watch` one error is enough, since more would push the table off the screen.
-        if !self.args.watch
-            && let Some(earlier) = earlier
-        {
+        if let Some(earlier) = self.last_error.replace(error) {
             self.hide_spinner();
             earlier.print();
         }
@@ -192,8 +182,8 @@ impl<'a> Listing<'a> {
             }
             *self.keys_by_state.entry(format::state_word(info.state)).or_default() += 1;
         }
-        // What fails the filters is not counted, because `--all` would not show it.
-        if !passes_filters(self.args, &info) {
+        // Such a key is not counted as hidden, because `--all` would not show it.
+        if self.args.failed && !has_failed(&info) {
             return None;
         }
         if is_idle(&info) && !shows_idle(self.args, &info) {
@@ -202,17 +192,6 @@ impl<'a> Listing<'a> {
         }
         self.has_found = true;
         Some(info)
-    }
-
-    /// How to list a large store faster. `None` for a small one, and if the user knows already.
-    fn advice(&self) -> Option<String> {
-        if self.records_read <= MANY_RECORDS || self.args.since.is_some() {
-            return None;
-        }
-        Some(format!(
-            "over {MANY_RECORDS} records to read: --since 1d and --names are faster, and \
-             `leaselock prune` removes old records"
-        ))
     }
 
     /// What a person should know beside the table: why it is empty, and what it leaves out.
@@ -229,9 +208,6 @@ impl<'a> Listing<'a> {
             notes.push(format!("not shown: {hidden} (add --all)"));
         }
         notes.extend(self.totals());
-        if self.args.watch {
-            notes.extend(self.advice());
-        }
         notes
     }
 
@@ -271,8 +247,6 @@ pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> Str
         }
     } else if args.failed {
         format!("no {what} have failed")
-    } else if args.stale || args.holder.is_some() {
-        format!("no {what} match")
     } else {
         "no locks are held".to_owned()
     };
@@ -333,18 +307,8 @@ fn is_idle(info: &LockInfo) -> bool {
         && info.waiters.is_empty()
 }
 
-/// Whether the lock matches `--failed`, `--stale` and `--holder`, as far as they are given. `--stale` keeps the
-/// locks whose leases have expired without a release, as after a crash. `--holder` looks for its
-/// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
-fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
-    // A plain holder makes the state `held`, and must not hide that the key has failed.
-    let has_failed = info.attempts > 0 && info.run().is_none();
-    if args.failed && !has_failed {
-        return false;
-    }
-    if args.stale && info.state != LockState::Expired {
-        return false;
-    }
-    let Some(text) = &args.holder else { return true };
-    info.holders.iter().any(|holder| format::owner(&holder.owner).contains(text.as_str()))
+/// Whether the last attempt of a key has gone wrong. The state does not tell, because a plain holder
+/// makes it `held`.
+fn has_failed(info: &LockInfo) -> bool {
+    info.attempts > 0 && info.run().is_none()
 }

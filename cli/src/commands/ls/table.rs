@@ -3,11 +3,9 @@
 //! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
 //! column grows when a later batch needs more room.
 
-use std::time::{Duration, UNIX_EPOCH};
+use leaselock::inspect::{Kind, LockInfo, LockState};
 
-use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
-
-use crate::clock::{self, Timestamp};
+use crate::clock;
 use crate::output::format;
 
 /// The cells of one lock or key.
@@ -56,38 +54,6 @@ impl Row {
         row
     }
 
-    /// Adds how the holds of the last `age` have ended. A lock is just as free after a failure as after
-    /// a success, so its state does not tell.
-    pub(super) fn with_outcomes(mut self, info: &LockInfo, age: Duration) -> Self {
-        // This row describes its failure already.
-        if info.state == LockState::Failed {
-            return self;
-        }
-        let since = UNIX_EPOCH + Timestamp::now().wall.saturating_sub(age);
-        let recent = info.history_since(since);
-
-        let last = recent.iter().rfind(|hold| hold.ended != EndReason::Abandoned);
-        if let Some(last) = last
-            && info.state == LockState::Free
-        {
-            self.age = format::duration(clock::age(last.to));
-            self.holder = format::owner(&last.owner);
-        }
-
-        let failures: Vec<_> = recent.iter().filter(|hold| hold.ended.may_be_half_done()).collect();
-        let Some(failure) = failures.last() else { return self };
-        let mut text =
-            format!("{} ago {}", format::duration(clock::age(failure.to)), format::ending(failure));
-        if failures.len() > 1 {
-            text += &format!("; {} more before", failures.len() - 1);
-        }
-        if info.last_success().is_some_and(|success| success.token > failure.token) {
-            text += "; has succeeded since";
-        }
-        self.details = format!("{} [{text}]", self.details).trim_start().to_owned();
-        self
-    }
-
     fn heading() -> Self {
         Self {
             name: "NAME".to_owned(),
@@ -113,7 +79,7 @@ impl Table {
 
     /// The lines for the next batch of rows, sorted by name. The first batch gets the heading.
     pub(super) fn lines(&mut self, mut rows: Vec<Row>) -> Vec<String> {
-        sort(&mut rows);
+        rows.sort_by(|a, b| a.name.cmp(&b.name));
         if !self.has_heading {
             rows.insert(0, Row::heading());
             self.has_heading = true;
@@ -121,10 +87,6 @@ impl Table {
         let cells = |row: Row| [row.name, row.state, row.age, row.left, row.holder, row.details];
         self.layout.lines(&rows.into_iter().map(cells).collect::<Vec<_>>())
     }
-}
-
-pub(super) fn sort(rows: &mut [Row]) {
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 /// The kind, and the numbers of holders and waiters. Empty for a plain lock with nothing special.
