@@ -5,7 +5,7 @@
 //! child of another `leaselock run`, and our child would take that one's values for its own.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use leaselock::Store;
 
@@ -72,13 +72,6 @@ impl ChildEnvironment {
         if let Some(profile) = &global.profile {
             self.set("LEASELOCK_PROFILE", profile);
         }
-    }
-
-    /// Names the file in which the child can read the state of its lease. `None` means that it
-    /// could not be created. The variable is then removed, or the child might read an outer run's
-    /// file and trust the wrong lease.
-    pub(super) fn set_status_file(&mut self, path: Option<&Path>) {
-        self.set_or_remove("LEASELOCK_STATUS_FILE", path);
     }
 
     /// Names the file by which the child of `--once` can say that its work is complete. A plain

@@ -8,7 +8,7 @@
 use std::slice;
 
 use futures::future::join_all;
-use leaselock::{HolderId, LeaseStatus, Store};
+use leaselock::{HolderId, Store};
 
 use crate::acquire::guard::{AnyGuard, Tokens};
 use crate::acquire::nested;
@@ -17,14 +17,14 @@ use crate::clock::{self, Timestamp};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
+use crate::supervisor::done_file::{DoneDirectory, DoneFile};
 use crate::supervisor::environment::ChildEnvironment;
 use crate::supervisor::outcome::Outcome;
-use crate::supervisor::status_file::{StatusDirectory, StatusFile};
 use crate::supervisor::{Supervisor, SupervisorConfig};
 use crate::sys::process::Environment;
 use crate::sys::signals::Signals;
 use crate::watchdog;
-use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
+use crate::watchdog::deadlines::StopPolicy;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::Item;
 
@@ -48,7 +48,7 @@ pub(crate) struct Job<'a> {
     /// The same as one text, for messages. For an item of `each` it is its key, also in a group.
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
-    pub(crate) status_directory: StatusDirectory,
+    pub(crate) done_directory: DoneDirectory,
     /// Whether `--keep-output` has an effect.
     pub(crate) keeps_output: bool,
     /// Set in the job for one item of `each`.
@@ -61,7 +61,7 @@ impl Job<'_> {
         Self {
             locks: vec![item.lock.clone()],
             name: item.key.clone(),
-            status_directory: self.status_directory.numbered(item.number),
+            done_directory: self.done_directory.numbered(item.number),
             item: Some(item.text.clone()),
             ..*self
         }
@@ -168,8 +168,8 @@ impl Job<'_> {
         }
 
         let tokens = self.tokens(guard);
-        let status_file = self.create_status_file(&tokens, &status, deadlines);
-        let environment = self.environment(stores, permits, guard, &tokens, status_file.as_ref());
+        let done_file = if self.args.once { self.done_directory.create() } else { None };
+        let environment = self.environment(stores, permits, guard, &tokens, done_file.as_ref());
         let config = SupervisorConfig {
             name: &self.shown_name(),
             policy: self.policy,
@@ -177,7 +177,7 @@ impl Job<'_> {
             is_under_once: self.is_under_once(),
             quiet: self.global.quiet,
         };
-        let supervisor = Supervisor::new(config, watchdog, signals, lease, deadlines, status_file);
+        let supervisor = Supervisor::new(config, watchdog, signals, lease, deadlines, done_file);
 
         tokio::select! {
             biased;
@@ -189,26 +189,6 @@ impl Job<'_> {
         }
     }
 
-    /// Writes the file in which the child can read the state of its lease, or returns `None` if no
-    /// temporary directory is writable. Most commands never read the file, so that is only a
-    /// warning, and the child runs without it.
-    fn create_status_file(
-        &self,
-        tokens: &Tokens,
-        status: &LeaseStatus,
-        deadlines: SignalDeadlines,
-    ) -> Option<StatusFile> {
-        match StatusFile::create(&self.status_directory, &self.name, tokens, status, deadlines) {
-            Ok(file) => Some(file),
-            Err(error) => {
-                self.alert(&format!(
-                    "CMD has no status file ({error}); hint: set TMPDIR to a writable directory"
-                ));
-                None
-            }
-        }
-    }
-
     /// The `LEASELOCK_*` variables to set or remove for the child, which tell it its locks, tokens
     /// and stores. It inherits all other variables from us.
     fn environment(
@@ -217,7 +197,7 @@ impl Job<'_> {
         permits: Option<u32>,
         guard: &AnyGuard,
         tokens: &Tokens,
-        status_file: Option<&StatusFile>,
+        done_file: Option<&DoneFile>,
     ) -> Environment {
         let mut environment = ChildEnvironment::default();
         // Work may use this name to recognise a repetition, so the items of a group must not share it.
@@ -225,9 +205,8 @@ impl Job<'_> {
         environment.set_locks(names, tokens);
         environment.set_stores(self.global, stores);
         environment.set_settings(self.global);
-        environment.set_status_file(status_file.map(StatusFile::path));
         if self.args.once {
-            environment.set_done_file(status_file.map(StatusFile::done_file));
+            environment.set_done_file(done_file.map(DoneFile::path));
         }
         environment.set_held_locks(tokens);
         environment.set_permits(permits);

@@ -7,8 +7,8 @@
 //!
 //! [`Supervisor`] is the event loop between the two sides. It tells the watchdog when the child
 //! must stop, what to free after a crash, and which signals have arrived. It tells the user what
-//! happens to the lease, and keeps the [`status_file`] up to date. Only if the watchdog dies does
-//! it end the child itself. A [`job`] sets up one such loop each time the lock has been acquired.
+//! happens to the lease. Only if the watchdog dies does it end the child itself. A [`job`] sets up
+//! one such loop each time the lock has been acquired.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use nix::unistd::{Pid, getpid};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
+use crate::supervisor::done_file::DoneFile;
 use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome};
-use crate::supervisor::status_file::StatusFile;
 use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
 use crate::sys::process::{ChildStatus, Environment};
 use crate::sys::procfs;
@@ -32,12 +32,12 @@ use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::{FromWatchdog, ToWatchdog};
 
+pub(crate) mod done_file;
 mod environment;
 pub(crate) mod job;
 mod keep_output;
 pub(crate) mod outcome;
 pub(crate) mod report;
-pub(crate) mod status_file;
 pub(crate) mod term;
 mod terminal_state;
 
@@ -71,11 +71,11 @@ struct Supervisor<'a> {
 
     lease: LeaseWatch,
     lease_view: LeaseView,
-    /// Our copy of the watchdog's deadlines, for the status file and in case the watchdog dies.
+    /// Our copy of the watchdog's deadlines, in case the watchdog dies.
     deadlines: SignalDeadlines,
     /// The holders that the watchdog would free if we died now.
     holders_at_watchdog: Vec<HolderId>,
-    status_file: Option<StatusFile>,
+    done_file: Option<DoneFile>,
 
     /// The pid of the child, once it has been forked.
     child: Option<Pid>,
@@ -99,7 +99,7 @@ impl<'a> Supervisor<'a> {
         signals: &'a mut Signals,
         lease: LeaseWatch,
         deadlines: SignalDeadlines,
-        status_file: Option<StatusFile>,
+        done_file: Option<DoneFile>,
     ) -> Self {
         Self {
             config,
@@ -112,7 +112,7 @@ impl<'a> Supervisor<'a> {
             lease_view: LeaseView::Held,
             deadlines,
             holders_at_watchdog: Vec::new(),
-            status_file,
+            done_file,
             child: None,
             was_stopped_for_lease: false,
             stop_signal: None,
@@ -246,12 +246,12 @@ impl<'a> Supervisor<'a> {
         self.watchdog.send(&ToWatchdog::Signal(signal));
     }
 
-    /// Passes a renewal, a failed renewal or a loss on to the watchdog, the user and the child.
+    /// Passes a renewal, a failed renewal or a loss on to the watchdog and the user.
     fn on_lease_changed(&mut self, status: &LeaseStatus) {
         let now = Timestamp::now();
 
         // Once the watchdog is ending the child because of the lease, it ignores new deadlines. If
-        // we still moved ours, the status file would promise the child time that it does not have.
+        // we still moved ours, the death of the watchdog would give the child more time.
         if !self.was_stopped_for_lease {
             self.deadlines = self.config.policy.deadlines(status, now);
             // Deadlines in the future end a pause. The child needs its terminal back before it
@@ -281,7 +281,6 @@ impl<'a> Supervisor<'a> {
             // phase that the library may add. The deadlines above treat both as an end.
             _ => self.lease_view = LeaseView::Ended,
         }
-        self.update_status_file(status);
     }
 
     /// The watchdog has stopped the child until a late renewal succeeds. We take the terminal
@@ -306,7 +305,6 @@ impl<'a> Supervisor<'a> {
         self.was_stopped_for_lease = true;
         self.deadlines = self.config.policy.stop_now(self.deadlines, Timestamp::now());
         let status = self.lease.status();
-        self.update_status_file(&status);
 
         // If we have seen the lease end, `on_lease_changed` has told the user why. Otherwise we
         // explain it now: the watchdog acts ahead of the lease's deadline, so the library may never
@@ -358,14 +356,6 @@ impl<'a> Supervisor<'a> {
             }
             Some(first) if *first != cause => self.inform(&text),
             Some(_) => {}
-        }
-    }
-
-    /// Shows the child the state of the lease and the times of its TERM and KILL. There is no file
-    /// if it could not be created, and the child then runs without one.
-    fn update_status_file(&mut self, status: &LeaseStatus) {
-        if let Some(file) = &mut self.status_file {
-            file.update(status, self.deadlines);
         }
     }
 
@@ -476,7 +466,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn has_child_said_done(&self) -> bool {
-        self.status_file.as_ref().is_some_and(|file| file.done_file().exists())
+        self.done_file.as_ref().is_some_and(|file| file.path().exists())
     }
 
     /// Notes which of our children must be spared if we have to end the child's processes. The

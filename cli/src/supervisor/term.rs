@@ -232,7 +232,8 @@ impl Term<'_> {
             if self.job.args.once { "not recorded" } else { "no success for the outer --once" };
         self.job.alert(&format!("{fate}, because the work may be unfinished ({reason})"));
         format::print_status(
-            "hint: a command whose work is complete can say so with `touch \"$LEASELOCK_DONE_FILE\"`",
+            "hint: a command whose work is complete can say so with \
+             sh -c ': \"${LEASELOCK_DONE_FILE:?}\"; CMD && touch \"$LEASELOCK_DONE_FILE\"'",
         );
     }
 

@@ -3,10 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
-use leaselock_test_support::timing::SHORT_TTL_ARG;
-
 use crate::support::{
-    Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_until,
+    Sandbox, assert_code, finish, lives, pid_in, report, stderr, stdout, wait_until,
     without_configuration,
 };
 
@@ -24,32 +22,6 @@ fn environment_has_the_lock_and_its_token() {
     assert_eq!(token, report(&output)["token"].to_string());
     assert_eq!(holder.len(), 36, "{holder} is a UUID");
     assert_eq!(store.trim_end_matches('/'), sandbox.url);
-}
-
-#[test]
-fn status_file_is_private_current_and_removed() {
-    let sandbox = Sandbox::new();
-    let script = "echo $LEASELOCK_STATUS_FILE > path
-        cp $LEASELOCK_STATUS_FILE first; stat -c %a $LEASELOCK_STATUS_FILE > mode
-        deadline() { grep -o 'boot_deadline[^,}]*' $1; }
-        while [ \"$(deadline first)\" = \"$(deadline $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.1; done
-        cp $LEASELOCK_STATUS_FILE second";
-    let output = sandbox.output(&["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script]);
-    assert_code(&output, 0);
-    let read = |name: &str| status(&sandbox.file(name)).unwrap();
-    let (first, second) = (read("first"), read("second"));
-    assert_eq!((&first["name"], &first["state"]), (&"a".into(), &"held".into()));
-    assert_eq!(first["holder"], second["holder"]);
-    assert!(first["token"].is_u64());
-    assert!(first["boot_deadline"].as_f64() < second["boot_deadline"].as_f64());
-    let wall = |status: &serde_json::Value| {
-        humantime::parse_rfc3339(status["deadline"].as_str().unwrap()).unwrap()
-    };
-    assert!(wall(&first) < wall(&second));
-    assert_eq!(fs::read_to_string(sandbox.file("mode")).unwrap().trim(), "600");
-    let path = std::path::PathBuf::from(fs::read_to_string(sandbox.file("path")).unwrap().trim());
-    assert!(path.starts_with(sandbox.files()), "{path:?} is below XDG_RUNTIME_DIR");
-    assert!(!path.exists() && !path.parent().unwrap().exists());
 }
 
 #[test]
@@ -118,9 +90,10 @@ fn background_processes_run_on_with_warn() {
 }
 
 #[test]
-fn watchdog_ends_and_the_status_file_is_deleted() {
+fn watchdog_ends_and_the_done_file_is_deleted() {
     let sandbox = Sandbox::new();
-    let output = sandbox.output(&["run", "a", "--", "sh", "-c", "echo $PPID > watchdog"]);
+    let script = r#"echo $PPID > watchdog; touch "$LEASELOCK_DONE_FILE""#;
+    let output = sandbox.output(&["run", "--once", "a", "--", "sh", "-c", script]);
     assert_code(&output, 0);
     let watchdog = pid_in(&sandbox.file("watchdog"));
     wait_until("the watchdog's end", || !lives(watchdog));
@@ -130,32 +103,6 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
         .filter(|path| path.is_dir())
         .collect();
     assert!(left.is_empty(), "{left:?}");
-}
-
-#[test]
-fn later_run_removes_the_status_file_of_a_killed_run_and_no_other() {
-    let sandbox = Sandbox::new();
-    let start = |name: &str| {
-        let script = format!("echo $LEASELOCK_STATUS_FILE > {name}; exec sleep 600");
-        let arguments = ["run", name, "--", "sh", "-c", &script];
-        let run = crate::support::Running::start(&mut sandbox.leaselock(&arguments));
-        (run, std::path::PathBuf::from(crate::support::line_of(&sandbox.file(name))))
-    };
-    let (_alive, in_use) = start("alive");
-    let (killed, left) = start("killed");
-    killed.kill_with_watchdog();
-    assert!(left.exists());
-    let foreign = sandbox.file("leaselock-of-a-user/status.json");
-    fs::create_dir(foreign.parent().unwrap()).unwrap();
-    fs::write(&foreign, "").unwrap();
-    std::os::unix::fs::symlink(foreign.parent().unwrap(), sandbox.file("leaselock-1-1")).unwrap();
-
-    wait_until("the removal", || {
-        assert_code(&sandbox.output(&["run", "later", "--", "true"]), 0);
-        !left.parent().unwrap().exists()
-    });
-
-    assert!(in_use.exists() && foreign.exists());
 }
 
 #[test]

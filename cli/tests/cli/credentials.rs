@@ -332,7 +332,7 @@ fn with_credential_process(
 
     let mut command = under(sandbox, starter, arguments);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
-    command.env("HOME", sandbox.files()).env("XDG_RUNTIME_DIR", sandbox.files());
+    command.env("HOME", sandbox.files()).env("TMPDIR", sandbox.files());
     command.env("AWS_EC2_METADATA_DISABLED", "true").env("LEASELOCK_STORE", server.url(""));
     command
 }

@@ -1,7 +1,6 @@
 //! `elect`: one CMD runs at a time, and a leader campaigns again after a loss.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    Running, Sandbox, assert_code, boot, leaselock, line_of, lives, pid_in, report, stderr, stdout,
+    Running, Sandbox, assert_code, boot, leaselock, lives, pid_in, report, stderr, stdout,
     wait_for, wait_until, watchdog_of,
 };
 
@@ -28,7 +27,7 @@ fn elect(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     let mut command = Command::new("env");
     let direct = sandbox.leaselock(&arguments);
     command.arg("--default-signal=INT,QUIT,HUP").arg(direct.get_program()).args(direct.get_args());
-    command.env("LEASELOCK_STORE", &sandbox.url).env("XDG_RUNTIME_DIR", sandbox.files());
+    command.env("LEASELOCK_STORE", &sandbox.url).env("TMPDIR", sandbox.files());
     Running::start(command.current_dir(sandbox.files()))
 }
 
@@ -130,8 +129,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
 #[test]
 fn loss_is_reported_and_a_later_exit_code_returned() {
     let sandbox = Sandbox::new();
-    let script =
-        "echo $LEASELOCK_TERM >> terms; echo $LEASELOCK_STATUS_FILE > status.$LEASELOCK_TERM
+    let script = "echo $LEASELOCK_TERM >> terms
         [ $(wc -l < terms) = 2 ] && exit 5; while :; do sleep 0.1; done";
     let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], script);
     let first = term(&sandbox, 0);
@@ -143,8 +141,6 @@ fn loss_is_reported_and_a_later_exit_code_returned() {
     let report = report(&output);
     let second = report["token"].as_u64().unwrap();
     assert!(report["outcome"] == "completed" && second > first, "{report}");
-    let status = |term| PathBuf::from(line_of(&sandbox.file(&format!("status.{term}"))));
-    assert!(status(second).is_absolute() && !status(second).exists(), "each term had one");
     let history = sandbox.show("a")["history"].clone();
     assert_eq!((&history[0]["ended"], &history[1]["ended"]), (&"broken".into(), &"failed".into()));
 }

@@ -1,14 +1,14 @@
 //! CMD never outlives the lease.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use leaselock_test_support::timing::{SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
-use serde_json::Value;
+use nix::time::{ClockId, clock_gettime};
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, boot, deadline, heart, is_stopped, last_beat, line_of,
-    lives, pid_in, report, status, stderr, stdout, wait_for, wait_until, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, boot, heart, is_stopped, last_beat, line_of, lives,
+    pid_in, report, stderr, stdout, wait_until, watchdog_of,
 };
 
 /// Runs [`heart`] under the lock `a`. It ends with the lease, without a pause.
@@ -22,20 +22,17 @@ fn beating(sandbox: &Sandbox, options: &[&str], before: &str) -> Running {
     running
 }
 
-fn current(sandbox: &Sandbox) -> Value {
-    let path = line_of(&sandbox.file("status"));
-    wait_for("the status file", || status(path.as_ref()))
-}
-
-/// The end of the lease, just after a renewal.
+/// The end of the lease on the boot clock, just after a renewal.
 fn quiet_deadline(sandbox: &Sandbox) -> Duration {
-    let before = deadline(&current(sandbox));
-    let now = wait_for("a renewal", || {
-        let now = deadline(&current(sandbox));
-        (now > before).then_some(now)
-    });
-    std::thread::sleep(Duration::from_millis(50));
-    now
+    let current = || sandbox.show("a")["holders"][0].clone();
+    let before = current()["renewals"].as_u64();
+    wait_until("a renewal", || current()["renewals"].as_u64() > before);
+
+    let holder = current();
+    let renewed_at = humantime::parse_rfc3339(holder["renewed_at"].as_str().unwrap()).unwrap();
+    let trusted_for = Duration::from_millis(holder["ttl_ms"].as_u64().unwrap()).mul_f64(0.9);
+    let now = Duration::from(clock_gettime(ClockId::CLOCK_REALTIME).unwrap());
+    boot() + renewed_at.duration_since(UNIX_EPOCH).unwrap() + trusted_for - now
 }
 
 /// Acquires the lock after the last holder. Returns the time.
@@ -77,8 +74,6 @@ fn whole_group_ends_after_the_wrapper_is_killed() {
     wait_until("the grandchild's end", || !lives(grandchild));
     assert!(boot() < end, "dead {:?} after the lease's end", boot() - end);
     wait_until("the watchdog's end", || !lives(watchdog));
-    let status = std::path::PathBuf::from(line_of(&sandbox.file("status")));
-    assert!(!status.parent().unwrap().exists(), "the watchdog deletes the status file");
     drop(run);
     let last = last_beat(&sandbox);
     assert!(enter(&sandbox) > last);
@@ -193,16 +188,16 @@ fn break_says_that_a_lock_without_renewals_is_free_at_once() {
 #[test]
 fn broken_lease_only_warns_with_warn() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG, "--on-lost", "warn"], "");
-    let path = line_of(&sandbox.file("status"));
+    let script = heart();
+    let run = ["run", "--ttl", SHORT_TTL_ARG, "--on-lost=warn", "a", "--", "sh", "-c", &script];
+    let log = sandbox.file("log");
+    let run = Running::logging_to(&mut sandbox.leaselock(&run), &log);
     let child = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
-    wait_until("the status", || status(path.as_ref()).is_some_and(|it| it["state"] == "lost"));
+    wait_until("the warning", || line_of(&log).contains("runs on"));
     assert!(lives(child));
     run.signal(Signal::SIGTERM);
-    let output = run.output();
-    assert_code(&output, 121);
-    assert!(stderr(&output).contains("runs on"), "{}", stderr(&output));
+    assert_code(&run.output(), 121);
 }
 
 #[test]

@@ -49,6 +49,7 @@ mod dead_if;
 mod deleted;
 mod detached;
 mod doctor;
+mod done_file;
 mod each;
 mod elect;
 mod exclusion;

@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use leaselock_test_support::emulators::{Backend, TestUrl};
-use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG};
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{
-    Running, Sandbox, assert_code, deadline, finish, leaselock, line_of, lives, pid_in, report,
-    status, stderr, wait_until,
+    Running, Sandbox, assert_code, finish, leaselock, line_of, lives, pid_in, report, stderr,
+    wait_until,
 };
 
 /// No server listens there.
 const UNREACHABLE: &str = "?aws_endpoint=http://127.0.0.1:1&aws_allow_http=true&aws_region=x\
                            &aws_access_key_id=a&aws_secret_access_key=HUSH";
 
-/// Records its process number and status file, and runs until the file `stay` is removed.
-const STAY: &str = "echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status; touch stay
+/// Records its process number, and runs until the file `stay` is removed.
+const STAY: &str = "echo $$ > pid; touch stay
 while [ -e stay ]; do sleep 0.1; done";
 
 /// A store of any kind, and the directory of CMD.
@@ -116,8 +116,7 @@ on_every_store!(several_locks_are_taken_together,);
 fn several_locks_have_their_own_tokens_sorted_by_name() {
     let site = Site::at(Backend::File);
     let script = "printf '%s\n' \"$LEASELOCK_NAME\" > names; printf '%s\n' \"$LEASELOCK_TOKENS\" > \
-                  tokens; echo ${LEASELOCK_TOKEN-none} ${LEASELOCK_HOLDER-none} > one; \
-                  cat $LEASELOCK_STATUS_FILE > json";
+                  tokens; echo ${LEASELOCK_TOKEN-none} ${LEASELOCK_HOLDER-none} > one";
     let mut command = leaselock(site.url.as_str(), site.files.path());
     // An outer `run` has set these.
     command.env("LEASELOCK_TOKEN", "7").env("LEASELOCK_HOLDER", "outer");
@@ -131,10 +130,6 @@ fn several_locks_have_their_own_tokens_sorted_by_name() {
     assert_eq!(read("tokens"), format!("etl/a={first}\netl/b={second}\n"));
     assert_eq!(read("one"), "none none\n");
     let by_name = serde_json::json!({ "etl/a": first, "etl/b": second });
-    let status: Value = serde_json::from_str(&read("json")).unwrap();
-    assert_eq!(status["name"], "etl/a, etl/b");
-    assert_eq!((&status["tokens"], &status["token"]), (&by_name, &Value::Null));
-    assert_eq!(status["state"], "held");
     let report = report(&output);
     assert_eq!((&report["tokens"], &report["token"]), (&by_name, &Value::Null));
     assert_eq!(report["outcome"], "completed");
@@ -364,12 +359,11 @@ fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let sites = Sites::new(3);
     let running = sites.stay(&sites.urls(), &["--ttl", SHORT_TTL_ARG, "--max-pause", "1s"]);
     let worker = pid_in(&sites.file("pid"));
-    let path = PathBuf::from(line_of(&sites.file("status")));
     sites.destroy(0);
-    let began = deadline(&status(&path).unwrap());
-    wait_until("renewals at the two that are left", || {
-        status(&path).is_some_and(|it| it["state"] == "held" && deadline(&it) >= began + SHORT_TTL)
-    });
+    let renewals = || sites.show(1)["holders"][0]["renewals"].as_u64().unwrap_or_default();
+    // That many take longer than one lease.
+    let enough = renewals() + 4;
+    wait_until("renewals at the two that are left", || renewals() >= enough);
     assert!(lives(worker));
     sites.destroy(2);
     let output = running.output();

@@ -497,8 +497,7 @@ fn job_that_succeeds_before_it_hears_of_its_loss_is_done() {
 #[test]
 fn job_that_succeeds_after_its_lease_has_ended_is_done() {
     let sandbox = Sandbox::new();
-    let script =
-        format!("{JOB}; until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.1; done");
+    let script = format!("{JOB}; sleep {}", BEYOND_STALL.as_secs() + 1);
     let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
     assert_ended(&run_once(&sandbox, &options, &script), "overrun", 121);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);

@@ -3,17 +3,17 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, boot, deadline, is_stopped, line_of, lives, pid_in,
-    report, require_root, status, stderr, wait_until, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, boot, is_stopped, line_of, lives, pid_in, report,
+    require_root, stderr, wait_until, watchdog_of,
 };
 
 /// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
 const WORK: &str = "\
-mkfifo go; echo $LEASELOCK_STATUS_FILE > status; echo $LEASELOCK_TOKEN > token
+mkfifo go; echo $LEASELOCK_TOKEN > token
 (setsid sleep 600 & echo $! > daemon); trap 'echo > ran' CONT
 exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
 
@@ -25,12 +25,14 @@ fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
     running
 }
 
-/// Waits until the lease has ended, and the whole tree is stopped.
+/// Waits until a lease that is no longer renewed has ended, and the whole tree is stopped.
 fn wait_for_pause(sandbox: &Sandbox) {
-    let path = line_of(&sandbox.file("status"));
-    wait_until("the lease's end", || {
-        status(path.as_ref()).is_some_and(|it| boot() > deadline(&it))
-    });
+    let latest_end = boot() + SHORT_TTL.mul_f64(0.9);
+    wait_until("the lease's end", || boot() > latest_end);
+    wait_until_stopped(sandbox);
+}
+
+fn wait_until_stopped(sandbox: &Sandbox) {
     for name in ["pid", "daemon"] {
         wait_until("the pause", || is_stopped(pid_in(&sandbox.file(name))));
     }
@@ -141,7 +143,7 @@ fn job_keeps_its_token_over_a_sleep_and_an_outage() {
     let outage = sandbox.outage();
     wait_for_pause(&sandbox);
     all.into_iter().rev().for_each(|pid| kill(pid, Signal::SIGCONT).unwrap());
-    wait_for_pause(&sandbox);
+    wait_until_stopped(&sandbox);
     drop(outage);
     assert_completes(&sandbox, run);
     let history = &sandbox.show("a")["history"];
@@ -189,6 +191,8 @@ fn inner_job_continues_only_under_its_own_lease() {
         let inner = env!("CARGO_BIN_EXE_leaselock");
         let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", SHORT_TTL_ARG]);
         run.signal(Signal::SIGSTOP);
+        // The inner lease is renewed until the outer watchdog pauses its holder.
+        wait_until_stopped(&sandbox);
         wait_for_pause(&sandbox);
         if is_taken {
             assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);

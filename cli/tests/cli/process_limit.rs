@@ -6,9 +6,10 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use leaselock_test_support::directory_object::DirectoryObject;
 use nix::unistd::getuid;
 
-use crate::support::{Sandbox, assert_code, leaselock, require};
+use crate::support::{Running, Sandbox, assert_code, leaselock, require, wait_until};
 
 /// Replaces root, to whom limits on processes do not apply.
 const NOBODY: u32 = 65_534;
@@ -21,27 +22,22 @@ resource.setrlimit(resource.RLIMIT_NPROC, (int(limit), int(limit)))
 os.execv(command[0], command)
 "#;
 
-/// Starts processes up to the limit, until the lease has been renewed.
+/// Starts processes up to the limit, until the file `renewed` exists.
 const USES_UP: &str = r#"
-import json, os, signal, sys, time
-def deadline():
-    with open(os.environ["LEASELOCK_STATUS_FILE"]) as file:
-        return json.load(file)["boot_deadline"]
-first, end, refused, children = deadline(), time.monotonic() + 25, False, []
-while deadline() == first and time.monotonic() < end:
+import os, signal, time
+children = []
+while not os.path.exists("renewed"):
     try:
         child = os.fork()
         if child == 0:
             signal.pause()
         children.append(child)
     except BlockingIOError:
-        refused = True
+        open("refused", "w").close()
         time.sleep(0.1)
-renewed = deadline() > first
 for child in children:
     os.kill(child, signal.SIGKILL)
     os.waitpid(child, 0)
-sys.exit(0 if refused and renewed else 3)
 "#;
 
 /// The renewal comes after ten seconds, when the idle threads of a runtime have ended.
@@ -75,7 +71,14 @@ fn lease_is_renewed_while_cmd_uses_all_processes() {
     if getuid().is_root() {
         command.uid(NOBODY).gid(NOBODY);
     }
-    assert_code(&crate::support::finish(&mut command), 0);
+    let run = Running::start(&mut command);
+
+    wait_until("the limit", || sandbox.file("refused").exists());
+    let record = DirectoryObject::at(&store, "x.lock");
+    let before = record.text();
+    wait_until("a renewal", || record.text() != before);
+    fs::write(sandbox.file("renewed"), "").unwrap();
+    assert_code(&run.output(), 0);
 }
 
 /// The limit counts threads.

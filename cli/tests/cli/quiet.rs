@@ -103,10 +103,13 @@ fn loss_that_only_the_release_finds_is_named() {
 #[test]
 fn loss_that_stops_nothing_is_named_once() {
     let sandbox = Sandbox::new();
-    let script = "until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.1; done";
+    let script = "until [ -s log ]; do sleep 0.1; done";
     let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
+    let words = [&["-q", "run"][..], &options, &["a", "--", "sh", "-c", script]].concat();
 
-    let output = start(&sandbox, &options, script).output();
+    let mut output =
+        Running::logging_to(&mut sandbox.leaselock(&words), &sandbox.file("log")).output();
+    output.stderr = fs::read(sandbox.file("log")).unwrap();
     assert_code(&output, 121);
     assert_one_line(&output, "--max-hold");
 }

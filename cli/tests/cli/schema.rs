@@ -137,17 +137,14 @@ fn holders_and_waiters_match_the_document() {
 }
 
 #[test]
-fn reports_and_status_files_match_the_document() {
+fn reports_match_the_document() {
     let (schema, sandbox) = (Schema::read(), Sandbox::new());
-    let copy = "cp \"$LEASELOCK_STATUS_FILE\" status.json";
     for locks in [&["a"][..], &["a", "b"]] {
         let mut command = sandbox.leaselock(&["run", "--json"]);
-        command.args(locks).args(["--", "sh", "-c", copy]);
+        command.args(locks).args(["--", "true"]);
         let output = Running::start(&mut command).output();
         assert_code(&output, 0);
         schema.check("report", &report(&output));
-        let status = fs::read_to_string(sandbox.file("status.json")).unwrap();
-        schema.check("status", &serde_json::from_str(&status).unwrap());
     }
     assert_code(&sandbox.output(&["acquire", "--ttl", "1m", "a"]), 0);
     let busy = sandbox.output(&["run", "-n", "--json", "a", "--", "true"]);

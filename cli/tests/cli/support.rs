@@ -132,7 +132,7 @@ pub(crate) fn objects(root: &Path) -> Vec<String> {
 pub(crate) fn leaselock(url: &str, directory: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock"));
     without_configuration(&mut command);
-    command.env("LEASELOCK_STORE", url).env("XDG_RUNTIME_DIR", directory);
+    command.env("LEASELOCK_STORE", url).env("TMPDIR", directory);
     command.current_dir(directory).stdin(Stdio::null());
     command
 }
@@ -313,15 +313,6 @@ pub(crate) fn boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap().into()
 }
 
-/// The content of the status file; `None` while it is missing.
-pub(crate) fn status(path: &Path) -> Option<Value> {
-    serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
-}
-
-pub(crate) fn deadline(status: &Value) -> Duration {
-    Duration::from_secs_f64(status["boot_deadline"].as_f64().unwrap())
-}
-
 /// Whether a process exists and is no zombie.
 pub(crate) fn lives(pid: Pid) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
@@ -366,9 +357,9 @@ fn stat(pid: Pid) -> Option<(char, Pid)> {
 pub(crate) const BEATS: &str = "\
 while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
 
-/// A script that notes its pid and the path of its status file, and then runs [`BEATS`].
+/// A script that notes its pid, and then runs [`BEATS`].
 pub(crate) fn heart() -> String {
-    format!("echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status\n{BEATS}")
+    format!("echo $$ > pid\n{BEATS}")
 }
 
 /// The last time that [`BEATS`] wrote. `/proc/uptime` includes suspend, and has hundredths of a second.

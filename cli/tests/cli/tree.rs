@@ -11,8 +11,8 @@ use nix::unistd::Pid;
 
 use crate::container::first_process;
 use crate::support::{
-    BEATS, PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of,
-    lives, pid_in, require_root, status, stderr, under, wait_until,
+    BEATS, PATIENCE, Running, Sandbox, assert_code, boot, finish, last_beat, line_of, lives,
+    pid_in, require_root, stderr, under, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -85,7 +85,7 @@ fn ends(start: &str, end: End) {
     fs::write(sandbox.file("worker"), format!("{WORKER_SETUP}\n{BEATS}")).unwrap();
     let _worker = Worker(sandbox.files());
     let script = format!(
-        "echo $LEASELOCK_STATUS_FILE > status\n{start}
+        "{start}
         while ! [ -e done ]; do sleep 0.1; done; exit 5"
     );
     let mut command = sandbox.leaselock(&[
@@ -115,9 +115,8 @@ fn ends(start: &str, end: End) {
             entered
         }
         End::Break | End::LostRecord => {
-            let path = line_of(&sandbox.file("status"));
-            let end_of_lease = || deadline(&status(path.as_ref()).unwrap());
-            let latest = end_of_lease() + SHORT_TTL;
+            // One more renewal may come first.
+            let latest = boot() + SHORT_TTL.mul_f64(1.9);
             match end {
                 End::Break => assert_code(&sandbox.output(&["break", "a", "--force"]), 0),
                 _ => sandbox.record("a").remove(),

@@ -8,14 +8,15 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, finish, line_of, require, under, wait_until};
+use crate::support::{Running, Sandbox, assert_code, line_of, under, wait_until};
 use crate::terminal::at_terminal;
 
-/// Ends after two renewals.
-pub(crate) const RENEWED: &str = "for i in 1 2; do
-    last=$(cat $LEASELOCK_STATUS_FILE)
-    while [ \"$last\" = \"$(cat $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.1; done
-done; echo > renewed";
+/// Ends after two renewals of the lock `a`.
+pub(crate) const RENEWED: &str = concat!(
+    "until '",
+    env!("CARGO_BIN_EXE_leaselock"),
+    r#"' show --json a | grep -q '"renewals": *[2-9]'; do sleep 0.5; done; echo > renewed"#
+);
 
 #[test]
 fn full_pipe_stops_neither_cmd_nor_term_nor_the_release() {
@@ -58,16 +59,4 @@ fn tostop_does_not_stop_the_renewals() {
     ));
     terminal.wait_to_see("through a service");
     line_of(&sandbox.file("renewed"));
-}
-
-/// Each update of the status file by the main thread would hang, as on a share that does not answer.
-#[test]
-#[ignore = "needs strace"]
-fn hanging_status_file_does_not_keep_the_lock() {
-    require("strace");
-    let sandbox = Sandbox::new();
-    let strace = ["strace", "-o", "calls", "-e", "inject=/^rename:delay_enter=100s:when=2+"];
-    let run = ["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", RENEWED];
-    assert_code(&finish(&mut under(&sandbox, &strace, &run)), 0);
-    assert_eq!(sandbox.state("a"), "free");
 }

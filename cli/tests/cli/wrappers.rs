@@ -2,7 +2,6 @@
 //! environments.
 
 use std::fs;
-use std::path::Path;
 use std::process::Output;
 
 use leaselock_test_support::timing::BEYOND_STALL_ARG;
@@ -187,7 +186,7 @@ fn environment_of_cron_is_enough() {
     let sandbox = Sandbox::new();
     let home = format!("LEASELOCK_TEST_HOME={}", sandbox.files().display());
     let bare = ["SHELL=/bin/sh", "PATH=/usr/bin:/bin", "LOGNAME=crony"];
-    let script = "echo $LEASELOCK_STORE; [ -f $LEASELOCK_STATUS_FILE ] && ls / | head -n 1 >&2";
+    let script = "echo $LEASELOCK_STORE; ls / | head -n 1 >&2";
     let mut starter = vec!["setsid", "--wait", "env", "-i", &home];
     starter.extend(bare);
     let command = ["run", "-q", "--owner", "job", "nightly", "--", "sh", "-c", script];
@@ -245,25 +244,6 @@ fn current_directory_may_be_read_only_or_deleted() {
     let output = finish(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
     assert_code(&output, 0);
     assert_eq!(stderr(&output), "");
-}
-
-#[test]
-fn status_file_falls_back_to_tmp() {
-    let sandbox = Sandbox::new();
-    fs::create_dir(sandbox.file("here")).unwrap();
-    let absent = sandbox.file("absent");
-    for directory in [absent.to_str().unwrap(), "/proc", "", "here"] {
-        let script = "echo $LEASELOCK_STATUS_FILE; cd /; cat $LEASELOCK_STATUS_FILE";
-        let mut command = sandbox.leaselock(&["run", "-q", "a", "--", "sh", "-c", script]);
-        command.env("TMPDIR", directory).env_remove("XDG_RUNTIME_DIR");
-        let output = finish(&mut command);
-        assert_code(&output, 0);
-        assert_eq!(stderr(&output), "", "{directory:?}");
-        let text = stdout(&output);
-        let (path, content) = text.split_once('\n').unwrap();
-        assert!(Path::new(path).is_absolute() && content.contains("held"), "{directory:?}: {text}");
-        assert!(!Path::new(path).parent().unwrap().exists());
-    }
 }
 
 #[test]

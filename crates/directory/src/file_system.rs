@@ -78,7 +78,7 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
 
 /// Whether `root` is on a file system of this machine. Unknown file systems count as remote, and so do all
 /// outside Linux.
-pub fn is_local(root: &Path) -> bool {
+fn is_local(root: &Path) -> bool {
     /// bcachefs, btrfs, ext2 to ext4, F2FS, overlayfs, ramfs, tmpfs, XFS, ZFS: `statfs(2)` and the kernel's
     /// `magic.h`.
     const LOCAL: [i64; 9] = [

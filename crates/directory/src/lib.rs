@@ -55,7 +55,6 @@ use crate::threads::{IsAwaited, Threads};
 use crate::version::last_modified;
 
 pub use crate::error::DirectoryError;
-pub use crate::file_system::is_local;
 
 /// How far the date of a new file may be behind the time.
 ///
@@ -146,7 +145,7 @@ impl DirectoryStore {
         Self::open(root)
     }
 
-    /// The path of the directory, and the type and source of its mount. `None` if it [`is_local`].
+    /// The path of the directory, and the type and source of its mount. `None` if its file system is local.
     pub fn share(&self) -> Option<String> {
         let FileSystem { is_local, mount } = &self.0.file_system;
         (!is_local).then(|| format!("{} {mount}", self.0.root.0.display()))

@@ -194,7 +194,7 @@ impl StoreSetup<'_> {
             _ => rate,
         };
         command.env("LEASELOCK_TEST_CLOCK", format!("{offset} {rate}"));
-        command.env("XDG_RUNTIME_DIR", &self.directory);
+        command.env("TMPDIR", &self.directory);
         command.env("LEASELOCK_STORE", &self.url).env("LEASELOCK_CONFIG", "");
         command.args([kind.subcommand(), "--quiet", "--json"]);
         // `./test bucket` has left the result of the check in the bucket, and some servers need it.

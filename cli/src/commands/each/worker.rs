@@ -21,7 +21,6 @@ use crate::output::exit::{self, CliError};
 use crate::output::{format, stdout};
 use crate::supervisor::job::Job;
 use crate::supervisor::report::RunOutcome;
-use crate::supervisor::status_file::StatusDirectory;
 use crate::supervisor::term::{Summary, Term, TermEnd};
 use crate::sys::runtime::block_on;
 use crate::sys::signals::Signals;
@@ -77,7 +76,7 @@ pub(super) fn run(
     parent: &Parent,
 ) -> Result<u8, CliError> {
     // The directory that the parent has chosen is the same for all workers.
-    job.status_directory = StatusDirectory::choose();
+    job.done_directory = job.done_directory.numbered(parent.number as u64);
 
     let mut ctrl_c = None;
     let end = match watchdog::fork(job.keeps_output) {

@@ -16,8 +16,8 @@ use crate::acquire::request;
 use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
+use crate::supervisor::done_file::DoneDirectory;
 use crate::supervisor::job::{Job, JobKind};
-use crate::supervisor::status_file::StatusDirectory;
 use crate::supervisor::term::Summary;
 use crate::sys::runtime::block_on;
 use crate::sys::terminal;
@@ -94,7 +94,7 @@ pub(super) fn plan_job<'a>(
         name: locks.join(", "),
         locks,
         policy: policy.with_max_pause(max_pause),
-        status_directory: StatusDirectory::choose(),
+        done_directory: DoneDirectory::choose().map_err(watchdog_error)?,
         keeps_output: args.keep_output && !is_at_terminal,
         item: None,
     })
@@ -132,7 +132,7 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
     let item_job = item.map(|item| job.for_item(&item));
     let job = item_job.as_ref().unwrap_or(job);
 
-    job.status_directory.remove();
+    job.done_directory.remove();
 
     // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
     // was in a queue, we then have no reason to open a store.

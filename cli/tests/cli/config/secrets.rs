@@ -184,22 +184,21 @@ fn hidden_by(arguments: &[&str]) -> usize {
     hidden
 }
 
-/// Prints the whole environment of CMD and its status file.
+/// Prints the whole environment of CMD.
 const PRINT: &str = "\
-echo $LEASELOCK_STORE; env | grep ^LEASELOCK_ | grep -v ^LEASELOCK_STORE_OPTIONS; \
-cat $LEASELOCK_STATUS_FILE";
+echo $LEASELOCK_STORE; env | grep ^LEASELOCK_ | grep -v ^LEASELOCK_STORE_OPTIONS";
 
 fn run_output(home: &Home, way: &Way) -> String {
     let mut command = way.leaselock(home);
     let output = finish(command.args(["-vvv", "run", "etl", "--", "sh", "-c", PRINT]));
     assert_code(&output, 0);
     let message = everything(&output);
-    assert!(message.contains("\"boot_deadline\""), "{message}");
+    assert!(message.contains("LEASELOCK_TOKEN="), "{message}");
     message
 }
 
 #[test]
-fn environment_and_status_file_of_cmd_have_no_secret() {
+fn environment_of_cmd_has_no_secret() {
     let home = Home::new();
     let option = format!("aws_secret_access_key={SECRET}");
     let text = toml(std::slice::from_ref(&option)).replace("s3://b", &home.store());
